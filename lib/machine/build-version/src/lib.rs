@@ -7,11 +7,12 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// A fixed length. Git's own abbreviation grows with the clone, which would make builds of one commit differ.
+/// The length of the abbreviated commit hash. Git's own abbreviation grows with the size of the clone, which would make
+/// builds of one commit differ.
 const COMMIT_DIGITS: usize = 8;
 
-/// Git pathspecs that exclude the documents and the record of `cargo long-runs`. These may change while a long run
-/// uses the image, whose version must then stay the same.
+/// Git pathspecs that exclude the documents and the results file of `cargo long-runs`. These files may change while a
+/// long-running test uses a built image, and the version must then stay the same.
 pub const CODE_ONLY: [&str; 3] = [":!tests/long-runs.tsv", ":!*.md", ":!docs"];
 
 /// Sets `CORTEN_VERSION` for the program whose build script calls this.
@@ -38,12 +39,13 @@ fn of_commit(checkout: &Path) -> String {
     format!("{}+{}", env!("CARGO_PKG_VERSION"), commit.get(..COMMIT_DIGITS).unwrap_or("unknown"))
 }
 
-/// Lists files of which one changes whenever HEAD moves. A packed branch has no file, but its commits reach the reflog.
+/// Lists the files to watch, at least one of which changes whenever HEAD moves. A packed branch has no file of its own,
+/// but a commit on it still changes the reflog.
 fn head_files(checkout: &Path) -> Vec<PathBuf> {
     let branch = git(checkout, &["symbolic-ref", "HEAD"]);
     let names = ["HEAD", "logs/HEAD", "reftable"].into_iter().chain(branch.as_deref());
     let paths = names.filter_map(|name| git(checkout, &["rev-parse", "--git-path", name]));
-    // Cargo takes a missing file for a changed one.
+    // Cargo treats a missing file as changed, and would rerun the build script every time.
     paths.map(|path| checkout.join(path)).filter(|path| path.exists()).collect()
 }
 
@@ -78,6 +80,7 @@ mod tests {
         others.iter().for_each(|path| fs::write(path, "changed").unwrap());
         assert!(!metadata().ends_with(".dirty"));
 
+        // Commit on an ordinary branch (`status` changes nothing), on a packed branch, and with a detached HEAD.
         for preparation in ["status", "pack-refs --all", "checkout --detach"] {
             run(preparation);
             let watched = head_files(checkout);
