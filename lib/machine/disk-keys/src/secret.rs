@@ -5,7 +5,7 @@ use std::{fmt, io};
 
 use zeroize::Zeroizing;
 
-/// More than the deepest call of this crate needs, even unoptimized.
+/// How much of the stack is wiped. It exceeds what the deepest call in this crate uses, even in a debug build.
 const STACK_BYTES: usize = 256 << 10;
 
 /// Bytes that are wiped on drop, compared in constant time and never printed. They cannot grow, and so never move.
@@ -17,7 +17,8 @@ impl Secret {
         vec![0; length].into()
     }
 
-    /// Draws from AWS-LC. The generator of `rand` keeps a state from which its earlier output follows.
+    /// Generates random bytes with AWS-LC. `rand` is not used, because its earlier output can be recovered from the
+    /// state that it keeps in memory.
     pub(crate) fn random(length: usize) -> io::Result<Secret> {
         let mut secret = Secret::zeroed(length);
         aws_lc_rs::rand::fill(&mut secret).map_err(|_| io::Error::other("there are no random numbers"))?;
@@ -57,7 +58,8 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Runs `work`, then wipes the stack that it has used, where hashes, points and system calls leave copies of keys.
+/// Runs `work`, then wipes the stack that it has used, where hash functions, elliptic-curve arithmetic and system calls
+/// leave copies of keys.
 pub fn wiping_stack<T>(work: impl FnOnce() -> T) -> T {
     #[inline(never)]
     fn in_own_frame<T>(work: impl FnOnce() -> T) -> T {

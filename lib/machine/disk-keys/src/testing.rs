@@ -1,4 +1,4 @@
-//! Runs outside tools, and searches this process for keys.
+//! Test helpers that run external tools, and that search this process's memory for leftover keys.
 #![expect(clippy::disallowed_methods, reason = "a test may block")]
 
 use std::fs::File;
@@ -24,7 +24,8 @@ pub(crate) fn shell(directory: &Path, script: &str) -> Vec<u8> {
 pub(crate) struct Trace(Vec<u8>);
 
 impl Trace {
-    /// Leaves out the start, which the allocator overwrites in a freed block anyway.
+    /// Takes bytes 16 to 32 of the secret. It skips the first 16, which the allocator overwrites in a freed block
+    /// anyway.
     pub(crate) fn of(secret: &[u8]) -> Trace {
         Trace(secret[16..32].iter().map(|byte| !byte).collect())
     }
@@ -36,7 +37,7 @@ impl Trace {
 
     /// Searches the heap and all stacks.
     pub(crate) fn is_in_memory(&self) -> bool {
-        // Another search may hold a copy of the page that had the secret.
+        // Run one search at a time, because another search's buffer may hold a copy of the page that had the secret.
         static SEARCHING: std::sync::Mutex<()> = std::sync::Mutex::new(());
         let _guard = SEARCHING.lock().unwrap();
         let memory = File::open("/proc/self/mem").unwrap();

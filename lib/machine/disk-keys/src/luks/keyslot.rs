@@ -46,6 +46,7 @@ fn xor(bytes: &mut [u8], other: &[u8]) {
 /// Fills `stripes` with random bytes that [`merge`] to `key`.
 pub(super) fn split(key: &VolumeKey, stripes: &mut [u8]) {
     rand::fill(stripes);
+    // The last stripe enters the result by plain XOR, so adjusting it makes the stripes merge to `key`.
     let mut difference = merge(stripes);
     xor(&mut difference, key);
     xor(&mut stripes[(STRIPES - 1) * KEY_BYTES..], &difference);
@@ -56,6 +57,7 @@ pub(super) fn merge(stripes: &[u8]) -> VolumeKey {
     let mut sum = Secret::zeroed(KEY_BYTES);
     for (index, stripe) in stripes.chunks(KEY_BYTES).enumerate() {
         if index > 0 {
+            // Replace each 32-byte half of the sum with the SHA-256 of its index and content.
             for (number, half) in (0u32..).zip(sum.chunks_mut(32)) {
                 let hash = Sha256::new().chain_update(number.to_be_bytes()).chain_update(&*half).finalize();
                 half.copy_from_slice(&hash);
@@ -74,12 +76,14 @@ pub(super) enum Direction {
 
 /// Applies AES-XTS (IEEE 1619) to sectors of 512 bytes, numbered from zero. aws-lc-rs lacks this mode.
 pub(super) fn xts(key: &Secret, direction: Direction, sectors: &mut [u8]) -> Result<(), Unspecified> {
+    // XTS is ECB with a mask XORed in before and after. The mask of each 16-byte block is called its tweak.
     let data_key = UnboundCipherKey::new(&AES_256, &key[..32])?;
     let tweak_key = EncryptingKey::ecb(UnboundCipherKey::new(&AES_256, &key[32..])?)?;
     let mut mask = Zeroizing::new(Vec::with_capacity(sectors.len()));
     for number in 0..(sectors.len() / 512) as u128 {
         let mut first = number.to_le_bytes();
         tweak_key.encrypt(&mut first)?;
+        // Each block's tweak is the previous tweak times 2 in GF(2^128), whose reduction polynomial is 0x87.
         let double = |tweak: &u128| Some((tweak << 1) ^ ((tweak >> 127) * 0x87));
         let tweaks = std::iter::successors(Some(u128::from_le_bytes(first)), double);
         mask.extend(tweaks.take(512 / 16).flat_map(u128::to_le_bytes));

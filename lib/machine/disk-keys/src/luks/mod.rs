@@ -44,7 +44,7 @@ const UUID: usize = 168;
 const OFFSET: usize = 256;
 const CHECKSUM: usize = 448;
 
-/// A slot spreads the key over this many times its size, so that erasing any part destroys it.
+/// A slot spreads the key over this many key-sized stripes, so that erasing any stripe destroys the key.
 const STRIPES: usize = 4000;
 const SLOT_BYTES: usize = (STRIPES * KEY_BYTES).next_multiple_of(4096);
 /// The fewest iterations that cryptsetup accepts. A random secret needs no more.
@@ -61,7 +61,7 @@ pub type VolumeKey = Secret;
 pub struct Slot {
     pub secret: Secret,
     /// The LUKS2 token: a JSON object with a `type`, which says how to recover the secret, such as from a TPM. A
-    /// passphrase has none.
+    /// passphrase has no token.
     pub token: Option<Value>,
 }
 
@@ -84,6 +84,7 @@ pub fn new_key() -> io::Result<VolumeKey> {
 pub fn mapping(device: &str, device_bytes: u64, key: &VolumeKey) -> (u64, Zeroizing<String>) {
     // Both strings are allocated at their final size. Growing one would leave a copy of the key in freed memory.
     let hex = Zeroizing::new(hex::encode(&**key));
+    // After cipher and key come the IV offset (0), the device, the data offset and the number of options (1).
     let location = format!("0 {device} {} 1 sector_size:{SECTOR_BYTES}", LUKS_HEADER_BYTES / 512);
     (device_bytes.saturating_sub(LUKS_HEADER_BYTES) / 512, Zeroizing::new([CIPHER, &hex, &location].join(" ")))
 }
@@ -186,7 +187,8 @@ impl Header {
         Ok(())
     }
 
-    /// Returns a string that identifies the volume: the digest of its key. A header for another key cannot have it.
+    /// Returns a string that identifies the volume: the digest of its key. A header for another key cannot have the
+    /// same digest.
     pub fn identity(&self) -> String {
         self.json["digests"]["0"].to_string()
     }
@@ -239,7 +241,7 @@ fn sequence(binary: &[u8]) -> u64 {
     binary[SEQUENCE..].first_chunk().copied().map_or(0, u64::from_be_bytes)
 }
 
-/// Hashes a copy of the metadata, with zeroes in place of its checksum.
+/// Hashes a copy of the metadata, with zeroes in place of its 64-byte checksum field.
 fn checksum(copy: &[u8]) -> [u8; 32] {
     let hash = Sha256::new().chain_update(&copy[..CHECKSUM]).chain_update([0; 64]);
     hash.chain_update(&copy[CHECKSUM + 64..]).finalize().into()

@@ -1,4 +1,4 @@
-//! Headers in files, checked with cryptsetup.
+//! Tests of LUKS2 headers in temporary files, including their compatibility with cryptsetup.
 
 use super::*;
 use crate::testing::{Trace, shell};
@@ -22,6 +22,7 @@ fn read(device: &File) -> io::Result<Header> {
 #[test]
 fn each_secret_opens_only_its_own_slot() {
     let header = read(&formatted()).unwrap();
+    // Columns: the token type (`None` for passphrase slots), the secret, and whether the volume opens.
     for (kind, secret, opens) in [
         (Some("test"), "random", true),
         (None, "passphrase", true),
@@ -75,6 +76,7 @@ fn no_key_stays_in_memory() {
         let slots = [Slot { secret: Secret::random(32).unwrap(), token: Some(json!({"type": "test"})) }];
         format(device.try_clone().unwrap(), "STATE", &new_key().unwrap(), &slots).unwrap();
         let key = read(&device).unwrap().open(Some("test"), &slots[0].secret).unwrap();
+        // Search for both halves of the volume key, the slot's secret, and the key in hexadecimal.
         [&key[..], &key[32..], &slots[0].secret[..], &mapping("/dev/vda2", 0, &key).1.as_bytes()[32..]].map(Trace::of)
     });
     assert_eq!(traces.map(|trace| trace.is_in_memory()), [false; 4]);

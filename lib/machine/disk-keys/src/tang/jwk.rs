@@ -18,6 +18,7 @@ pub(super) fn parse(jwk: &Value) -> Option<PublicKey> {
         let bytes = decode(&jwk[name])?;
         Some([vec![0; COORDINATE_BYTES.checked_sub(bytes.len())?], bytes].concat())
     };
+    // In SEC 1, the byte 4 marks an uncompressed point. The coordinates are padded with leading zeros.
     let uncompressed = [vec![4], coordinate("x")?, coordinate("y")?].concat();
     PublicKey::from_sec1_bytes(&uncompressed).ok()
 }
@@ -28,14 +29,16 @@ pub(super) fn of(key: &PublicKey) -> Value {
     json!({"alg": "ECMR", "crv": "P-521", "kty": "EC", "x": x, "y": y})
 }
 
-/// Returns the name of a key according to RFC 7638.
+/// Returns the key's SHA-256 thumbprint (RFC 7638), by which Tang identifies it.
 pub(super) fn thumbprint(key: &PublicKey) -> String {
     let [x, y] = coordinates(key);
     URL_SAFE_NO_PAD.encode(Sha256::digest(format!(r#"{{"crv":"P-521","kty":"EC","x":"{x}","y":"{y}"}}"#)))
 }
 
 fn coordinates(key: &PublicKey) -> [String; 2] {
-    let point = key.to_sec1_point(false);
+    let compress = false;
+    let point = key.to_sec1_point(compress);
+    // Skip the byte that marks the point as uncompressed.
     let (x, y) = point.as_bytes()[1..].split_at(COORDINATE_BYTES);
     [x, y].map(|bytes| URL_SAFE_NO_PAD.encode(bytes))
 }

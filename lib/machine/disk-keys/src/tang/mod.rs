@@ -53,7 +53,7 @@ pub struct Recovery {
 }
 
 impl Recovery {
-    /// Blinds the token's key with a new one.
+    /// Blinds the token's client key by adding a new random key to it.
     ///
     /// # Errors
     /// The token is damaged.
@@ -71,7 +71,7 @@ impl Recovery {
     /// unlocks nothing.
     ///
     /// # Errors
-    /// The answer is no point of the curve.
+    /// The answer is not a point on the curve.
     pub fn finish(self, answer: &Value) -> Result<Secret, Error> {
         let answer = jwk::parse(answer).ok_or(Error::Key)?;
         Ok(secret(answer.to_projective() - shared_point(&self.blinding, &self.server)))
@@ -84,12 +84,13 @@ fn exchange_key(advertisement: &Value, thumbprint: &str) -> Option<PublicKey> {
     let set: Value = serde_json::from_slice(&decode(&advertisement["payload"])?).ok()?;
     let keys = set["keys"].as_array()?;
     let signer = keys.iter().filter_map(jwk::parse).find(|key| jwk::thumbprint(key) == thumbprint)?;
-    let signer = UnparsedPublicKey::new(&ECDSA_P521_SHA512_FIXED, signer.to_sec1_point(false));
+    let compress = false;
+    let signer = UnparsedPublicKey::new(&ECDSA_P521_SHA512_FIXED, signer.to_sec1_point(compress));
     let is_valid = |entry: &Value| {
         let message = format!("{}.{payload}", entry["protected"].as_str().unwrap_or_default());
         decode(&entry["signature"]).is_some_and(|signature| signer.verify(message.as_bytes(), &signature).is_ok())
     };
-    // A single signature is not in a list.
+    // A JWS with a single signature may have it at the top level instead of in `signatures`.
     let mut signatures = advertisement["signatures"].as_array().into_iter().flatten().chain([advertisement]);
     if !signatures.any(is_valid) {
         return None;
@@ -97,9 +98,10 @@ fn exchange_key(advertisement: &Value, thumbprint: &str) -> Option<PublicKey> {
     keys.iter().filter(|key| key["alg"] == "ECMR").find_map(jwk::parse)
 }
 
-/// Draws a key of 521 bits. Fewer than one in 2²⁵⁶ are outside the group's order, and refused.
+/// Generates a random private key. It fails if the number exceeds the group's order, with a chance below 1 in 2²⁵⁶.
 fn generate() -> Result<SecretKey, Error> {
     let mut bytes = Secret::random(jwk::COORDINATE_BYTES)?;
+    // 66 bytes have 528 bits. Clear the top 7 to leave 521.
     bytes[0] &= 1;
     SecretKey::from_slice(&bytes).map_err(|_| Error::Key)
 }

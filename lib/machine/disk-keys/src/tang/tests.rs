@@ -1,4 +1,4 @@
-//! The exchange with tangd, checked with jose.
+//! Tests of the key exchange against the real Tang server, `tangd`. The tool `jose` computes the expected values.
 
 use std::fs;
 
@@ -48,11 +48,12 @@ fn an_advertisement_needs_the_signature_of_the_pinned_key() {
     let mut advertisement = server.ask("GET", "/adv", "");
     assert_eq!(jwk::thumbprint(&exchange_key(&advertisement, &signing).unwrap()), exchange);
     assert_eq!(exchange_key(&advertisement, &exchange), None);
+    // Replacing the signed header with `{}` (in base64) invalidates the signature.
     advertisement["protected"] = "e30".into();
     assert_eq!(exchange_key(&advertisement, &signing), None);
 }
 
-/// Disks depend on this definition, whichever version has bound them.
+/// The derivation of the secret must never change, because disks that earlier releases have encrypted depend on it.
 #[test]
 #[ignore = "needs Tang and jose"]
 fn the_secret_is_the_x_of_ecdh_between_the_keys_of_the_token() {
@@ -75,6 +76,7 @@ fn requests_are_blinded_and_answers_must_lie_on_the_curve() {
     let [first, second] = [(); 2].map(|()| Recovery::new(&token).unwrap());
     assert_ne!(first.request, second.request);
     let mut answer = second.request;
+    // With the y of another key, the point is no longer on the curve.
     answer["y"] = token["client"]["y"].clone();
     assert!(matches!(first.finish(&answer), Err(Error::Key)));
 }

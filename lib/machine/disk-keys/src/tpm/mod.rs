@@ -2,8 +2,9 @@
 //!
 //! The TPM releases the secret only while two of its platform configuration registers (PCRs) have the values that they
 //! had at sealing. PCR 7 records the state of Secure Boot and the key that signed the image, so it survives upgrades.
-//! PCR 15 must still be zero, and [`Tpm::lock`] extends it before a machine acts on any configuration. Otherwise a
-//! thief could boot the owner's image with another disk, and unseal the secret from a pod.
+//! PCR 15 must still be zero, and [`Tpm::lock`] changes (extends) PCR 15 before a machine acts on any configuration.
+//! Otherwise a thief could boot the owner's image with the thief's own disk and configuration, and unseal the secret
+//! from a pod.
 
 mod session;
 #[cfg(test)]
@@ -25,15 +26,17 @@ use wire::{
 pub const TOKEN: &str = "corten-tpm2";
 
 const LOCK_PCR: Handle = [0, 0, 0, 15];
-/// TPM_RC_HASH, without the bits that name the parameter.
+/// Removes the bits of a response code that say which handle, session or parameter is at fault.
+const ERROR_MASK: u32 = 0xBF;
+/// The response code TPM_RC_HASH, after applying [`ERROR_MASK`].
 const UNKNOWN_HASH: u32 = 0x83;
 /// A list with one selection: the SHA-256 bank, and three bytes with the bits of PCRs 7 and 15.
 const PCRS: &[u8] = &[0, 0, 0, 1, 0, 0x0B, 3, 0x80, 0x80, 0];
-/// The last parameters of both creating commands: no outside information, and no PCRs to record.
+/// The last parameters of TPM2_Create and TPM2_CreatePrimary: no outside information, and no PCRs to record.
 const NO_CREATION_DATA: &[u8] = &[0; 6];
 
-/// The usual template of a storage primary key, from which a TPM derives the same key until it is cleared. It lacks
-/// its last field, the public point.
+/// The usual template of a storage primary key, from which a TPM derives the same key until it is cleared. This
+/// constant omits the last field, the public point.
 const STORAGE_KEY: &[&[u8]] = &[
     &[0, 0x23], // ECC
     SHA256,
@@ -68,8 +71,8 @@ pub enum Error {
 
 /// Explains the response codes that an owner can expect to see.
 fn hint(code: u32) -> &'static str {
-    // The other bits say which handle, session or parameter is at fault.
-    match code & 0xBF {
+    // The codes are TPM_RC_POLICY_FAIL, TPM_RC_INTEGRITY, and TPM_RC_AUTH_FAIL or TPM_RC_BAD_AUTH.
+    match code & ERROR_MASK {
         0x9D => ": the state or the keys of Secure Boot have changed",
         0x9F => ": it has been cleared or replaced",
         0x8E | 0xA2 => ": it has an owner password; clear it in the firmware",
@@ -86,7 +89,7 @@ pub fn secret_for(volume_key: &Secret) -> Secret {
 /// A key or a sealed secret that the TPM has loaded.
 struct Object {
     handle: Handle,
-    /// The hash of its public area, which stands for the handle in an HMAC.
+    /// The hash of the object's public area. HMACs cover this name instead of the handle.
     name: Vec<u8>,
 }
 
@@ -97,7 +100,8 @@ struct StorageKey {
     y: Vec<u8>,
 }
 
-/// A connection through the kernel's resource manager, which forgets its objects and sessions when it is closed.
+/// A connection through the kernel's resource manager, which frees all objects and sessions when the connection is
+/// closed.
 pub struct Tpm<T>(pub T);
 
 impl<T: Read + Write> Tpm<T> {
@@ -107,11 +111,13 @@ impl<T: Read + Write> Tpm<T> {
     /// # Errors
     /// The TPM is locked, lacks a SHA-256 bank or has an owner password.
     pub fn seal(mut self, secret: &[u8]) -> Result<Vec<u8>, Error> {
-        // A policy silently leaves out the PCRs of a missing bank.
+        // A policy would silently omit the PCRs of a missing bank, so check that the TPM echoes the selection, which
+        // follows a 4-byte counter.
         let read = self.call(PCR_READ, &[], None, &[PCRS])?;
         if read.get(4..4 + PCRS.len()) != Some(PCRS) {
             return Err(Error::NoBank);
         }
+        // The response ends with the value of PCR 15.
         if !read.ends_with(&[0; 32]) {
             return Err(Error::Locked);
         }
@@ -131,7 +137,7 @@ impl<T: Read + Write> Tpm<T> {
     /// Recovers the secret from the result of [`Tpm::seal`].
     ///
     /// # Errors
-    /// It is another TPM, the PCRs have changed, or the response is not authentic.
+    /// Another TPM sealed the blob, the PCRs have changed, or the response is not authentic.
     pub fn unseal(mut self, blob: &[u8]) -> Result<Secret, Error> {
         let parent = self.storage_key()?;
         let session = self.policy_session(&parent)?;
@@ -146,22 +152,25 @@ impl<T: Read + Write> Tpm<T> {
     /// # Errors
     /// The TPM may still unseal.
     pub fn lock(mut self) -> Result<(), Error> {
+        // A list with one SHA-256 digest. Any value will do, since the PCR only has to change.
         let one_digest = [&1u32.to_be_bytes(), SHA256, &[0xFF; 32]];
         match self.call(PCR_EXTEND, &[LOCK_PCR], Some(PASSWORD), &one_digest) {
             // A TPM without SHA-256 has sealed nothing.
-            Err(Error::Refused(_, code)) if code & 0xBF == UNKNOWN_HASH => Ok(()),
+            Err(Error::Refused(_, code)) if code & ERROR_MASK == UNKNOWN_HASH => Ok(()),
             outcome => outcome.map(drop),
         }
     }
 
     fn storage_key(&mut self) -> Result<StorageKey, Error> {
         let template = STORAGE_KEY.concat();
+        // The sensitive part (no password and no data), the template with an empty point, and the creation data.
         let parameters: [&[u8]; 3] = [&sized(&[EMPTY, EMPTY]), &sized(&[&template, EMPTY, EMPTY]), NO_CREATION_DATA];
         let created = self.call(CREATE_PRIMARY, &[OWNER], Some(PASSWORD), &parameters)?;
         let mut created = Reader(&created);
         let handle = created.array()?;
         let mut public = Reader(created.parameters()?.sized()?);
         let name = [SHA256, &Sha256::digest(public.0)[..]].concat();
+        // The public area repeats the template, followed by the point.
         public.take(template.len())?;
         Ok(StorageKey { object: Object { handle, name }, x: public.sized()?.to_vec(), y: public.sized()?.to_vec() })
     }

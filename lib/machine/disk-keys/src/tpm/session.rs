@@ -2,7 +2,7 @@
 //! and Acknowledgments", "Session-based encryption" and the annex on ECC).
 //!
 //! The salt comes from ECDH with the storage key, so a listener on the bus cannot derive the session's key. No object
-//! here has a password, which would otherwise be appended to that key.
+//! here has a password, so the session key is used alone, without an appended password.
 
 use std::io::{Read, Write};
 
@@ -30,8 +30,9 @@ pub(super) enum Kind {
     Policy = 1,
 }
 
-/// Bits of TPMA_SESSION: the first parameter of the command, or of the response, is encrypted.
+/// The session attribute (TPMA_SESSION) that tells the TPM to decrypt the first parameter of the command.
 const DECRYPT: u8 = 0x20;
+/// The session attribute that tells the TPM to encrypt the first parameter of the response.
 const ENCRYPT: u8 = 0x40;
 
 pub(super) struct Session {
@@ -73,7 +74,7 @@ impl<T: Read + Write> Tpm<T> {
         Ok(self.call_in_session(command, object, &session, DECRYPT, &[&sized(&[&secret]), rest].concat())?.0)
     }
 
-    /// Sends a command without parameters, and returns the first one of the response.
+    /// Sends a command without parameters, and returns the decrypted first parameter of the response.
     pub(super) fn receive_secret(
         &mut self,
         command: Command,
@@ -87,7 +88,8 @@ impl<T: Read + Write> Tpm<T> {
         Ok(secret)
     }
 
-    /// Returns the parameters and the nonce of a response whose HMAC is right. The TPM then ends the session.
+    /// Sends a command, verifies the HMAC of the response, and returns the response's parameters and nonce. The TPM
+    /// then ends the session.
     fn call_in_session(
         &mut self,
         command: Command,
@@ -97,9 +99,11 @@ impl<T: Read + Write> Tpm<T> {
         parameters: &[u8],
     ) -> Result<(Vec<u8>, Vec<u8>), Error> {
         let key = hmac::Key::new(hmac::HMAC_SHA256, &session.key);
-        let code = command.1.to_be_bytes();
-        let cp_hash = Sha256::digest([&code[..], &object.name, parameters].concat());
-        let tag = hmac::sign(&key, &[&cp_hash[..], &session.nonce_caller, &session.nonce_tpm, &[attributes]].concat());
+        let (_, code) = command;
+        let code = code.to_be_bytes();
+        let command_hash = Sha256::digest([&code[..], &object.name, parameters].concat());
+        let tag =
+            hmac::sign(&key, &[&command_hash[..], &session.nonce_caller, &session.nonce_tpm, &[attributes]].concat());
         let authorization =
             [&session.handle[..], &sized(&[&session.nonce_caller]), &[attributes], &sized(&[tag.as_ref()])].concat();
         let response = self.call(command, &[object.handle], Some(&authorization), &[parameters])?;
@@ -107,8 +111,9 @@ impl<T: Read + Write> Tpm<T> {
         let mut response = Reader(&response);
         let parameters = response.parameters()?.0;
         let nonce_tpm = response.sized()?;
-        let rp_hash = Sha256::digest([&[0; 4][..], &code, parameters].concat());
-        let signed = [&rp_hash[..], nonce_tpm, &session.nonce_caller, response.take(1)?].concat();
+        // The four zero bytes are the response code for success. `take(1)` below reads the session attributes.
+        let response_hash = Sha256::digest([&[0; 4][..], &code, parameters].concat());
+        let signed = [&response_hash[..], nonce_tpm, &session.nonce_caller, response.take(1)?].concat();
         hmac::verify(&key, &signed, response.sized()?).map_err(|_| Error::Altered)?;
         Ok((parameters.to_vec(), nonce_tpm.to_vec()))
     }
@@ -123,14 +128,15 @@ impl Session {
     }
 }
 
-/// Returns a new salt, and the point from which the TPM derives the same (TPM2B_ENCRYPTED_SECRET).
+/// Returns a new salt, and the point from which the TPM derives the same salt (TPM2B_ENCRYPTED_SECRET).
 fn salt(parent: &StorageKey) -> Result<(Secret, Vec<u8>), Unspecified> {
     let private = PrivateKey::generate(&ECDH_P256)?;
     let public = private.compute_public_key()?;
+    // An uncompressed point (SEC 1) is the byte 4, followed by x and y.
     let (x, y) = public.as_ref()[1..].split_at(BYTES);
     let padded = |number: &[u8]| [&[0; BYTES][number.len().min(BYTES)..], number].concat();
     let theirs = UnparsedPublicKey::new(&ECDH_P256, [vec![4], padded(&parent.x), padded(&parent.y)].concat());
-    // KDFe is the one-step function of NIST SP 800-56C.
+    // The TPM's KDFe is the one-step function of NIST SP 800-56C.
     let algorithm = kdf::get_sskdf_digest_algorithm(SskdfDigestAlgorithmId::Sha256).ok_or(Unspecified)?;
     let info = [&b"SECRET\0"[..], x, &parent.x].concat();
     let mut salt = Secret::zeroed(BYTES);

@@ -1,4 +1,4 @@
-//! Sealing in swtpm, checked with tpm2-tools.
+//! Tests of sealing against the TPM emulator swtpm, including compatibility with tpm2-tools.
 
 use std::fs;
 use std::os::unix::net::UnixStream;
@@ -8,7 +8,7 @@ use crate::testing::{Trace, shell};
 
 struct Swtpm {
     folder: tempfile::TempDir,
-    /// Our commands and their responses, in turn.
+    /// Our commands and their responses, alternating.
     traffic: Vec<Vec<u8>>,
 }
 
@@ -21,7 +21,8 @@ impl Swtpm {
         Swtpm { folder, traffic: Vec::new() }
     }
 
-    /// Runs one of tpm2-tools. There is no resource manager to remove the objects of earlier connections.
+    /// Runs one of tpm2-tools. It first flushes the objects of earlier connections, because no resource manager does
+    /// that here.
     fn tool(&self, command: &str) -> Vec<u8> {
         shell(
             self.folder.path(),
@@ -46,17 +47,19 @@ impl Drop for Swtpm {
 struct Bus<'a> {
     stream: UnixStream,
     traffic: &'a mut Vec<Vec<u8>>,
-    /// Flips a bit of the unsealed secret.
+    /// If true, a bit of the secret is flipped in the response to Unseal.
     is_noisy: bool,
 }
 
 fn is_command(message: &[u8], (_, code): wire::Command) -> bool {
+    // The command code follows a tag of 2 bytes and a size of 4.
     message[6..10] == code.to_be_bytes()
 }
 
 impl Read for Bus<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = self.stream.read(buffer)?;
+        // The secret follows the header (10 bytes), the size of the parameters (4) and its own size (2).
         buffer[16] ^= u8::from(self.is_noisy && is_command(self.traffic.last().unwrap(), UNSEAL));
         self.traffic.push(buffer[..length].to_vec());
         Ok(length)
@@ -87,12 +90,13 @@ fn the_secret_is_neither_on_the_bus_nor_left_in_memory() {
     assert!(blob.is_in(&tpm.traffic.concat()));
     assert!(!secret.is_in(&tpm.traffic.concat()));
     assert!(!secret.is_in_memory());
-    // Without a salt, the key of a session would follow from the nonces on the bus.
+    // Without a salt, a session's key could be derived from the nonces on the bus. Bytes 10 to 14 are the handle of the
+    // salting key, which all three sessions (two to seal, one to unseal) must have.
     let starts = tpm.traffic.iter().filter(|message| is_command(message, wire::START_AUTH_SESSION));
     assert_eq!(starts.map(|start| start[10..14] != wire::NO_HANDLE).collect::<Vec<_>>(), [true; 3]);
 }
 
-/// Disks depend on these templates and this policy, whichever version has sealed them, and in whichever session.
+/// The key templates and the policy must never change, because disks that earlier releases have sealed depend on them.
 #[test]
 #[ignore = "needs swtpm and tpm2-tools"]
 fn tpm2_tools_unseal_our_blob_and_seal_one_that_we_unseal() {
@@ -100,6 +104,7 @@ fn tpm2_tools_unseal_our_blob_and_seal_one_that_we_unseal() {
     let folder = tpm.folder.path().to_owned();
     tpm.tool(&format!("pcrextend 7:sha256={}", "7".repeat(64)));
     let ours = tpm.connect().seal(b"ours").unwrap();
+    // The blob is two sized buffers, each of which starts with a length of 2 bytes.
     let (private, public) = ours.split_at(2 + Reader(&ours).sized().unwrap().len());
     for (name, bytes) in [("private", private), ("public", public), ("secret", &b"theirs"[..])] {
         fs::write(folder.join(name), bytes).unwrap();
@@ -127,6 +132,7 @@ fn noise_the_lock_and_another_tpm_yield_no_secret() {
     };
     refuses(Tpm(Bus { is_noisy: true, ..tpm.connect().0 }), "altered");
     tpm.connect().lock().unwrap();
+    // 0x99d is TPM_RC_POLICY_FAIL.
     refuses(tpm.connect(), "Unseal with code 0x99d");
     refuses(Swtpm::start().connect(), "cleared or replaced");
 }
@@ -153,7 +159,10 @@ impl Write for Answering {
 #[test]
 fn sealing_needs_both_pcrs_and_an_untouched_lock() {
     let response = |code: u32, rest: &[&[u8]]| [&[0; 6][..], &code.to_be_bytes(), &rest.concat()].concat();
+    // Like `PCRS`, but with no PCR selected.
     let no_pcrs = [0, 0, 0, 1, 0, 0x0B, 3, 0, 0, 0];
+    // The responses to PCR_Read, in order: no PCR values, nonzero PCR values, TPM_RC_POLICY_FAIL, TPM_RC_INTEGRITY, and
+    // an incomplete header.
     for (response, reason) in [
         (response(0, &[&[0; 4], &no_pcrs, &[0; 4]]), "no SHA-256 bank"),
         (response(0, &[&[0; 4], PCRS, &[1; 72]]), "extended already"),
@@ -168,6 +177,7 @@ fn sealing_needs_both_pcrs_and_an_untouched_lock() {
 
 #[test]
 fn only_a_tpm_without_sha256_may_stay_unlocked() {
+    // The codes are success, TPM_RC_HASH, TPM_RC_FAILURE and TPM_RC_LOCALITY.
     for (code, is_safe) in [(0_u32, true), (0x1C3, true), (0x101, false), (0x907, false)] {
         assert_eq!(Tpm(Answering([&[0; 6][..], &code.to_be_bytes()].concat())).lock().is_ok(), is_safe, "{code:#x}");
     }
@@ -192,7 +202,8 @@ impl Write for Replay<'_> {
     }
 }
 
-/// Recorded responses are parsed up to the last check, that of the HMAC, which belongs to another session.
+/// Replayed responses pass every step except the final HMAC check, because they were recorded in another session.
+/// `Error::Altered` therefore means that an input was parsed completely.
 #[test]
 #[ignore = "needs swtpm and tpm2-tools"]
 fn fuzz_tpm_responses() {

@@ -5,6 +5,12 @@ use std::io::{Read, Write};
 
 use super::{Error, Tpm};
 
+/// The header of a command or response: a tag (2 bytes), the total size (4), and the command or response code (4).
+const HEADER_BYTES: usize = 10;
+/// The tags of a command without and with an authorization.
+const TAG_NO_SESSIONS: u16 = 0x8001;
+const TAG_SESSIONS: u16 = 0x8002;
+
 /// The name and code of a command.
 pub(super) type Command = (&'static str, u32);
 pub(super) const CREATE_PRIMARY: Command = ("CreatePrimary", 0x131);
@@ -24,6 +30,7 @@ pub(super) const NO_HANDLE: Handle = [0x40, 0, 0, 7];
 /// The authorization with an empty password: TPM_RS_PW, no nonce, no attributes and no HMAC.
 pub(super) const PASSWORD: &[u8] = &[0x40, 0, 0, 9, 0, 0, 0, 0, 0];
 
+// Algorithm identifiers (TPM_ALG_ID). `AES_128_CFB` consists of the algorithm, the key's bits and the mode.
 pub(super) const SHA256: &[u8] = &[0, 0x0B];
 pub(super) const NO_ALGORITHM: &[u8] = &[0, 0x10];
 pub(super) const AES_128_CFB: &[u8] = &[0, 0x06, 0, 0x80, 0, 0x43];
@@ -40,13 +47,14 @@ impl<T: Read + Write> Tpm<T> {
         parameters: &[&[u8]],
     ) -> Result<Vec<u8>, Error> {
         let authorization = authorization.map(|area| [&(area.len() as u32).to_be_bytes()[..], area].concat());
-        let tag: u16 = if authorization.is_some() { 0x8002 } else { 0x8001 };
+        let tag = if authorization.is_some() { TAG_SESSIONS } else { TAG_NO_SESSIONS };
         let body = [handles.concat(), authorization.unwrap_or_default(), parameters.concat()].concat();
-        let size = 10 + body.len() as u32;
+        let size = (HEADER_BYTES + body.len()) as u32;
         self.0.write_all(&[&tag.to_be_bytes()[..], &size.to_be_bytes(), &code.to_be_bytes(), &body].concat())?;
         let mut response = [0; 4096];
         let length = self.0.read(&mut response)?;
-        match response[..length].split_first_chunk::<10>().ok_or(Error::Truncated)? {
+        // The header ends with the response code, which is zero for success.
+        match response[..length].split_first_chunk::<HEADER_BYTES>().ok_or(Error::Truncated)? {
             ([.., 0, 0, 0, 0], rest) => Ok(rest.to_vec()),
             ([.., a, b, c, d], _) => Err(Error::Refused(name, u32::from_be_bytes([*a, *b, *c, *d]))),
         }
