@@ -10,14 +10,15 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-/// [`Clients`] as JSON. The server follows its changes. Without the file it answers nobody, but keeps listening.
+/// [`Clients`] as JSON. The server reloads the file when it changes. Without the file, the server answers nobody, but
+/// keeps listening.
 pub const CLIENTS_FILE: &str = "/run/corten/netboot-clients.json";
-/// [`Status`] as JSON, replaced as a whole at most once a second. It outlasts a restart of the server.
+/// [`Status`] as JSON, replaced as a whole at most once a second. The file survives a restart of the server.
 pub const STATUS_FILE: &str = "/run/corten/netboot-status.json";
 
 pub const DHCP_PORT: u16 = 67;
 pub const TFTP_PORT: u16 = 69;
-/// Where PXE firmware asks the boot server, once it has an address.
+/// The port on which PXE firmware contacts the boot server after getting an IP address.
 pub const PXE_PORT: u16 = 4011;
 pub const HTTP_PORT: u16 = 10269;
 
@@ -41,9 +42,9 @@ pub struct Clients {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Status {
-    /// The clients by MAC address: all whose firmware asked for a boot server, and those in [`Clients::boot`] that
-    /// requested an IP address. Anybody on the network can forge an entry. When the table is full, the oldest entries
-    /// of unlisted machines are evicted first.
+    /// The clients by MAC address: every machine whose firmware asked for a boot server, and every machine in
+    /// [`Clients::boot`] that requested an IP address. Anybody on the network can forge an entry. When the table is
+    /// full, the oldest entries of unlisted machines are evicted first.
     pub clients: BTreeMap<String, Client>,
     /// An error that keeps the server from serving any client.
     pub error: Option<String>,
@@ -59,9 +60,9 @@ pub struct Client {
     pub progress: Progress,
     /// When the client last sent a request, as Unix time in seconds.
     pub time: u64,
-    /// Why its last attempt failed.
+    /// Why the client's last boot attempt failed.
     pub error: Option<String>,
-    /// The address that it last requested from the site's DHCP server, as firmware or as the booted system.
+    /// The address that the client last requested from the site's DHCP server, as firmware or as the booted system.
     pub address: Option<Ipv4Addr>,
 }
 
