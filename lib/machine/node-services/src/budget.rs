@@ -5,7 +5,8 @@
 
 /// The label of a Namespace whose value multiplies its budgets.
 pub const LABEL: &str = "corten.dev/budget-factor";
-/// Events are refused while the store uses this share of its quota, so that they cannot stop all other writes.
+/// New Events are refused while the store (Corten's replacement for etcd) uses at least this percentage of its quota,
+/// so that Events cannot fill the store and block all other writes.
 pub const STORE_PERCENT_FOR_EVENTS: i64 = 70;
 /// The reason of Events about objects that a service ignores because their namespace is over its budget.
 pub const REASON: &str = "OverBudget";

@@ -1,8 +1,9 @@
 //! The table of the services that run on a node.
 //!
-//! init supervises its rows, the image links their programs, machined issues their certificates and writes their
-//! arguments, and the API server grants their permissions. Must never do I/O or depend on a serialization framework or
-//! an async runtime, because PID 1 links it. Start reading at `table.rs`.
+//! Four consumers read the table: init (PID 1) supervises the services, the image build links their programs,
+//! `machined` (the node's management daemon) issues their certificates and writes their arguments, and the API server
+//! grants their permissions. This crate must never do I/O or depend on a serialization framework or an async runtime,
+//! because PID 1 links it. Start reading at `table.rs`.
 
 pub mod budget;
 mod ports;
@@ -21,7 +22,8 @@ pub use table::{GATEWAY_READS, POD_NETWORK_ANNOTATION, PROXY_SYNCED, SERVICES, W
 /// A service that PID 1 supervises.
 #[derive(Debug)]
 pub struct Spec {
-    /// Also names its program in /usr/bin, its cgroup under /system, its log file and its argument file.
+    /// The service's name, which is also the name of its program in /usr/bin, its cgroup under /system, its log file
+    /// and its argument file.
     pub name: &'static str,
     /// True if the program is an applet: a link to the multi-call binary, which calls `run` in the crate of the same
     /// name. False if the program comes from a package.
@@ -38,17 +40,18 @@ pub struct Spec {
     pub open_files: Option<Scale>,
     /// The default quota for the service's data in bytes, scaled by the machine's memory.
     pub quota: Option<Scale>,
-    /// Its cgroup's `cpu.weight`, which counts only on a busy machine.
+    /// The `cpu.weight` of the service's cgroup, which matters only when the CPUs are contended.
     pub cpu_weight: u16,
-    /// Runs an applet without the allocator's per-thread caches, which saves half a megabyte and costs speed.
+    /// If true, an applet runs without the allocator's per-thread caches, which saves half a megabyte but is slower.
     pub is_mostly_idle: bool,
     /// The lowest of init's targets (maintenance, worker, control plane) in which the service runs.
     pub target: Target,
-    /// The setting that decides whether it runs at all. machined switches it on by writing its argument file.
+    /// The setting that decides whether the service runs at all. machined enables the service by writing its argument
+    /// file.
     pub switch: Option<Switch>,
-    /// Services that start before it and stop after it. Every service must still tolerate unavailable peers.
+    /// Services that start before this service and stop after it. Every service must still tolerate unavailable peers.
     pub after: &'static [&'static str],
-    /// Services that stop before it, without any effect on the start order.
+    /// Services that stop before this service, without any effect on the start order.
     pub outlives: &'static [&'static str],
     /// Time from SIGTERM to SIGKILL. A service that needs longer sends [`init_api::Request::ServiceGrace`].
     pub grace_ms: u64,
@@ -57,9 +60,9 @@ pub struct Spec {
     pub memory_percent: Option<u8>,
     /// From -999, almost never killed, to 0 for a normal process (proc(5)).
     pub oom_score_adj: i32,
-    /// The client identity that is issued on every node, to workers when they join.
+    /// The client identity that is issued on every node. Workers receive it when they join the cluster.
     pub node_client: Option<NodeClient>,
-    /// Issues `/etc/kubernetes/NAME.conf` for the user `system:NAME` on control-plane machines.
+    /// If true, machined issues `/etc/kubernetes/NAME.conf` for the user `system:NAME` on control-plane machines.
     pub control_plane_client: bool,
     pub args: Args,
     /// Environment variables, for settings that a packaged program has no flags for.
@@ -125,7 +128,7 @@ pub enum Switch {
     Gateway,
     Bgp,
     Netboot,
-    /// On from the moment that the layer `storage`, which has the program, is mounted.
+    /// On once the layer `storage` is mounted. A layer is an optional image with extra programs or drivers.
     StorageLayer,
     /// On while the configuration asks for it and the layer that has the program is mounted.
     VictoriaMetrics,
@@ -144,7 +147,8 @@ impl Switch {
 #[derive(Debug, Clone, Copy)]
 pub enum Privileges {
     All,
-    /// Only these, under a seccomp filter. Its children have the same limits, and cannot regain others through exec.
+    /// Only these capabilities, under a seccomp filter. Child processes have the same limits, and cannot regain other
+    /// capabilities through exec.
     Only(&'static [Capability]),
 }
 
@@ -228,8 +232,8 @@ pub enum Args {
     Computed,
 }
 
-/// One argument. Variants named after a setting hold a flag, which machined renders as `FLAG=VALUE`, with
-/// commas between the values of two address families.
+/// One argument. Variants that are named after a setting hold the name of a flag, which machined renders as
+/// `FLAG=VALUE`. In a dual-stack cluster, the IPv4 and IPv6 values are separated by a comma.
 #[derive(Debug, Clone, Copy)]
 pub enum Arg {
     Literal(&'static str),
@@ -242,7 +246,7 @@ pub enum Arg {
     DnsServiceIp(&'static str),
 }
 
-/// Returns the row of the service with this name.
+/// Returns the index of the service with this name.
 pub fn position(specs: &[Spec], name: &str) -> Option<usize> {
     specs.iter().position(|spec| spec.name == name)
 }

@@ -1,4 +1,4 @@
-//! The ports that a machine needs to be managed and to stay in its cluster.
+//! The ports without which a machine cannot be managed or cannot stay in its cluster.
 //!
 //! No Service or hostPort may take them over. kube-proxy and the CNI plugin enforce that on the nodes, and the
 //! admission plugin MachinePorts tells the user why an object is rejected.

@@ -1,8 +1,8 @@
 //! One row per service. Fields that a row leaves out have the defaults of [`Spec::new`].
 //!
-//! On shutdown the API server outlives the kubelet, which still has to report the final status of its pods. So do
-//! the services that pods need while they stop. A kubelet whose pods need more than its grace period asks init for an
-//! extension.
+//! On shutdown the API server outlives the kubelet, which still has to report the final status of its pods. The
+//! services that terminating pods need also outlive the kubelet. A kubelet whose pods need more than its grace period
+//! asks init for an extension.
 
 use init_api::Target;
 
@@ -24,7 +24,8 @@ const fn control_plane(name: &'static str) -> Spec {
     }
 }
 
-/// The memory limit of a service that grows with the cluster. The remainder keeps the machine manageable.
+/// The memory limit of a service that grows with the cluster. The remaining 10 % of the memory keep the machine
+/// manageable.
 const CLUSTER_SIZED: Option<u8> = Some(90);
 
 /// The capabilities of machined. Here and in the following lists, each comment says what the capabilities are for.
@@ -35,7 +36,7 @@ const MACHINED: &[Capability] = &[
     Capability::DacReadSearch,
     Capability::Fowner,
     Capability::Fsetid,
-    // The processes of all users: their memory and sockets, and those that the runtime leaves behind.
+    // The processes of all users: their memory and sockets, and killing processes that the runtime leaves behind.
     Capability::SysPtrace,
     Capability::Kill,
     // Links, DHCP and packet capture.
@@ -46,7 +47,7 @@ const MACHINED: &[Capability] = &[
     Capability::SysAdmin,
     Capability::Mknod,
     Capability::LinuxImmutable,
-    // `machine.kernel.modules`, and those `machine.sysctls` that ask for more.
+    // `machine.kernel.modules`, and the `machine.sysctls` that need extra capabilities.
     Capability::SysModule,
     Capability::SysRawio,
     Capability::SysResource,
@@ -128,7 +129,8 @@ pub const POD_NETWORK_ANNOTATION: &str = "corten.dev/pod-network";
 /// The groups that may change their own Node, each with the annotation to which NodeRestriction confines it.
 pub(crate) const NODE_ANNOTATIONS: &[(&str, &str)] = &[("system:pod-network", POD_NETWORK_ANNOTATION)];
 
-/// The objects from which every gateway compiles its routes. The API server has an authorizer for its Secrets.
+/// The objects from which every gateway compiles its routes. Secrets are not listed, because a separate authorizer in
+/// the API server grants access to them.
 pub const GATEWAY_READS: &[PolicyRule] = &[
     watch(CORE, &["namespaces", "services"]),
     WATCH_ENDPOINT_SLICES,
@@ -140,8 +142,8 @@ pub const GATEWAY_READS: &[PolicyRule] = &[
     ),
 ];
 
-/// The group of the identities with which machined watches for the other services of its node. The Node authorizer adds
-/// the pods and the storage of that node.
+/// The group of machined's watch proxy, which watches the API on behalf of the node's other services. The Node
+/// authorizer additionally lets it read the pods and the storage of its own node.
 pub const WATCH_PROXY: &str = "system:watch-proxy";
 const SHARED_WATCHES: &[PolicyRule] = &[
     watch(CORE, &["namespaces", "nodes", "services"]),
@@ -183,7 +185,7 @@ pub const SERVICES: &[Spec] = &[
         cache: Some(Scale { per: 1024, min: 8 << 20, max: 512 << 20 }),
         // From etcd's default to the most that it recommends.
         quota: Some(Scale { per: 8, min: 2 << 30, max: 8 << 30 }),
-        // Writing to the reserved blocks of the DATA partition when that is full.
+        // Writing to the reserved blocks of the DATA partition when the partition is full.
         privileges: Privileges::Only(&[Capability::SysResource]),
         args: Args::Computed,
         ..control_plane("store")
@@ -215,7 +217,7 @@ pub const SERVICES: &[Spec] = &[
     },
     Spec {
         is_mostly_idle: true,
-        // A late heartbeat moves a load balancer address.
+        // If its heartbeat is late, a load balancer address fails over to another node.
         cpu_weight: 400,
         privileges: Privileges::Only(&[Capability::NetRaw]),
         oom_score_adj: CONTROL_PLANE_OOM_SCORE,
@@ -228,7 +230,7 @@ pub const SERVICES: &[Spec] = &[
         }),
         control_plane_client: true,
         args: Args::Computed,
-        // On control planes it keeps running, for the Nodes.
+        // On control planes it runs even with this switch off, because it also manages the Nodes.
         switch: Some(Switch::LoadBalancer),
         ..Spec::new("metal-controller-manager")
     },
@@ -246,7 +248,7 @@ pub const SERVICES: &[Spec] = &[
     Spec {
         // New pods wait for it, and its nftables transactions hold up those of other services.
         cpu_weight: 200,
-        // The CNI plugin, which enters pods' namespaces, is a child of containerd.
+        // The CNI plugin, which enters pods' namespaces, is a child of containerd and needs none of these.
         privileges: Privileges::Only(&[Capability::NetAdmin]),
         node_client: Some(NodeClient {
             group: "system:pod-network",
@@ -315,7 +317,8 @@ pub const SERVICES: &[Spec] = &[
         connections: Some(Scale { per: 1 << 20, min: 16_384, max: 262_144 }),
         // It hands its addresses to other nodes, and then finishes its requests.
         grace_ms: 15_000,
-        // Clients make it grow, and pods do not depend on it.
+        // The OOM killer picks it before the control plane, because clients drive its memory use and pods do not need
+        // it.
         oom_score_adj: -900,
         // On workers it only forwards, with an identity that cannot write.
         node_client: Some(NodeClient { group: "system:gateway-proxy", rules: GATEWAY_READS, reads_node: false }),
@@ -408,7 +411,8 @@ pub const SERVICES: &[Spec] = &[
             // Go keeps buffers for each CPU that it uses. These two settings nearly halve the memory use.
             ("GOMAXPROCS", "1"),
             ("GOGC", "20"),
-            // The dynamic linker expands `$LIB`. The image's link to libzstd leads into the layer `storage`.
+            // The dynamic linker expands `$LIB`. The path points to this program's own layer (an optional image),
+            // because the system's link to libzstd leads into the layer `storage`, which may not be mounted.
             ("LD_LIBRARY_PATH", "/run/corten/layers/victoria-metrics/usr/$LIB"),
         ],
         switch: Some(Switch::VictoriaMetrics),

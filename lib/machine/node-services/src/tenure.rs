@@ -15,7 +15,7 @@ pub const PREFIX: &str = "node-certificates-";
 const HOLDER: &str = "corten.dev/holder";
 const REVOKED: &str = "corten.dev/revoked";
 const CUTOFF: &str = "corten.dev/cutoff";
-/// The number of revoked machines that are listed. The cutoff time covers the earlier ones.
+/// The number of revoked machines that are listed. Earlier holders stay revoked through `Tenure::cutoff`.
 const MAX_REVOKED: usize = 16;
 
 /// The record of one node name. The default value revokes nothing.
@@ -62,15 +62,15 @@ impl Tenure {
         self.revoked.iter().any(|other| other == machine)
     }
 
-    /// Returns true if a certificate is revoked. `machine` is empty for certificates from versions that did not name
-    /// it, and `issued_at` is a Unix time.
+    /// Returns true if a certificate is revoked. `machine` is empty for certificates from older releases, which carry
+    /// no fingerprint, and `issued_at` is a Unix time.
     #[must_use]
     pub fn revokes(&self, machine: &str, issued_at: i64) -> bool {
         !self.is_held_by(machine) && (self.has_revoked(machine) || issued_at <= self.cutoff)
     }
 
-    /// Makes `machine` the holder, and revokes the previous one. `since` is a Unix time before which `machine` had no
-    /// certificates.
+    /// Makes `machine` the holder, and revokes the previous holder. `since` is a Unix time before which `machine` had
+    /// no certificates.
     pub fn hand_to(&mut self, machine: &str, since: i64) {
         if !self.is_held_by(machine) {
             self.vacate(since);
@@ -103,6 +103,7 @@ mod tests {
     fn only_predecessors_are_revoked() {
         let mut tenure = Tenure::default();
         assert!(!tenure.revokes("", 1), "a cluster from before there were records");
+        // The numbers are Unix times. An empty machine stands for a certificate without a fingerprint.
         tenure.hand_to("first", 100);
         tenure.hand_to("second", 200);
         for (machine, issued_at, is_revoked, case) in [

@@ -35,6 +35,7 @@ fn a_service_with_a_switch_has_an_argument_file() {
 fn privileges_become_capability_masks() {
     assert_eq!(Privileges::All.mask(), None);
     assert_eq!(Privileges::Only(&[]).mask(), Some(0));
+    // 0x1400 has bits 10 and 12 set.
     assert_eq!(Privileges::Only(&[Capability::NetBindService, Capability::NetAdmin]).mask(), Some(0x1400));
 }
 

@@ -1,4 +1,4 @@
-//! The flags that override a service's size, and their fields under `machine.sizing`.
+//! The flags that override a service's threads, caches and limits, and their fields under `machine.sizing`.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -24,7 +24,7 @@ pub struct Flag {
     pub field: &'static str,
     help: &'static str,
     pub range: RangeInclusive<u64>,
-    /// True if the configuration gives it as a quantity, such as `64Mi`.
+    /// True if the configuration gives the value as a quantity, such as `64Mi`.
     pub is_bytes: bool,
     pub applies_to: fn(&Spec) -> bool,
     /// Selects the field that the flag sets.
@@ -80,7 +80,7 @@ pub const FLAGS: &[Flag] = &[
 ];
 
 /// Renders the section of a service's `--help` that lists its [`FLAGS`]. The service's own argument parser cannot do
-/// that, because these flags are removed before it runs.
+/// that, because these flags are removed before that parser runs.
 pub fn help(spec: &Spec) -> String {
     let mut lines = vec!["Sizing (by default from the machine's cores and memory):".to_owned()];
     for Flag { name, help, range, .. } in FLAGS.iter().filter(|flag| (flag.applies_to)(spec)) {
@@ -89,7 +89,7 @@ pub fn help(spec: &Spec) -> String {
     lines.join("\n")
 }
 
-/// A flag whose value is missing, no number or out of range.
+/// A flag whose value is missing, not a number or out of range.
 #[derive(Debug)]
 pub struct InvalidFlag(&'static Flag);
 

@@ -62,7 +62,8 @@ impl Spec {
     /// Returns the size of this service on a machine.
     pub fn size(&self, machine: Capacity, overrides: Overrides) -> Size {
         let threads = overrides.threads.unwrap_or(self.threads.at(machine.cores).min(machine.cores));
-        // Threads that share an arena contend for its locks. Even with one worker, the main thread needs a second.
+        // Threads that share an arena contend for its locks. Even with one worker, the main thread needs a second
+        // arena.
         let arenas = if self.is_mostly_idle { 1 } else { threads.max(2) };
         let by_memory = |scale: Option<Scale>| scale.map_or(0, |scale| scale.at(machine.memory));
         let share = |percent| (machine.memory / 100 * u64::from(percent)).max(MIN_MEMORY_LIMIT);
@@ -85,7 +86,8 @@ pub fn set_current(size: Size) {
     let _ = CURRENT.set(size);
 }
 
-/// Returns the size of this process. Tests and tools never set one, and get the smallest size of `service`.
+/// Returns the size of this process. Tests and tools never call [`set_current`], so they get the smallest size of
+/// `service`.
 pub fn current(service: &'static str) -> Size {
     CURRENT.get().copied().unwrap_or_else(|| {
         let spec = SERVICES.iter().find(|spec| spec.name == service);

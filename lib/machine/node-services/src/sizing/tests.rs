@@ -14,6 +14,7 @@ fn size(name: &str, cores: u64, gibibytes: u64, args: &str) -> Size {
 #[test]
 fn sizes_are_those_of_the_guide() {
     for spec in SERVICES {
+        // The guide's four example machines, as CPUs and GiB of memory.
         let sizes =
             [(2, 2), (16, 64), (64, 256), (1024, 8192)].map(|(cores, memory)| size(spec.name, cores, memory, ""));
         for (what, values) in [
@@ -24,6 +25,7 @@ fn sizes_are_those_of_the_guide() {
             ("quota, GiB", sizes.map(|size| (size.quota >> 30) as usize)),
         ] {
             let row = format!("| {} | {what} | {} |", spec.name, values.map(|value| value.to_string()).join(" | "));
+            // The guide has a row only for values that exceed 1 on the largest machine.
             assert_eq!(GUIDE.contains(&row), values[3] > 1, "{row}");
         }
         assert_eq!(size(spec.name, 1, 1, "").threads, 1);
@@ -35,6 +37,7 @@ fn sizes_are_those_of_the_guide() {
 
 #[test]
 fn memory_limits_grow_with_the_machine() {
+    // In order: 90 % of 100 GiB, the minimum limit, and a service without a limit.
     assert_eq!(size("kube-apiserver", 2, 100, "").memory_limit, Some(90 << 30));
     assert_eq!(size("cluster-dns", 2, 1, "").memory_limit, Some(512 << 20));
     assert_eq!(size("containerd", 2, 1, "").memory_limit, None);
