@@ -1,8 +1,8 @@
 //! Signs and verifies the manifests of system images and driver layers.
 //!
 //! A signed manifest is two lines: JSON, and the base64 of its Ed25519 signature. This crate owns that format and the
-//! keys, so that tools which only describe an image need no cryptography. Must never parse a manifest before it is
-//! verified, or do I/O. Start reading at [`verify`].
+//! keys, so that tools which only describe an image need no cryptography. The crate must never do I/O or parse an
+//! unverified manifest. Start reading at [`verify`].
 
 use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
 use base64::Engine as _;
@@ -31,7 +31,7 @@ impl Signable for LayerManifest {
 ///
 /// # Errors
 /// [`Error::NoKeys`] if `trusted` is empty, [`Error::Signature`] if none of them signed this text as this kind of
-/// manifest. [`Error::Malformed`] only for a validly signed text that is no manifest.
+/// manifest. [`Error::Malformed`] only for a validly signed text that is not a manifest.
 pub fn verify<T: Signable>(text: &str, trusted: &[PublicKey]) -> Result<T, Error> {
     if trusted.is_empty() {
         return Err(Error::NoKeys);
@@ -103,6 +103,7 @@ mod tests {
         assert_eq!(verify::<Manifest>(&text, &[other, public]), Ok(manifest));
         assert_eq!(verify::<Manifest>(&text, &[other]), Err(Error::Signature));
         assert_eq!(verify::<Manifest>(&text, &[]), Err(Error::NoKeys));
+        // Changing any byte, or truncating the text anywhere, must invalidate the signature.
         for at in 0..text.trim_end().len() {
             let mut changed = text.clone().into_bytes();
             changed[at] ^= 1;
@@ -111,8 +112,8 @@ mod tests {
         }
     }
 
-    /// Machines of earlier releases verify the manifests of later ones, so the format must never change. These were
-    /// signed with `openssl pkeyutl -sign -rawin`.
+    /// Machines of earlier releases verify the manifests of later releases, so the format must never change. The
+    /// samples below were signed with `openssl pkeyutl -sign -rawin`.
     #[test]
     fn the_format_of_signatures_is_stable() {
         let public = STANDARD.decode("sZficnWeio53AJ6TN34Zt692fjjgHqFSPy0WiV8Rark=").unwrap().try_into().unwrap();
