@@ -19,7 +19,7 @@ pub struct Layer {
     pub name: String,
     /// The CPU architecture, spelled as at the end of a board's name, such as `x86_64`.
     pub architecture: String,
-    /// The kernel release of its modules; `None` if it has no modules, and so fits any kernel.
+    /// The kernel release of the layer's modules; `None` if the layer has no modules, and so fits any kernel.
     pub kernel: Option<String>,
 }
 
@@ -29,11 +29,12 @@ pub struct LayerManifest {
     pub layer: Layer,
     /// Size of the whole file in bytes.
     pub size: u64,
-    /// Its SHA-256, in lower-case hexadecimal.
+    /// The file's SHA-256, in lower-case hexadecimal.
     pub sha256: String,
 }
 
-/// Converts a kernel release for use in file names and tags. An OCI tag cannot contain `+`, and S3 reads it as a space.
+/// Converts a kernel release for use in file names and tags. An OCI tag cannot contain `+`, and S3 reads `+` as a
+/// space.
 pub fn kernel_tag(release: &str) -> String {
     release.replace('+', "_")
 }
@@ -53,7 +54,7 @@ impl Layer {
         Ok(block)
     }
 
-    /// Reads the description at the end of a file; `None` if the file is no layer.
+    /// Reads the description at the end of a file; `None` if the file is not a layer.
     pub fn from_file(file: &[u8]) -> Option<Self> {
         serde_json::from_slice(file.last_chunk::<BLOCK>()?.strip_prefix(MAGIC)?).ok()
     }
@@ -109,6 +110,7 @@ mod tests {
         let layer = layer("gpu", "arm64", Some("6.1"));
         let file = [vec![7; BLOCK], layer.to_trailer().unwrap()].concat();
         assert_eq!(Layer::from_file(&file), Some(layer));
+        // A truncated file and a file shorter than one block are not layers.
         assert_eq!([&file[..file.len() - 1], &file[..9]].map(Layer::from_file), [None, None]);
     }
 }

@@ -20,7 +20,8 @@ impl Level {
     /// The level that this source tree implements.
     pub const OWN: Self = Self(apimachinery::level::MINOR);
 
-    /// Returns true if a cluster may be upgraded from this level to `next`, during which machines of both run together.
+    /// Returns true if a cluster may be upgraded from this level to `next`. During the upgrade, machines of both levels
+    /// run together.
     pub fn reaches(self, next: Self) -> bool {
         next.0 <= self.0.saturating_add(1) || ALLOWED_SKIPS.contains(&(self, next))
     }
@@ -75,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn only_one_step_skips_a_level() {
+    fn only_the_upgrade_from_35_to_37_may_skip_a_level() {
         for (from, to, reaches) in
             [(35, 35, true), (37, 38, true), (35, 37, true), (35, 38, false), (36, 38, false), (37, 39, false)]
         {

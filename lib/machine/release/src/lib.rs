@@ -1,8 +1,9 @@
 //! Describes system images and driver layers: their versions, and the manifests with which an administrator allows
 //! machines to install them. The crate `release-signing` signs and verifies manifests.
 //!
-//! Owns the fields of os-release, the manifests' format and the rules for data formats and levels. Must never do I/O.
-//! Start reading at [`Release`], [`Manifest`] and [`Layer`].
+//! This crate owns the fields of os-release, the manifests' format, and the rules for which data formats and Kubernetes
+//! versions an upgrade may move between. It must never do I/O. Start reading at [`Release`], [`Manifest`] and
+//! [`Layer`].
 
 mod layer;
 mod level;
@@ -17,7 +18,7 @@ pub use manifest::{MANIFEST_SUFFIX, MAX_MANIFEST_BYTES, Manifest, OCI_LABEL};
 /// The version of everything that this system stores on the STATE and DATA partitions. Raise it with any change to what
 /// is stored.
 const DATA_FORMAT: u32 = 4;
-/// The lowest `DATA_FORMAT` of a system that can still read what this one writes. Raising it prevents rollbacks to
+/// The lowest `DATA_FORMAT` of a system that can still read what this system writes. Raising it prevents rollbacks to
 /// older systems.
 const OLDEST_READER: u32 = 1;
 /// The first format whose systems can mount a DATA partition with XFS.
@@ -63,7 +64,7 @@ pub struct Release {
     pub version: String,
     /// The board's name, which also determines the CPU architecture.
     pub board: String,
-    /// The kernel's release, as `uname -r` prints it. Empty for a system from before layers.
+    /// The kernel's release, as `uname -r` prints it. Empty for a release that predates driver layers.
     #[serde(default)]
     pub kernel: String,
     #[serde(default)]
@@ -91,7 +92,8 @@ impl Release {
     /// Renders the text of os-release(5).
     pub fn to_os_release(&self) -> String {
         let Self { version, board, kernel, kubernetes, data_format, oldest_reader } = self;
-        // VERSION_ID becomes a node's label, which cannot hold a plus sign, and the loader sorts by IMAGE_VERSION.
+        // The commit gets its own field, BUILD_ID. VERSION_ID becomes a node label, which cannot hold a plus sign, and
+        // the boot loader sorts by IMAGE_VERSION.
         let (number, commit) = version.split_once('+').unwrap_or((version, ""));
         format!(
             "NAME=\"Corten\"\nID=corten\nVERSION_ID={number}\nIMAGE_VERSION={number}\nBUILD_ID={commit}\n\
@@ -103,8 +105,9 @@ impl Release {
     /// Parses the output of [`Release::to_os_release`].
     ///
     /// # Errors
-    /// [`Error::Field`] if the version, the board or a data format is missing, or a format is no number. The commit,
-    /// the kernel and the level are optional; [`Error::Level`] if that is malformed.
+    /// [`Error::Field`] if the version, the board or a data format is missing, or a format is not a number.
+    /// [`Error::Level`] if the Kubernetes version is malformed. The commit, the kernel and the Kubernetes version are
+    /// optional.
     pub fn from_os_release(text: &str) -> Result<Self, Error> {
         let field = |name: &'static str| {
             text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('=')).ok_or(Error::Field(name))
@@ -123,8 +126,8 @@ impl Release {
         })
     }
 
-    /// Checks that a machine running this system may switch to `next`, as an upgrade or a downgrade. `needs_way_back`
-    /// also requires that it can be rolled back afterwards.
+    /// Checks that a machine running this system may switch to `next`, as an upgrade or a downgrade. If
+    /// `needs_way_back` is true, a rollback to this system must also remain possible.
     ///
     /// # Errors
     /// [`Error::Board`] for another board, [`Error::Unreadable`] if `next` cannot read this system's data. With
@@ -164,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_system_that_names_no_level_has_that_of_its_time() {
+    fn a_system_without_a_kubernetes_version_has_1_35() {
         let release = Release::of_source("board");
         let older = release.to_os_release().replace("CORTEN_KUBERNETES", "OTHER");
         assert_eq!(Release::from_os_release(&older).unwrap().kubernetes.to_string(), "1.35");
@@ -177,16 +180,18 @@ mod tests {
     fn only_a_machine_with_ext4_goes_back_to_before_xfs() {
         let this = Release::of_source("board");
         let earlier = Release { data_format: 2, ..this.clone() };
-        assert_eq!(earlier.admits(&this, true), Ok(()));
-        assert_eq!(this.admits(&earlier, true), Ok(()));
-        assert_eq!(this.clone().on_xfs().admits(&this, true), Ok(()));
-        assert!(matches!(this.on_xfs().admits(&earlier, false), Err(Error::Unreadable(_))));
+        let (with_way_back, without_way_back) = (true, false);
+        assert_eq!(earlier.admits(&this, with_way_back), Ok(()));
+        assert_eq!(this.admits(&earlier, with_way_back), Ok(()));
+        assert_eq!(this.clone().on_xfs().admits(&this, with_way_back), Ok(()));
+        assert!(matches!(this.on_xfs().admits(&earlier, without_way_back), Err(Error::Unreadable(_))));
     }
 
     #[test]
     fn data_must_stay_readable_in_both_directions() {
         let release =
             |board, data_format, oldest_reader| Release { data_format, oldest_reader, ..Release::of_source(board) };
+        // The running system has the board `b`, writes format 3, and can be read by systems from format 2 on.
         for (next, needs_way_back, want) in [
             (release("b", 3, 2), true, "Ok"),
             (release("b", 4, 3), true, "Ok"),

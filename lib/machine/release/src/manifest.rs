@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Release;
 
-/// The ending that turns the path or URL of an image into that of its manifest.
+/// The suffix that is appended to an image's path or URL to locate its manifest.
 pub const MANIFEST_SUFFIX: &str = ".manifest";
 pub const MAX_MANIFEST_BYTES: usize = 16 * 1024;
 /// The label that holds the manifest in an OCI image, whose last layer has the system image as its only file.
@@ -16,6 +16,6 @@ pub struct Manifest {
     pub release: Release,
     /// Size of the unified kernel image in bytes.
     pub size: u64,
-    /// Its SHA-256, in lower-case hexadecimal.
+    /// The image's SHA-256, in lower-case hexadecimal.
     pub sha256: String,
 }
