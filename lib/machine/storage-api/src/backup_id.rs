@@ -49,11 +49,13 @@ impl FromStr for BackupId {
         };
         // A tenant can write an ID into an annotation, and the namespace in the ID decides who may restore the data. A
         // part such as `..` must therefore not lead into another namespace's path.
+        // Comparing with the formatted ID accepts only one spelling of the time.
         let is_valid = parts.iter().all(|part| is_name(part)) && id.to_string() == text;
         if is_valid { Ok(id) } else { Err(InvalidBackupId) }
     }
 }
 
+/// Returns true for a safe path segment no longer than a Kubernetes object name (253 characters).
 fn is_name(text: &str) -> bool {
     text.starts_with(|first: char| first.is_ascii_alphanumeric())
         && text.len() <= 253

@@ -140,7 +140,8 @@ impl Layout {
         !self.sparse && self.format != Format::Directory
     }
 
-    /// Returns the size of the largest volume with this layout that fits on a disk now.
+    /// Returns the size of the largest volume with this layout that fits on a disk now. A volume that reserves no space
+    /// can have any size, unless the disk is full.
     pub fn largest_on(&self, disk: &crate::Disk) -> u64 {
         match disk.available_bytes {
             0 => 0,
@@ -161,6 +162,7 @@ mod tests {
 
     #[test]
     fn parameters_choose_a_layout_or_name_the_mistake() {
+        // The last column is the layout as `DISK FORMAT SPARSE`, or the start of the error message.
         for (parameters, is_block, expected) in [
             ("", false, "DATA ext4 false"),
             ("fsType=xfs disk=fast sparse=true", false, "fast xfs true"),

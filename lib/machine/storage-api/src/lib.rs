@@ -1,7 +1,7 @@
 //! The types that `local-storage` shares with other components: its settings, the parameters of its StorageClasses, the
 //! custom resources through which the control plane instructs a node, and the records that a node keeps on its disks.
 //!
-//! Must never perform I/O. Start reading at [`LocalVolume`] and its [`Spec`], then [`Record`].
+//! This crate must never perform I/O. Start reading at [`LocalVolume`] and its [`Spec`], then [`Record`].
 
 mod backup_id;
 mod layout;

@@ -52,7 +52,8 @@ impl Kind {
     }
 
     pub const fn resource(self) -> Resource<'static> {
-        Resource::new(GROUP, VERSION, self.plural(), self.name(), false)
+        let namespaced = false;
+        Resource::new(GROUP, VERSION, self.plural(), self.name(), namespaced)
     }
 }
 
@@ -155,6 +156,7 @@ pub struct NodeSpec {
     pub node_name: String,
 }
 
+// The last argument says that the resource is not namespaced.
 impl_object!(StorageNode, Resource::new(GROUP, VERSION, STORAGE_NODES, "StorageNode", false));
 
 impl CustomResource for StorageNode {

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 pub struct Settings {
     /// The names of the entries of `machine.volumes`. Each is a disk that can hold volumes, in addition to DATA.
     pub user_volumes: Vec<String>,
-    /// The share of DATA that is never offered to volumes, because the kubelet would evict pods to keep it free.
+    /// The share of DATA (the disk that holds /var) that is never offered to volumes, because the kubelet would evict
+    /// pods to keep it free.
     pub keep_free_percent: u8,
     /// The same limit in bytes. The larger of the two limits applies.
     pub keep_free_bytes: u64,
@@ -53,7 +54,7 @@ pub struct Bucket {
     pub prefix: String,
     pub access_key: String,
     pub secret_key: String,
-    /// PEM-encoded certificates that are trusted instead of the public ones.
+    /// PEM-encoded certificates that are trusted instead of the public CAs.
     pub ca: Option<String>,
     /// If true, requests name the bucket in the URL's path instead of its host.
     pub path_style: bool,

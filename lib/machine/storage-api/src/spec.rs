@@ -22,8 +22,8 @@ pub struct Spec {
     /// The origin of the initial content. A volume without a source starts empty.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub source: Option<Source>,
-    /// The PersistentVolume that refers to this volume, or did so last. Once this is set, only the reclaim policy of
-    /// that PersistentVolume or an administrator deletes the volume.
+    /// The PersistentVolume that refers to this volume, or that last referred to it. Once this is set, only the reclaim
+    /// policy of that PersistentVolume or an administrator deletes the volume.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub persistent_volume_name: Option<String>,
     /// The LocalVolume whose PersistentVolume this volume is about to take over. If there is no source, the volume is

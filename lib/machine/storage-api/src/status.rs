@@ -1,4 +1,4 @@
-//! The statuses that a node writes: that of each of its volumes and snapshots, and that of its StorageNode.
+//! The statuses that a node writes for its volumes, its snapshots and its StorageNode.
 //!
 //! A node is trusted less than the control plane. The schema therefore limits the length of every text, and every value
 //! that the schema admits can be deserialized, so that a node cannot hide an object from the controller.
@@ -111,7 +111,7 @@ pub struct Disk {
     pub failure: Option<String>,
 }
 
-/// Treats a text that is no [`BackupId`] as if there were no backup.
+/// Treats a text that is not a valid [`BackupId`] as if there were no backup.
 fn backup_id_if_valid<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<BackupId>, D::Error> {
     let text = Option::<String>::deserialize(deserializer)?;
     Ok(text.and_then(|text| text.parse().ok()))
