@@ -8,7 +8,7 @@ use crate::series::Labels;
 /// An alert that fires. Its name and labels identify it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Alert {
-    /// The name of the rule. It is the same as in kube-prometheus if that has an equivalent alert.
+    /// The name of the rule. Where kube-prometheus has an equivalent alert, the name is the same.
     pub name: String,
     pub severity: Severity,
     /// The subject of the alert, in labels such as `node`, `namespace`, `pod` and `device`.

@@ -123,6 +123,7 @@ fn unescape(value: &str) -> Cow<'_, str> {
     if !value.contains('\\') {
         return value.into();
     }
+    // Split at escaped backslashes first, so that the `n` in `\\n` is not mistaken for part of a newline escape.
     let parts: Vec<_> = value.split("\\\\").map(|part| part.replace("\\n", "\n").replace("\\\"", "\"")).collect();
     parts.join("\\").into()
 }
@@ -133,6 +134,7 @@ mod tests {
 
     #[test]
     fn lines_are_read_as_prometheus_does() {
+        // `want` is the series, the value and the timestamp, or `None` for a syntax error. The sample is on line 3.
         for (line, want) in [
             ("a 1", Some(("a", 1.0, None))),
             ("  a:b\t-1.5e3 17 ", Some(("a:b", -1500.0, Some(17)))),

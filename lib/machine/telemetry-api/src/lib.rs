@@ -19,8 +19,8 @@ pub use settings::Settings;
 pub const GROUP: &str = "telemetry.corten.dev";
 /// The HTTPS port of `telemetry` on every node. It serves with the kubelet's certificate.
 pub const PORT: u16 = 10261;
-/// A Unix socket that serves the same paths as [`PORT`], in plain HTTP and without authentication. `machined` uses it,
-/// also while Kubernetes is down.
+/// A Unix socket that serves the same paths as [`PORT`], in plain HTTP and without authentication. `machined` uses the
+/// socket, which works even while Kubernetes is down.
 pub const SOCKET: &str = "/run/corten/telemetry.sock";
 /// Holds `history/`, `remote-write/`, `logs/` and `alerts/`.
 pub const DATA_DIRECTORY: &str = "/var/lib/telemetry";
@@ -37,7 +37,7 @@ pub mod path {
     pub const ALERTS: &str = "/alerts";
 }
 
-/// The loopback ports on which two services of control planes serve the metrics of their controllers.
+/// The loopback ports on which these services expose the metrics of their controllers on control-plane machines.
 pub mod metrics_port {
     pub const LOCAL_STORAGE: u16 = 10276;
     pub const METAL_CONTROLLER_MANAGER: u16 = 10277;

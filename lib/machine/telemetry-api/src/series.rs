@@ -21,9 +21,10 @@ pub struct Query {
     /// its target's last scrape.
     pub range: Option<Range>,
     pub function: Function,
-    /// Adds up the series that agree in these labels, and drops their other labels.
+    /// Adds up the series that have the same values for these labels, and drops their other labels.
     pub sum_by: Option<Vec<String>>,
-    /// Ignores samples before this time. It hides the samples of a deleted namespace from a new one of the same name.
+    /// Ignores samples before this time. This hides the samples of a deleted namespace from a new namespace of the same
+    /// name.
     pub not_before: Option<i64>,
 }
 

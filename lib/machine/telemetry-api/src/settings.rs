@@ -60,7 +60,7 @@ pub struct Endpoint {
     /// The URL contains no password, so it can be logged. The scheme is `http` or `https`, and for logs also `tcp`,
     /// `tls` or `udp`.
     pub url: String,
-    /// Sent with every HTTP request. They hold the credentials.
+    /// Headers that are sent with every HTTP request. They hold the credentials.
     pub headers: BTreeMap<String, String>,
     /// CA certificates in PEM. If set, they are trusted instead of the machine's root certificates.
     pub ca: Option<String>,
@@ -71,7 +71,7 @@ pub struct Endpoint {
 pub struct Alerts {
     /// Base URLs of Alertmanagers. Each gets every alert.
     pub alertmanagers: Vec<Endpoint>,
-    /// Receivers of the message that Alertmanager's own webhooks send.
+    /// Webhooks that receive alerts directly, in the message format of Alertmanager's webhooks.
     pub webhooks: Vec<Endpoint>,
 }
 

@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Query {
-    /// Limits the containers to one namespace. The empty name matches none, which leaves the node's own usage.
+    /// Limits the containers to one namespace. An empty name matches no container, so that only the node's usage is
+    /// reported.
     pub namespace: Option<String>,
 }
 
