@@ -1,5 +1,7 @@
 //! Creates a backup: scans the image one segment at a time, uploads a pack for each segment that has changed, and
-//! uploads the manifest last. The crate's documentation defines segments, packs, manifests and the index.
+//! uploads the manifest last. A *segment* is 16 MiB of the image, a *pack* is an object in the bucket with some blocks
+//! of one segment, and the *manifest* lists the packs of one backup. The *index* is a local cache of block hashes,
+//! which shows what has changed.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -41,6 +43,7 @@ impl Repository {
         let payload = spawn_blocking(move || keys.seal(&name, &manifest.encode())).await??;
         let name = manifest::name(id);
         let stored = self.store(&name, &payload).await;
+        // A backup exists as soon as its manifest does, so a corrupted manifest must not stay in the bucket.
         if matches!(stored, Err(Error::Changed(_))) {
             self.bucket.delete(&name).await?;
         }
@@ -59,7 +62,8 @@ impl Repository {
         let (keys, scanner_path, image, index) =
             (self.keys.clone(), volume_path.to_owned(), image.to_owned(), index.to_owned());
         let mut scanner = spawn_blocking(move || {
-            let image = Image::open(&image, false, about.bytes)?;
+            let is_writable = false;
+            let image = Image::open(&image, is_writable, about.bytes)?;
             let index = Index::open(&index, keys.clone(), scanner_path.clone()).map_err(Error::file(&index))?;
             let buffer = vec![0; BLOCKS + SEGMENT_BYTES];
             let run = rand::random();
@@ -147,6 +151,7 @@ impl Scanner {
         if let Some(entries) = entries
             && let Some(layer) = new.layers.last_mut()
         {
+            // The last layer is the new pack. Its name is needed to encrypt it, and its size is known only afterwards.
             layer.pack = Pack { segment: number, run: self.run, bytes: 0 };
             let name = layer.pack.name(&self.volume_path);
             let payload = self.keys.seal(&name, pack::encode(&entries, &mut self.buffer))?;

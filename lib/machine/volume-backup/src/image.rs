@@ -33,8 +33,8 @@ impl Image {
         if bytes < needed {
             return Err(Error::ShortImage { path: path.to_owned(), bytes, needed });
         }
-        // Disable readahead. It would bring preallocated ranges into the cache, and `SEEK_DATA` then reports them as
-        // data.
+        // Disable readahead. Readahead would bring preallocated ranges into the cache, and `SEEK_DATA` would then
+        // report them as data.
         let _ = posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_RANDOM);
         Ok(Image { file, path: path.to_owned(), bytes, data: 0..0 })
     }
@@ -81,11 +81,13 @@ impl Image {
         for run in segment.as_chunks::<BLOCK_BYTES>().0.chunk_by(|first, second| is_zeros(first) == is_zeros(second)) {
             let bytes = run.as_flattened();
             if !is_zeros(&run[0]) {
+                // The last block may extend past the end of the image.
                 let inside = self.bytes.saturating_sub(offset).min(bytes.len() as u64) as usize;
                 self.file.write_all_at(&bytes[..inside], offset).map_err(Error::file(&self.path))?;
             }
             offset += bytes.len() as u64;
         }
+        // Start at 0, because pages that were still dirty during earlier calls can only be dropped now.
         uncache(&self.file, 0..offset);
         Ok(())
     }

@@ -1,5 +1,6 @@
-//! The index: a local file that caches, for each segment of a volume, the hashes of its blocks and the packs in the
-//! bucket that hold them. The next backup uses it to upload only the changed blocks.
+//! The index: a local file that caches, for each segment (16 MiB) of a volume, the hashes of the segment's blocks and
+//! the packs (objects in the bucket) that hold the blocks. The next backup uses the index to upload only the changed
+//! blocks.
 //!
 //! The file is an array of fixed-size records, indexed by segment number. A record has the segment's layers (one for
 //! each pack), the layer that holds each block, the hash of each block, and a keyed checksum.
@@ -52,6 +53,7 @@ impl Index {
             entries: u16::from_le_bytes([low, high]),
         };
         Some(Segment {
+            // Unused places for layers are filled with zeros, and so have no entries.
             layers: layers.as_chunks().0.iter().map(layer).filter(|layer| layer.entries > 0).collect(),
             owners: owners.iter().map(|owner| Some(*owner).filter(|owner| *owner != NO_OWNER)).collect(),
             hashes: hashes.as_chunks().0.to_vec(),

@@ -110,7 +110,8 @@ mod tests {
 
     use super::*;
 
-    /// Backups outlive versions. This object was made from the crate's description, with Python and the program zstd.
+    /// Backups must stay readable by later releases. This object was built independently from the format in the crate's
+    /// documentation, with Python and the `zstd` program.
     #[test]
     fn the_documented_format_is_read() {
         let object =

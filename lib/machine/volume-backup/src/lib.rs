@@ -1,7 +1,8 @@
 //! Incremental, encrypted backups of volume images in an S3 bucket. Start reading at [`Repository`].
 //!
 //! # Format
-//! An image consists of segments of 16 MiB, and those of blocks of 4 KiB. Below the bucket's prefix lie:
+//! An image is divided into *segments* of 16 MiB, and each segment into *blocks* of 4 KiB. The bucket has these objects
+//! below its prefix:
 //!
 //! | object | content |
 //! |---|---|
@@ -12,13 +13,14 @@
 //! manifest is written last, and a backup exists once its manifest does. Numbers are little-endian.
 //!
 //! - A **pack** has a byte for each block of its segment (0 absent, 1 data, 2 zeros), then the blocks of data in order.
-//! - A **manifest** has the image's size (8 bytes) and format (1: ext4, xfs, block, directory, from 0), then for each
-//!   pack its segment (4), run (8) and stored size (4). They are ordered by segment, and then from old to new. A
-//!   segment is restored by laying its packs over zeros in that order.
-//! - Both are stored as a version (1 byte, 1), the key's fingerprint (8), a salt (32), and one frame of zstd under
-//!   AES-256-GCM with a nonce of zeros and those 41 bytes as associated data. The object's key is
-//!   `HMAC(HMAC(encryption_key, "object"), salt + name)`, with SHA-256, so it cannot be read under another name. The
-//!   fingerprint begins `HMAC(encryption_key, "fingerprint")`. Names and sizes are not hidden.
+//! - A **manifest** has the image's size (8 bytes) and format (1 byte: 0 ext4, 1 xfs, 2 block, 3 directory), then for
+//!   each pack its segment (4 bytes), run (8 bytes) and stored size (4 bytes). The packs are ordered by segment, and
+//!   then from old to new. A segment is restored by laying its packs over zeros in that order.
+//! - Both are stored as a version (1 byte, currently 1), the key's fingerprint (8 bytes), a salt (32 bytes), and one
+//!   zstd frame. The frame is encrypted with AES-256-GCM, with a nonce of zeros and the 41 preceding bytes as
+//!   associated data. The object's key is `HMAC(HMAC(encryption_key, "object"), salt + name)`, with SHA-256, so an
+//!   object cannot be read under another name. The fingerprint is the start of `HMAC(encryption_key, "fingerprint")`.
+//!   Names and sizes are not hidden.
 //!
 //! # Increments
 //! A backup reads all data of the image, and compares keyed hashes of its blocks with those in a local index file,
