@@ -29,9 +29,10 @@ pub trait Cluster {
 
     fn get(&self, kind: &str, namespace: &str, name: &str) -> Option<Arc<Value>>;
 
+    /// Returns a Secret or a ConfigMap that an Ingress or a Gateway refers to.
     fn referent(&self, reference: &Reference) -> Option<Arc<Value>>;
 
-    /// True if a Secret or a ConfigMap is not read, since its namespace has too many or too large ones.
+    /// True if the object is not read, because its namespace refers to too many or too large Secrets and ConfigMaps.
     fn is_over_budget(&self, _: &Reference) -> bool {
         false
     }
@@ -39,7 +40,7 @@ pub trait Cluster {
     /// Returns the content of a TLS Secret, unless it is missing or unusable.
     fn certificate(&self, key: &Key) -> Option<Arc<Certificate>>;
 
-    /// True if an endpoint may have this address.
+    /// True if the gateway may connect to a backend at this address.
     fn may_dial(&self, address: IpAddr) -> bool {
         is_remote(address)
     }
@@ -48,6 +49,7 @@ pub trait Cluster {
 /// Returns false for addresses of the node itself or of its link, such as a cloud's metadata service.
 pub fn is_remote(address: IpAddr) -> bool {
     let is_special = match address.to_canonical() {
+        // 0.0.0.0/8 means "this host" or "this network".
         IpAddr::V4(ip) => ip.is_loopback() || ip.is_link_local() || ip.is_broadcast() || ip.octets()[0] == 0,
         IpAddr::V6(ip) => ip.is_loopback() || ip.is_unicast_link_local() || ip.is_unspecified(),
     };
@@ -58,7 +60,7 @@ pub fn key(object: &Value) -> Key {
     (meta::namespace(object).to_owned(), meta::name(object).to_owned())
 }
 
-/// Sorts objects in the order in which both APIs settle conflicts: by age, then by name.
+/// Sorts objects in the order in which Ingress and Gateway API settle conflicts: by age, then by name.
 pub fn oldest_first(mut objects: Vec<Arc<Value>>) -> Vec<Arc<Value>> {
     objects.sort_by_cached_key(|object| age_key(object));
     objects

@@ -1,7 +1,8 @@
 //! The LoadBalancer Services through which clients reach the nodes: one for each Gateway, and one for all Ingresses.
 //!
-//! Such a Service has no selector. Its target ports are ports of the nodes, which the leader allocates and every node
-//! opens. The Services are in `kube-system`, where the owner of a Gateway cannot choose those ports.
+//! Such a Service has no selector. Its target ports are ports of the nodes, which the elected leader of the gateways
+//! allocates and every node opens. The Services are in `kube-system`, where the owner of a Gateway cannot choose those
+//! ports.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -26,7 +27,7 @@ const BALANCERS: [&str; 5] =
 pub const PRESENCE_PORT: u16 = 61000;
 /// The port of the metrics, on loopback.
 pub const METRICS_PORT: u16 = 61001;
-/// The ports of the nodes that listeners get.
+/// The range from which each port of a Service gets its target port on the nodes.
 pub const NODE_PORTS: RangeInclusive<u16> = 61002..=64999;
 
 /// A Service that should exist.
@@ -49,12 +50,15 @@ pub fn annotations(gateway: &Value) -> Vec<(String, Value)> {
     meant.map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
-/// Names the Service of a Gateway. The hash is long enough that nobody finds a name that collides with another's.
+/// Returns the name of a Gateway's Service. The Gateway's name is cut to 30 characters to stay within the limit of 63.
+/// The hash makes the result unique, and is long enough that a tenant cannot construct a collision with another
+/// Gateway.
 pub fn name_for(gateway: &Value) -> String {
     let readable: String = meta::name(gateway).chars().take(30).map(|c| if c == '.' { '-' } else { c }).collect();
     format!("gateway-{readable}-{:016x}", hash(&meta::key(gateway)))
 }
 
+/// Returns the first 8 bytes of a text's SHA-256.
 pub fn hash(text: &str) -> u64 {
     Sha256::digest(text).iter().take(8).fold(0, |hash, byte| hash << 8 | u64::from(*byte))
 }

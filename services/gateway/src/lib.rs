@@ -1,8 +1,8 @@
 //! The gateway, which serves Ingresses and Gateway API on every node of a cluster that enables it.
 //!
 //! This crate owns the path of HTTP, gRPC and TLS traffic from a load balancer's address to a Service's endpoints, and
-//! the status of the objects that describe it. It must never connect to anything but the endpoints that a route may
-//! refer to and the route's authentication server, and must never write to the API on a worker node.
+//! the status of the objects that describe that path. The gateway must never connect to anything but the endpoints that
+//! a route may refer to and the route's authentication server, and must never write to the API on a worker node.
 //!
 //! Start reading at [`compile`], which is pure and yields the [`model`] that [`proxy`] serves. [`caches`] feeds it;
 //! [`leader`] writes statuses and maintains the Services that lead to the nodes.
@@ -103,24 +103,25 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
 async fn follow(client: Client, config: Config, proxy: &Proxy, publish: watch::Sender<Option<Work>>) {
     let mut caches = Caches::start(client, config.kubeconfig).await;
     let mut memos = compile::Memos::default();
-    let mut held_until = Some(Instant::now() + FIRST_SECRET_LOAD_TIMEOUT);
+    let mut secrets_deadline = Some(Instant::now() + FIRST_SECRET_LOAD_TIMEOUT);
     loop {
         let started = Instant::now();
         let now = jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
         let compiled = Arc::new(compile::compile(&caches, config.host_ownership, &now, &mut memos));
         let spent = started.elapsed();
-        // Certificates are loaded first, so that a listener that changes its Secret is never without one.
-        let deadline = *held_until.get_or_insert(Instant::now() + SECRET_LOAD_TIMEOUT);
+        // If the table refers to new Secrets, load them and compile again before serving it. A listener that switches
+        // to another Secret is then never without a certificate.
+        let deadline = *secrets_deadline.get_or_insert(Instant::now() + SECRET_LOAD_TIMEOUT);
         if caches.watch_referents(&compiled.references, &compiled.budgets, deadline.into()).await && started < deadline
         {
             continue;
         }
-        held_until = None;
+        secrets_deadline = None;
         proxy.serve(Arc::clone(&compiled.table)).await;
         let missing_class = caches.class_version().filter(|_| caches.get("GatewayClass", "", cluster::CLASS).is_none());
-        // The leader would take an object that is not listed yet for a deleted one.
+        // Give the leader no work while a cache is incomplete. It would treat the missing objects as deleted.
         publish.send_replace(caches.is_complete().then(|| Work { compiled: Arc::clone(&compiled), missing_class }));
-        // Leaves most of the CPU time to the proxy while objects change rapidly.
+        // Limit compilation to a quarter of the time, so that rapid changes leave most of the CPU to the proxy.
         tokio::time::sleep(spent * 3).await;
         caches.changed(&compiled.services).await;
     }

@@ -37,9 +37,9 @@ const GATEWAY_API: [Resource; 6] = [
     Resource::new(GROUP, "v1", "tlsroutes", "TLSRoute", true),
     Resource::new(GROUP, "v1", "referencegrants", "ReferenceGrant", true),
 ];
-/// The versions that we can read, the preferred one first.
+/// The versions of Gateway API that the gateway can read, the preferred one first.
 const VERSIONS: [&str; 4] = ["v1", "v1beta1", "v1alpha3", "v1alpha2"];
-/// The time for which other changes wait for a new informer's list.
+/// How long to wait for a new informer's initial list. Other changes are not processed during that time.
 const LIST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns the resource of an Ingress or of an object of Gateway API.
@@ -48,13 +48,14 @@ pub fn resource_of(object: &Value) -> Option<Resource<'_>> {
     Some(Resource { version: meta::group_version(meta::api_version(object)).1, ..known })
 }
 
-/// A reason to compile again.
+/// A change that may require a new routing table.
 enum Event {
     /// A Service or one of its EndpointSlices has changed.
     Service(Key),
     Other,
 }
 
+/// An informer, its API version, and the task that turns its changes into [`Event`]s.
 struct Watched {
     informer: Informer,
     version: &'static str,
@@ -96,7 +97,7 @@ impl Caches {
         for watched in caches.kinds.values().chain(&caches.definitions) {
             watched.informer.synced().await;
         }
-        // During an upgrade, an older API server may still forbid this list.
+        // During an upgrade, an older API server may still forbid listing IngressClasses, so wait only briefly.
         let classes = caches.watch(&caches.client, INGRESS_CLASSES, InformerParams::default());
         wait_for_lists(std::slice::from_ref(&classes.informer), Instant::now() + LIST_TIMEOUT).await;
         caches.kinds.insert(INGRESS_CLASSES.kind, classes);
@@ -111,9 +112,11 @@ impl Caches {
         let sender = self.sender.clone();
         let events = tokio::spawn(task::lasting("cache events", async move {
             listing.synced().await;
+            // Replace the events of the initial list with a single event.
             while changes.try_recv().is_ok() {}
             let _ = sender.send(Event::Other);
             while let Some(change) = changes.recv().await {
+                // The old version may have belonged to another Service.
                 if let Change::Applied { old: Some(old), .. } = &change {
                     let _ = sender.send(event(old));
                 }
@@ -131,6 +134,7 @@ impl Caches {
                 _ => break,
             }
         }
+        // The caller reads all caches anew, which covers the queued events too.
         while self.events.try_recv().is_ok() {}
         self.follow_definitions().await;
     }
@@ -207,6 +211,7 @@ fn event(object: &Value) -> Event {
     }
 }
 
+/// Removes the large parts of a CRD, to save memory.
 fn drop_schemas(definition: &mut Value) {
     definition["metadata"]["annotations"].take();
     for version in definition["spec"]["versions"].as_array_mut().into_iter().flatten() {

@@ -20,12 +20,16 @@ use super::{Caches, Watched, trim, wait_for_lists};
 use crate::cluster::Reference;
 use crate::model::Certificate;
 
-/// The watches on one connection, which the API server limits to 1000 requests.
+/// The most watches on one connection. The API server allows 1000 concurrent requests per connection.
 const PER_CONNECTION: usize = 500;
+/// The most watches in one namespace.
 const PER_NAMESPACE: usize = 2000;
+/// The most watches in all namespaces together.
 const TOTAL: usize = 10_000;
-/// The objects of one namespace that are fetched side by side.
+/// The most objects of one namespace that are fetched concurrently.
 const BATCH: usize = 16;
+/// The estimated memory overhead of one entry in an object's `data`.
+const ENTRY_OVERHEAD_BYTES: usize = 128;
 
 pub struct Referents {
     kubeconfig: PathBuf,
@@ -39,7 +43,7 @@ pub struct WatchedReferent {
     watched: Watched,
     /// Counts this watch against the client's [`PER_CONNECTION`] limit.
     _client: Arc<Client>,
-    /// The last version that was parsed, and its content.
+    /// The resource version that was parsed last, and the certificate in it.
     parsed: Mutex<(String, Option<Arc<Certificate>>)>,
 }
 
@@ -57,11 +61,11 @@ impl WatchedReferent {
         parsed.1.clone()
     }
 
-    /// Estimates the object's memory in bytes, as text and in parsed form.
+    /// Estimates the object's memory in bytes. The data counts twice, because it is kept as text and in parsed form.
     fn size(&self) -> usize {
         let object = self.object().unwrap_or_default();
         let entries = object["data"].as_object().into_iter().flatten();
-        entries.map(|(key, text)| 128 + 2 * (key.len() + text.as_str().map_or(0, str::len))).sum()
+        entries.map(|(key, text)| ENTRY_OVERHEAD_BYTES + 2 * (key.len() + text.as_str().map_or(0, str::len))).sum()
     }
 }
 
@@ -99,6 +103,7 @@ impl Referents {
 
     /// Finds or creates a client whose connection can take another watch.
     fn client(&mut self) -> Option<Arc<Client>> {
+        // Each watch holds one reference to its client, and `self.clients` holds one more.
         if let Some(client) = self.clients.iter().find(|client| Arc::strong_count(client) <= PER_CONNECTION) {
             return Some(Arc::clone(client));
         }
@@ -119,7 +124,7 @@ impl Caches {
         deadline: Instant,
     ) -> bool {
         self.referents.watched.retain(|reference, _| wanted.contains(reference));
-        let over_budget = std::mem::take(&mut self.referents.over_budget);
+        let previously_over_budget = std::mem::take(&mut self.referents.over_budget);
         let mut has_changed = false;
         loop {
             let started = self.start_batch(wanted, budgets);
@@ -129,13 +134,14 @@ impl Caches {
                 break;
             }
         }
-        if over_budget != self.referents.over_budget {
+        if previously_over_budget != self.referents.over_budget {
             has_changed = true;
             let _ = self.sender.send(super::Event::Other);
         }
         has_changed
     }
 
+    /// Starts up to [`BATCH`] of the missing watches in each namespace, and returns their informers.
     fn start_batch(&mut self, wanted: &BTreeSet<Reference>, budgets: &Budgets) -> Vec<Informer> {
         let mut usages = self.referents.shed(budgets);
         let mut started = Vec::new();
@@ -165,7 +171,8 @@ impl Caches {
 
     fn start_referent(&mut self, reference @ (referent, (namespace, name)): &Reference) -> Option<Informer> {
         let client = self.referents.client()?;
-        // The API server demands the type, so that a reference cannot expose a Secret of another sort.
+        // The API server requires the Secret's type in the selector, so that a reference cannot expose a Secret of
+        // another type.
         let (resource, field_selector) = match referent.secret_type() {
             Some(kind) => (resource::SECRETS, format!("metadata.name={name},type={kind}")),
             None => (resource::CONFIGMAPS, format!("metadata.name={name}")),

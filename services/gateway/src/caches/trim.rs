@@ -8,14 +8,15 @@ use serde_json::Value;
 use crate::cluster::{SERVICE_NAME, identity, select};
 
 pub fn params(resource: Resource<'_>) -> InformerParams {
-    // These kinds are looked up many times for each routing table, so they are kept decoded.
+    // A compact informer stores objects encoded, and decodes them on each read. The kinds listed here are
+    // read many times for each routing table, so they are kept decoded.
     let compact = !matches!(resource.kind, "Namespace" | "GatewayClass" | "Secret" | "ConfigMap");
     InformerParams { compact, trim: Some(trim), ..InformerParams::default() }
 }
 
 fn trim(object: &mut Value) {
     let mut kept = identity(object);
-    let each = |list: &[&str], fields: &[&str]| -> Value {
+    let select_in_items = |list: &[&str], fields: &[&str]| -> Value {
         tree::items(object, list).iter().map(|item| select(item, fields)).collect()
     };
     let annotations = |is_read: fn(&str) -> bool| -> Value {
@@ -30,13 +31,13 @@ fn trim(object: &mut Value) {
         "Service" => {
             kept["spec"] = select(&object["spec"], &["type", "ipFamilies"]);
             kept["spec"]["ports"] =
-                each(&["spec", "ports"], &["name", "port", "targetPort", "protocol", "appProtocol"]);
+                select_in_items(&["spec", "ports"], &["name", "port", "targetPort", "protocol", "appProtocol"]);
             kept["status"] = select(&object["status"], &["loadBalancer"]);
         }
         "EndpointSlice" => {
             kept["metadata"]["labels"] = select(&object["metadata"]["labels"], &[SERVICE_NAME]);
-            kept["ports"] = each(&["ports"], &["name", "port"]);
-            kept["endpoints"] = each(&["endpoints"], &["addresses", "conditions"]);
+            kept["ports"] = select_in_items(&["ports"], &["name", "port"]);
+            kept["endpoints"] = select_in_items(&["endpoints"], &["addresses", "conditions"]);
         }
         "Secret" | "ConfigMap" => kept["data"] = object["data"].take(),
         kind => {

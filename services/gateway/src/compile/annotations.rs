@@ -1,7 +1,8 @@
 //! Resolves the Secrets, ConfigMaps (together, *referents*) and authentication servers that an Ingress's annotations
 //! name.
 //!
-//! `charge` counts the work against the namespace's budget, and fails once that is used up.
+//! `charge` counts the work against the namespace's budget, and fails once the budget is used up. A charge of 0 only
+//! checks that some budget is left.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -21,8 +22,10 @@ use crate::cluster::key;
 use crate::model::{AuthServer, BackendTls, Credentials, Referents, Transport, Upstream, Users};
 
 /// The maximum number of headers in one ConfigMap, and their maximum total size.
-const HEADERS: usize = 64;
-const HEADER_BYTES: usize = 64 << 10;
+const MAX_HEADERS: usize = 64;
+const MAX_HEADER_BYTES: usize = 64 << 10;
+/// The estimated bytes of memory that each byte of a ConfigMap's headers takes once it is parsed.
+const HEADER_COST_FACTOR: usize = 4;
 
 fn invalid(fault: &str) -> Problem {
     problem("InvalidReference", format!("{fault}; answering 500"))
@@ -32,10 +35,13 @@ fn secret_text(secret: &Value, key: &str) -> Option<String> {
     Some(String::from_utf8_lossy(&STANDARD.decode(secret["data"][key].as_str()?).ok()?).into_owned())
 }
 
+/// Returns the cache key of a parsed Secret. `option` is the flag that is passed to the parser.
 fn secret_cache_key(secret: &Value, option: bool) -> SecretCacheKey {
     (key(secret), meta::resource_version(secret).to_owned(), option)
 }
 
+/// Parses a Secret for basic authentication. With `is_map`, each key is a user and its value is the password hash.
+/// Otherwise the key `auth` holds an htpasswd file.
 fn parse_users(secret: &Value, is_map: bool) -> Option<Arc<Users>> {
     let text = if is_map {
         let entries = secret["data"].as_object().into_iter().flatten();
@@ -46,6 +52,7 @@ fn parse_users(secret: &Value, is_map: bool) -> Option<Arc<Users>> {
     Some(Arc::new(Users::parse(&text)))
 }
 
+/// Parses a Secret for TLS to a backend. `ca.crt` is required if the gateway `verifies` the backend's certificate.
 fn parse_credentials(secret: &Value, verifies: bool) -> Option<Arc<Credentials>> {
     let ca = if verifies { Some(secret_text(secret, "ca.crt")?) } else { None };
     let pair = secret_text(secret, "tls.crt").zip(secret_text(secret, "tls.key"));
@@ -53,7 +60,7 @@ fn parse_credentials(secret: &Value, verifies: bool) -> Option<Arc<Credentials>>
 }
 
 impl Compiler<'_> {
-    /// Returns `None`, with a warning, if something is missing or unusable.
+    /// Resolves an Ingress's referents. Returns `None`, and records a warning, if one of them is missing or unusable.
     pub(super) fn referents(&mut self, ingress: &Arc<Value>, annotations: &Annotations) -> Option<Arc<Referents>> {
         match self.try_referents(ingress, annotations) {
             Ok(referents) => Some(Arc::new(referents)),
@@ -66,7 +73,7 @@ impl Compiler<'_> {
 
     fn try_referents(&mut self, ingress: &Arc<Value>, annotations: &Annotations) -> Result<Referents, Problem> {
         let Annotations { access, transport, .. } = annotations;
-        // All are looked up before any fails, so that all are watched from the start.
+        // A lookup also starts the referent's watch, so do all lookups before returning the first error.
         let users = access.basic.as_ref().map(|basic| self.users(ingress, basic));
         let custom_headers = self.headers(ingress, annotations.custom_headers.as_deref(), |text| text.parse().ok());
         let auth_headers = access.external.as_ref().and_then(|auth| auth.proxy_set_headers.as_deref());
@@ -104,6 +111,7 @@ impl Compiler<'_> {
         let name = &basic.secret;
         let secret = self.referent(Referent::OpaqueSecret, ingress, name)?;
         let cache_key = secret_cache_key(&secret, basic.is_map);
+        // Charge for a Secret only once per compilation, however many Ingresses use it.
         if self.users.used(&cache_key).is_none() {
             self.charge(ingress, weigh(&secret))?;
         }
@@ -127,11 +135,13 @@ impl Compiler<'_> {
         let map = self.referent(Referent::ConfigMap, ingress, name)?;
         let entries = || map["data"].as_object().into_iter().flatten();
         let bytes: usize =
-            entries().take(HEADERS).map(|(key, text)| key.len() + text.as_str().map_or(0, str::len)).sum();
-        if entries().nth(HEADERS).is_some() || bytes > HEADER_BYTES {
-            return Err(invalid(&format!("ConfigMap {name} has more than {HEADERS} headers or {HEADER_BYTES} bytes")));
+            entries().take(MAX_HEADERS).map(|(key, text)| key.len() + text.as_str().map_or(0, str::len)).sum();
+        if entries().nth(MAX_HEADERS).is_some() || bytes > MAX_HEADER_BYTES {
+            return Err(invalid(&format!(
+                "ConfigMap {name} has more than {MAX_HEADERS} headers or {MAX_HEADER_BYTES} bytes"
+            )));
         }
-        self.charge(ingress, bytes * 4)?;
+        self.charge(ingress, bytes * HEADER_COST_FACTOR)?;
         let header = |(key, value): (&String, &Value)| {
             let header = key.parse().ok().filter(|header: &HeaderName| !RESERVED.contains(&header.as_str()));
             let header = header.zip(value.as_str().map(str::trim).and_then(parse));
@@ -143,6 +153,7 @@ impl Compiler<'_> {
     fn backend_tls(&mut self, ingress: &Value, ssl: &ProxySsl) -> Result<BackendTls, Problem> {
         let mut tls = BackendTls { name: ssl.name.clone(), sends_name: ssl.sends_name, ..BackendTls::default() };
         let Some(name) = &ssl.secret else { return Ok(tls) };
+        // The Secret may be of either type. `or` is eager, so both are watched.
         let typed = self.referent(Referent::TlsSecret, ingress, name);
         let secret = typed.or(self.referent(Referent::OpaqueSecret, ingress, name))?;
         let cache_key = secret_cache_key(&secret, ssl.verifies);
@@ -166,6 +177,7 @@ impl Compiler<'_> {
         let unusable = || invalid(&format!("auth-url must not lead to {host}"));
         let service = match host.split('.').collect::<Vec<_>>()[..] {
             [name, namespace, "svc"] | [name, namespace, "svc", "cluster", "local"] => Some((namespace, name)),
+            // These forms could also be external names, so they count as a Service only if that Service exists.
             [name, namespace] | [name, namespace, "svc", ..] => {
                 self.backend_service(ingress, namespace, name)?.map(|_| (namespace, name))
             }
@@ -177,6 +189,7 @@ impl Compiler<'_> {
                 Some(Arc::new(Upstream { endpoints: vec![SocketAddr::new(ip, auth.port)], is_http2: false }))
             }
             (None, Ok(_)) => return Err(unusable()),
+            // An external name is resolved later, when a request needs it.
             (None, Err(_)) => None,
         };
         let name = Some(host.trim_matches(['[', ']']).to_owned());

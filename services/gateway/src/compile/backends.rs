@@ -1,6 +1,7 @@
 //! Resolves references to Services into the addresses of their endpoints.
 //!
-//! `charge` counts the work against the budget of the referring object's namespace, and fails once that is used up.
+//! `charge` counts the work against the budget of the referring object's namespace, and fails once the budget is used
+//! up. A charge of 0 only checks that some budget is left.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -18,7 +19,8 @@ use crate::model::Upstream;
 /// The ports and usable endpoints of an EndpointSlice, in about a hundredth of the memory of its JSON.
 pub(super) struct Slice {
     ports: Vec<(String, u16)>,
-    /// Each address with whether it is ready. Those that are not ready are terminating but still serving.
+    /// Each address, and whether it is ready. An address that is not ready is listed only if it is terminating but
+    /// still serving.
     endpoints: Vec<(IpAddr, bool)>,
 }
 
@@ -28,6 +30,7 @@ impl Slice {
         let endpoint = |entry: &Value| {
             let ip = entry["addresses"][0].as_str()?.parse().ok().filter(|ip| cluster.may_dial(*ip))?;
             let conditions = &entry["conditions"];
+            // The API defines a missing `ready` or `serving` condition as true.
             let is_ready = conditions["ready"] != false;
             (is_ready || (conditions["serving"] != false && conditions["terminating"] == true))
                 .then_some((ip, is_ready))
@@ -79,7 +82,7 @@ impl Compiler<'_> {
         let kind = meta::kind(from);
         let service = self.backend_service(from, namespace, name)?;
         let service = service.ok_or_else(|| fault("BackendNotFound", "does not exist"))?;
-        // Such a name could stand for the node itself, or for a Service of any namespace.
+        // An external name could resolve to the node itself, or to a Service in any namespace.
         if service["spec"]["type"] == "ExternalName" {
             return Err(fault("InvalidKind", "is of type ExternalName, which is not supported"));
         }
@@ -107,6 +110,7 @@ impl Compiler<'_> {
         Ok(Arc::clone(self.upstreams.entry(id).or_insert(upstream)))
     }
 
+    /// Returns a Service's EndpointSlices. The first call for a namespace reads all of that namespace's slices.
     fn slices(&mut self, service: &Value) -> &[Slice] {
         let namespace = meta::namespace(service);
         let by_service = self.slices.entry(namespace.to_owned()).or_insert_with(|| {

@@ -21,10 +21,11 @@ const SET_ASIDE: &str = "setAside";
 /// The oldest objects of one kind and namespace that fit in the budget.
 #[derive(Default)]
 struct Oldest {
-    /// By age, with their weights.
+    /// The objects, keyed by [`age_key`], each with its weight (its estimated size in bytes).
     kept: BTreeMap<String, (Arc<Value>, usize)>,
     weight: usize,
-    /// The oldest that did not fit. No younger one is kept, so the order of arrival does not matter.
+    /// The key of the oldest object that did not fit. No younger object is kept, so the result does not depend on the
+    /// order in which the objects are listed.
     cutoff: Option<String>,
 }
 
@@ -51,8 +52,8 @@ impl Compiler<'_> {
         let mut objects = Vec::new();
         for object in self.cluster.iter(kind, None) {
             let namespace = meta::namespace(&object);
-            // The API server rejects writes over the budget. The margin allows for writes that it admitted
-            // concurrently.
+            // The API server rejects writes that exceed the budget, but concurrent writes can slip through. Allow 50%
+            // more for them.
             let limit = self.out.budgets.of_kind(namespace, kind).map_or(usize::MAX, |limit| limit + limit / 2);
             let oldest = namespaces.entry(namespace.to_owned()).or_default();
             let weight = budget::weigh(&object);
@@ -66,7 +67,8 @@ impl Compiler<'_> {
         oldest_first(objects)
     }
 
-    /// Counts the cost of a reference. A cost of zero asks whether any budget is left.
+    /// Charges `bytes` to the budget of the namespace of `from`, and fails if the budget is used up. A charge of 0 only
+    /// checks that some budget is left.
     pub(super) fn charge(&mut self, from: &Value, bytes: usize) -> Result<(), Problem> {
         if self.meter.charge(meta::namespace(from), bytes) {
             Ok(())
@@ -76,13 +78,14 @@ impl Compiler<'_> {
     }
 }
 
+/// Reduces an object to a stub with just enough fields to find its class or parents and to update its status.
 fn set_aside(object: &Value) -> Arc<Value> {
-    let mut rest = identity(object);
-    rest["status"] = object["status"].clone();
-    rest["spec"] = select(&object["spec"], &["gatewayClassName", "parentRefs"]);
-    rest["spec"]["ingressClassName"] = gateway_class::named_class(object).into();
-    rest[SET_ASIDE] = Vec::from_iter(claims::names(object)).join(" ").into();
-    Arc::new(rest)
+    let mut stub = identity(object);
+    stub["status"] = object["status"].clone();
+    stub["spec"] = select(&object["spec"], &["gatewayClassName", "parentRefs"]);
+    stub["spec"]["ingressClassName"] = gateway_class::named_class(object).into();
+    stub[SET_ASIDE] = Vec::from_iter(claims::names(object)).join(" ").into();
+    Arc::new(stub)
 }
 
 pub(super) fn exceeded(things: &str) -> Problem {
@@ -94,7 +97,8 @@ pub(super) fn over_budget_problem(object: &Value) -> Option<Problem> {
     object.get(SET_ASIDE).map(|_| exceeded(&format!("{} objects", meta::kind(object))))
 }
 
-/// The hosts of the Ingresses that are set aside, and their wildcards without the star, by namespace.
+/// The hosts of the Ingresses that are set aside, by namespace. For `a.example.com`, the set also holds `.example.com`,
+/// to find the wildcard that would match that host.
 #[derive(Default)]
 pub(super) struct UnservedHosts<'a>(BTreeMap<&'a str, BTreeSet<&'a str>>);
 

@@ -11,9 +11,15 @@ use super::{Compiler, problem};
 use crate::model::{Certificate, Listener};
 
 impl Compiler<'_> {
-    /// Adds the certificates of an Ingress. The oldest Ingress must come first.
+    /// Adds the certificates of an Ingress to the listener. Call this for the Ingresses in order of age, the oldest
+    /// first.
+    ///
+    /// A host in the Ingress's rules gets the certificate that `spec.tls` lists for it, or else any certificate of the
+    /// Ingress that is valid for it. Every listed certificate also becomes a *spare*, which is presented for its hosts
+    /// if no valid certificate was found.
     pub(super) fn ingress_certificates(&mut self, ingress: &Arc<Value>, listener: &mut Listener) {
         let mut all = Vec::new();
+        // The name of the first Secret that is listed for each host, and its certificate.
         let mut listed: BTreeMap<&str, (&str, Arc<Certificate>)> = BTreeMap::new();
         for entry in tree::items(ingress, &["spec", "tls"]) {
             let Some(name) = entry["secretName"].as_str().filter(|name| !name.is_empty()) else { continue };
@@ -25,6 +31,7 @@ impl Compiler<'_> {
                 }
             };
             let hosts: Vec<&str> = tree::items(entry, &["hosts"]).iter().filter_map(Value::as_str).collect();
+            // The empty name stands for any host.
             for host in if hosts.is_empty() { vec![""] } else { hosts } {
                 listed.entry(host).or_insert((name, Arc::clone(&certificate)));
                 // Each TLS handshake searches this list, so it must not hold duplicates.

@@ -18,8 +18,9 @@ pub(super) fn unsupported(subject: &str) -> Problem {
 }
 
 impl Compiler<'_> {
-    /// Compiles the filters of `holder`, a rule or a `backendRef`. Returns `None` if it names an unknown extension
-    /// filter, so that its requests must fail. The first reference that cannot be resolved is stored in `unresolved`.
+    /// Compiles the filters of `holder`, which is a rule or a `backendRef`. Returns `None` if `holder` has an
+    /// `ExtensionRef` filter: none is supported, and Gateway API requires its requests to fail. The first reference
+    /// that cannot be resolved is stored in `unresolved`.
     pub(super) fn filters(
         &mut self,
         route: &Value,
@@ -29,9 +30,11 @@ impl Compiler<'_> {
         let mut filters = Vec::new();
         for spec in tree::items(holder, &["filters"]) {
             match tree::str_at(spec, &["type"]) {
-                "RequestHeaderModifier" => filters.push(Filter::RequestHeaders(edit(&spec["requestHeaderModifier"])?)),
+                "RequestHeaderModifier" => {
+                    filters.push(Filter::RequestHeaders(header_edit(&spec["requestHeaderModifier"])?))
+                }
                 "ResponseHeaderModifier" => {
-                    filters.push(Filter::ResponseHeaders(edit(&spec["responseHeaderModifier"])?));
+                    filters.push(Filter::ResponseHeaders(header_edit(&spec["responseHeaderModifier"])?));
                 }
                 "RequestRedirect" => filters.push(Filter::Redirect(redirect(&spec["requestRedirect"])?)),
                 "URLRewrite" => {
@@ -56,7 +59,7 @@ impl Compiler<'_> {
     }
 }
 
-fn edit(spec: &Value) -> Result<HeaderEdit, Problem> {
+fn header_edit(spec: &Value) -> Result<HeaderEdit, Problem> {
     let name = |name: &Value| {
         let parsed = HeaderName::try_from(name.as_str().unwrap_or_default()).ok();
         let allowed = parsed.filter(|name| !RESERVED.contains(&name.as_str()));
@@ -84,6 +87,7 @@ fn host(spec: &Value) -> Result<Option<&str>, Problem> {
 fn path(spec: &Value) -> Result<Option<NewPath>, Problem> {
     let checked = |field: &str| {
         let text = tree::str_at(spec, &["path", field]);
+        // Comparing with the parsed path rejects a query or a fragment.
         let is_path = text.starts_with('/') && PathAndQuery::try_from(text).is_ok_and(|parsed| parsed.path() == text);
         if is_path || text.is_empty() { Ok(text.to_owned()) } else { Err(unsupported(&format!("the path {text:?}"))) }
     };
@@ -109,7 +113,7 @@ fn redirect(spec: &Value) -> Result<Redirect, Problem> {
     Ok(Redirect { status, is_tls, host, port: port_number(&spec["port"]), path: path(spec)? })
 }
 
-/// Returns the fraction of requests to mirror, as numerator and denominator.
+/// Returns the fraction of requests to mirror, as numerator and denominator. The default is all requests.
 fn share(mirror: &Value) -> (u64, u64) {
     let part = mirror["fraction"]["numerator"].as_u64().or(mirror["percent"].as_u64());
     (part.unwrap_or(100), mirror["fraction"]["denominator"].as_u64().unwrap_or(100).max(1))

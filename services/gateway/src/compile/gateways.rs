@@ -15,7 +15,7 @@ use crate::cluster::{CONTROLLER, key, oldest_first};
 use crate::frontend::{self, Frontend};
 use crate::model::{Port, Route};
 
-/// The features by the names of the conformance suite, in the alphabetical order that the API demands.
+/// The supported features, named as in Gateway API's conformance suite. The API requires alphabetical order.
 const FEATURES: &str = "GRPCRoute Gateway GatewayHTTPListenerIsolation GatewayPort8080 GatewayStaticAddresses \
     HTTPRoute HTTPRoute303RedirectStatusCode HTTPRoute307RedirectStatusCode HTTPRoute308RedirectStatusCode \
     HTTPRouteBackendProtocolH2C HTTPRouteBackendProtocolWebSocket HTTPRouteBackendRequestHeaderModification \
@@ -31,8 +31,9 @@ impl Compiler<'_> {
         self.index_grants();
         let mut gateways = self.within_budget("Gateway");
         let class_of = |gateway: &Value| classes.get(tree::str_at(gateway, &["spec", "gatewayClassName"]));
-        // The Service of a Gateway whose class is missing is kept, so that its address and source ranges survive if the
-        // class is recreated.
+        // Each Gateway has a LoadBalancer Service, its *frontend*. If the Gateway's class is missing, that Service
+        // becomes *dormant*: it is left as it is, so that its address and source ranges survive until the class is
+        // recreated.
         let lacks_class = |gateway: &&Arc<Value>| {
             self.cluster.get("GatewayClass", "", tree::str_at(gateway, &["spec", "gatewayClassName"])).is_none()
         };
@@ -46,6 +47,7 @@ impl Compiler<'_> {
         }
         for gateway in &gateways {
             if let Some((_, listeners)) = parents.remove(&key(gateway)) {
+                // A Gateway is rejected if its class is, or else for a reason of its own.
                 let rejection = class_of(gateway).cloned().flatten().or_else(|| rejection_reason(gateway, &listeners));
                 let over_budget = budget::over_budget_problem(gateway);
                 if let Some(problem) = &over_budget {
@@ -83,11 +85,11 @@ impl Compiler<'_> {
             name: frontend::name_for(gateway),
             gateway: Some(meta::key(gateway)),
             ports: listeners.iter().filter(|draft| draft.rejection.is_none()).map(|draft| draft.port).collect(),
-            addresses: asked_addresses(gateway).map(str::to_owned).collect(),
+            addresses: requested_addresses(gateway).map(str::to_owned).collect(),
             annotations: frontend::annotations(gateway),
             pool: gateway["spec"]["infrastructure"]["annotations"][frontend::POOL].as_str().map(str::to_owned),
         };
-        // The lookup also registers the Service as one whose changes matter.
+        // Look the Service up even for a rejected Gateway, since the lookup also subscribes to the Service's changes.
         let found = self.service(frontend::NAMESPACE, &wanted.name);
         let service = if rejection.is_none() { found } else { None };
         let waiting = match rejection {
@@ -108,7 +110,7 @@ impl Compiler<'_> {
         });
         self.report(gateway, status);
         let mut ports: BTreeMap<u16, Port> = BTreeMap::new();
-        // A listener without a certificate keeps its host name, which must not fall to a wildcard's listener.
+        // A listener that lacks its certificate is still added. Otherwise its clients would reach a wildcard listener.
         for mut draft in listeners.into_iter().filter(|draft| draft.rejection.is_none()) {
             let frontend = wanted.name.clone();
             let number = draft.port;
@@ -148,7 +150,7 @@ impl Compiler<'_> {
     }
 }
 
-fn asked_addresses(gateway: &Value) -> impl Iterator<Item = &str> {
+fn requested_addresses(gateway: &Value) -> impl Iterator<Item = &str> {
     let values = tree::items(gateway, &["spec", "addresses"]).iter().map(|entry| tree::str_at(entry, &["value"]));
     values.filter(|value| !value.is_empty())
 }
@@ -159,7 +161,7 @@ fn rejection_reason(gateway: &Value, listeners: &[ListenerDraft<'_>]) -> Option<
     let is_ip = |entry: &Value| entry["type"].as_str().is_none_or(|kind| kind == "IPAddress");
     if !tree::items(spec, &["addresses"]).iter().all(is_ip) {
         Some(problem("UnsupportedAddress", "spec.addresses: only the type IPAddress is supported"))
-    } else if let Some(text) = asked_addresses(gateway).find(|text| text.parse::<IpAddr>().is_err()) {
+    } else if let Some(text) = requested_addresses(gateway).find(|text| text.parse::<IpAddr>().is_err()) {
         Some(problem("Invalid", format!("spec.addresses: {text:?} is not an IP address")))
     } else if !spec["infrastructure"]["parametersRef"].is_null() {
         Some(problem("InvalidParameters", "spec.infrastructure.parametersRef: the gateway takes no parameters"))

@@ -1,4 +1,4 @@
-//! Checks cross-namespace references against ReferenceGrants, with which a namespace allows that in Gateway API.
+//! Checks cross-namespace references against ReferenceGrants, with which a namespace permits such references.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,6 +38,7 @@ impl Compiler<'_> {
         if namespace == own {
             return Ok(own);
         }
+        // Fail before the search if the namespace's budget is used up already.
         self.charge(from, 0)?;
         let name = tree::str_at(reference, &["name"]);
         let grants = self.grants.get(&[namespace, meta::kind(from), own].map(str::to_owned));

@@ -15,14 +15,14 @@ use super::{Compiler, NO_ADDRESS, problem};
 use crate::frontend::{self, Frontend};
 use crate::model::{Hosts, Listener, Mode, PathMatch, Policy, Port, Referents, Route, Rule, Upstream};
 
-/// The maximum number of findings about one Ingress that become Events. The most severe come first.
-const FINDINGS: usize = 20;
+/// The maximum number of findings about one Ingress that become Events. They are sorted by severity.
+const MAX_FINDINGS: usize = 20;
 
 /// An Ingress with the things that its paths share.
 struct Ingress<'a> {
     object: &'a Arc<Value>,
     annotations: Arc<Annotations>,
-    /// `None` if the Ingress is closed.
+    /// The content of the Secrets and ConfigMaps that its annotations name. `None` if the Ingress is closed.
     referents: Option<Arc<Referents>>,
     /// The rule for its closed paths.
     closed: Arc<Rule>,
@@ -44,23 +44,24 @@ impl Compiler<'_> {
     pub(super) fn ingresses(&mut self) {
         let service = self.service(frontend::NAMESPACE, frontend::INGRESS);
         let addresses = service.as_deref().map(frontend::addresses).unwrap_or_default();
-        let points: Vec<Value> = addresses.iter().map(|ip| json!({"ip": ip})).collect();
+        let wanted_addresses: Vec<Value> = addresses.iter().map(|ip| json!({"ip": ip})).collect();
         let classes = self.cluster.list("IngressClass", None);
         let mut ours = Vec::new();
         for ingress in self.within_budget("Ingress") {
-            let shown = tree::items(&ingress, &["status", "loadBalancer", "ingress"]);
+            let current_addresses = tree::items(&ingress, &["status", "loadBalancer", "ingress"]);
             if let Some(class) = gateway_class::our_class(&ingress, classes.iter().map(|class| &**class)) {
-                if service.is_some() && points.is_empty() {
+                if service.is_some() && wanted_addresses.is_empty() {
                     let namespace = frontend::NAMESPACE;
                     let name = frontend::INGRESS;
                     let message = format!("Service {namespace}/{name} has no address yet; see its Events");
                     self.warn(&ingress, problem(NO_ADDRESS, message));
                 }
-                if shown != points {
-                    self.report(&ingress, json!({"loadBalancer": {"ingress": points}}));
+                if current_addresses != wanted_addresses {
+                    self.report(&ingress, json!({"loadBalancer": {"ingress": wanted_addresses}}));
                 }
                 ours.push((ingress, class));
-            } else if !shown.is_empty() && shown == points {
+            } else if !current_addresses.is_empty() && current_addresses == wanted_addresses {
+                // The Ingress has moved to another class, but its status still shows our address.
                 self.report(&ingress, json!({"loadBalancer": {"ingress": []}}));
             }
         }
@@ -75,6 +76,7 @@ impl Compiler<'_> {
         }
     }
 
+    /// Determines which namespace owns each host name. Without `--host-ownership`, any namespace may use any host.
     fn owners(&self, ours: &[(Arc<Value>, &str)]) -> Owners {
         if !self.host_ownership {
             return Owners::default();
@@ -83,7 +85,7 @@ impl Compiler<'_> {
         Owners::new(ours.iter().map(|(object, _)| &**object), namespaces.iter().map(|object| &**object))
     }
 
-    /// Makes the listeners for HTTP and for HTTPS out of Ingresses and the names of their classes.
+    /// Builds the listeners for HTTP and for HTTPS, in that order. `ours` has each Ingress with the name of its class.
     fn ingress_listeners(&mut self, ours: &[(Arc<Value>, &str)]) -> [Hosts<Listener>; 2] {
         let owners = Arc::new(self.owners(ours));
         let plan = Plan::new(ours.iter().map(|(object, class)| (&**object, *class)), &owners, self.patterns);
@@ -101,7 +103,7 @@ impl Compiler<'_> {
                 let message = "it would get the requests of an Ingress that is over budget; answering 500";
                 self.warn(object, problem(gateway_class::budget::REASON, message));
             }
-            for finding in planned.findings.into_iter().take(FINDINGS) {
+            for finding in planned.findings.into_iter().take(MAX_FINDINGS) {
                 self.warn(object, problem(finding.reason, finding.message));
             }
             if !planned.is_too_large {
@@ -129,12 +131,14 @@ impl Compiler<'_> {
                 secure.spare_certificates.entry(other).extend(certificate.clone());
             }
         }
+        // The empty name matches any host. HTTP has the same routes as HTTPS.
         *http_listeners.entry("") =
             Listener { routes: secure.routes.clone(), fallbacks: secure.fallbacks.clone(), ..listener(&owners) };
         *https_listeners.entry("") = secure;
         [http_listeners, https_listeners]
     }
 
+    /// Builds a listener that forwards TLS connections to `backend` without terminating them (`ssl-passthrough`).
     fn passthrough(&mut self, ingress: &Ingress<'_>, backend: &Value) -> Listener {
         let upstream = self.ingress_backend(ingress, backend).filter(|_| ingress.referents.is_some());
         let rule = Arc::new(Rule::to(Arc::clone(&ingress.closed.source), upstream));
@@ -198,6 +202,7 @@ impl Compiler<'_> {
                 }
             }
         }
+        // If no annotation affects the requests, omit the policy, so that they take the proxy's faster path.
         let policy = (!ingress.annotations.is_plain || policy.canary.is_some()).then(|| Box::new(policy));
         let source = Arc::clone(&ingress.closed.source);
         Some(Rule { policy, transport: referents.transport.clone(), ..Rule::to(source, upstream) })
@@ -210,6 +215,7 @@ impl Compiler<'_> {
             Some(name) => self.upstream(ingress.object, namespace, name, port.get("name").unwrap_or(&port["number"])),
             None => Err(problem("InvalidKind", "a backend is not a Service")),
         };
+        // A backend without endpoints is replaced by the first port of the Service in the `default-backend` annotation.
         if let Some(name) = &ingress.annotations.routing.default_backend
             && upstream.as_ref().is_ok_and(|upstream| upstream.endpoints.is_empty())
         {

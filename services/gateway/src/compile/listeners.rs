@@ -20,6 +20,7 @@ pub(super) struct ListenerDraft<'a> {
     /// Empty for any host.
     pub(super) hostname: &'a str,
     pub(super) is_tls: bool,
+    /// The kinds of routes that it admits.
     kinds: Vec<&'static str>,
     /// Cached results of its namespace selector, by namespace.
     selected: RefCell<BTreeMap<String, bool>>,
@@ -28,6 +29,7 @@ pub(super) struct ListenerDraft<'a> {
     /// A reference of the listener that cannot be resolved.
     unresolved: Option<Problem>,
     lacks_certificate: bool,
+    /// The number of routes that are attached to it.
     pub(super) attached: usize,
     pub(super) model: Listener,
 }
@@ -44,6 +46,7 @@ impl Compiler<'_> {
         let mut drafts: Vec<ListenerDraft<'g>> = specs.iter().map(|spec| self.listener(gateway, spec)).collect();
         let supported = drafts.iter().filter(|draft| draft.rejection.is_none());
         let claims: Vec<_> = supported.map(|draft| (draft.port, draft.is_tls, draft.hostname)).collect();
+        // `claims` includes each listener's own entry, so a host name conflicts only if it is claimed more than once.
         for draft in drafts.iter_mut().filter(|draft| draft.rejection.is_none()) {
             let port = draft.port;
             if claims.iter().any(|&(other_port, is_tls, _)| other_port == port && is_tls != draft.is_tls) {
@@ -63,34 +66,39 @@ impl Compiler<'_> {
 
     fn listener<'g>(&mut self, gateway: &Value, spec: &'g Value) -> ListenerDraft<'g> {
         let protocol = tree::str_at(spec, &["protocol"]);
-        let (mode, possible): (Mode, &[&'static str]) = match (protocol, spec["tls"]["mode"] == "Passthrough") {
+        let (mode, supported_kinds): (Mode, &[&'static str]) = match (protocol, spec["tls"]["mode"] == "Passthrough") {
             ("HTTP", _) | ("HTTPS", false) => (Mode::Http, &["HTTPRoute", "GRPCRoute"]),
             ("TLS", true) => (Mode::Passthrough, &["TLSRoute"]),
             ("TLS", false) => (Mode::Terminate, &["TLSRoute"]),
             _ => (Mode::Http, &[]),
         };
-        let asked = tree::items(spec, &["allowedRoutes", "kinds"]);
-        let is_asked = |kind: &&str| asked.is_empty() || asked.iter().any(|entry| refers_to(entry, GROUP, kind));
-        let impossible = asked.iter().find(|entry| !possible.iter().any(|kind| refers_to(entry, GROUP, kind)));
-        let impossible = impossible.map(|entry| format!("{protocol} takes no {}", tree::str_at(entry, &["kind"])));
+        let requested_kinds = tree::items(spec, &["allowedRoutes", "kinds"]);
+        let is_requested = |kind: &&str| {
+            requested_kinds.is_empty() || requested_kinds.iter().any(|entry| refers_to(entry, GROUP, kind))
+        };
+        let unsupported_kind =
+            requested_kinds.iter().find(|entry| !supported_kinds.iter().any(|kind| refers_to(entry, GROUP, kind)));
+        let unsupported_kind =
+            unsupported_kind.map(|entry| format!("{protocol} takes no {}", tree::str_at(entry, &["kind"])));
         let mut draft = ListenerDraft {
             spec,
             port: port_number(&spec["port"]).unwrap_or_default(),
             hostname: tree::str_at(spec, &["hostname"]),
             is_tls: protocol != "HTTP",
-            kinds: possible.iter().copied().filter(is_asked).collect(),
+            kinds: supported_kinds.iter().copied().filter(is_requested).collect(),
             selected: RefCell::default(),
             rejection: None,
-            unresolved: impossible.map(|message| problem("InvalidRouteKinds", message)),
+            unresolved: unsupported_kind.map(|message| problem("InvalidRouteKinds", message)),
             lacks_certificate: false,
             attached: 0,
             model: Listener { mode, ..Listener::default() },
         };
-        if possible.is_empty() {
+        if supported_kinds.is_empty() {
             draft.rejection = Some(problem("UnsupportedProtocol", format!("{protocol} is not supported in this form")));
         } else if draft.port == 0 {
             draft.rejection = Some(problem("PortUnavailable", "the port must be between 1 and 65535"));
         } else if draft.is_tls && mode != Mode::Passthrough {
+            // The empty name matches any host.
             let certificates = draft.model.certificates.entry("");
             for reference in tree::items(spec, &["tls", "certificateRefs"]) {
                 match self.listener_certificate(gateway, reference) {

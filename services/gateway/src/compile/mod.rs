@@ -42,14 +42,15 @@ pub struct Compiled {
     pub statuses: Vec<(Arc<Value>, Value)>,
     /// The faults of Ingresses, which have no conditions, and of objects that are over budget.
     pub warnings: Vec<(Arc<Value>, Problem)>,
-    /// The Services that were looked for. Changes of others, or of their endpoints, do not matter.
+    /// The Services that were looked for. Changes to other Services or their endpoints need no new compilation.
     pub services: BTreeSet<Key>,
     /// The Secrets and ConfigMaps that were looked for, all of which the gateway may read.
     pub references: BTreeSet<Reference>,
     pub budgets: Budgets,
 }
 
-/// The cache key of a parsed Secret: its namespace and name, its resourceVersion, and the option it was parsed with.
+/// The cache key of a parsed Secret: its namespace and name, its resourceVersion, and the parser's flag (whether the
+/// users are a map, or whether the CA is needed).
 type SecretCacheKey = (Key, String, bool);
 
 /// Caches of expensive results that are reused by the next compilation. They never change the table's content.
@@ -108,11 +109,12 @@ struct Compiler<'a> {
     /// Counts the cost of each namespace's references (to Services, Secrets and so on) against its budget.
     meter: Meter,
     table: Table,
-    /// The backends that have been decoded.
+    /// The backend Services that have been looked up, so that each is decoded and charged only once.
     services: BTreeMap<Key, Arc<Value>>,
     /// The EndpointSlices of the namespaces seen so far, by the name of their Service.
     slices: BTreeMap<String, BTreeMap<String, Vec<backends::Slice>>>,
-    /// By Service, name of the port and use of HTTP/2. Thousands of paths may share a long list of endpoints.
+    /// The resolved backends, by Service, port name and use of HTTP/2. They are shared, since thousands of paths may
+    /// have the same long list of endpoints.
     upstreams: BTreeMap<(Key, String, bool), Arc<Upstream>>,
     grants: grants::Grants,
     /// By kind and key: the identity of an object, and the messages of its warnings.
@@ -121,6 +123,7 @@ struct Compiler<'a> {
 }
 
 impl Compiler<'_> {
+    /// Looks up a Service, and records that its changes require a new compilation.
     fn service(&mut self, namespace: &str, name: &str) -> Option<Arc<Value>> {
         self.out.services.insert((namespace.to_owned(), name.to_owned()));
         self.cluster.get("Service", namespace, name)
@@ -144,7 +147,7 @@ impl Compiler<'_> {
         if is_over_budget { Err(budget::exceeded("Secrets and ConfigMaps")) } else { Ok(()) }
     }
 
-    /// Names an object as the source of rules.
+    /// Returns `Kind/namespace/name`, which identifies an object in its rules and in metrics, and adds it to the table.
     fn source(&mut self, object: &Value) -> Arc<str> {
         let source: Arc<str> = format!("{}/{}", meta::kind(object), meta::key(object)).into();
         self.table.sources.insert(Arc::clone(&source));
@@ -159,7 +162,7 @@ impl Compiler<'_> {
     }
 }
 
-/// True if a reference is to this group and kind, which are also its defaults.
+/// True if a reference is to this group and kind. A missing `group` or `kind` field counts as a match.
 fn refers_to(reference: &Value, group: &str, kind: &str) -> bool {
     reference["group"].as_str().unwrap_or(group) == group && reference["kind"].as_str().unwrap_or(kind) == kind
 }

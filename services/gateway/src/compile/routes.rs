@@ -14,15 +14,16 @@ use super::{Compiler, Problem, problem, refers_to};
 use crate::cluster::{CONTROLLER, GROUP, Key};
 use crate::model::covers;
 
-/// The cost in bytes, against the namespace's budget, of a route's host name on one listener and of each match under
-/// it.
+/// The bytes that are charged to the namespace's budget for each host name of a route on one listener.
 const HOST_COST: usize = 256;
+/// The bytes that are charged in addition for each of the route's matches, per host name and listener.
 const MATCH_COST: usize = 32;
 
 /// Our Gateways with their listeners.
 pub(super) type Parents<'a> = BTreeMap<Key, (&'a Value, Vec<ListenerDraft<'a>>)>;
 
 impl Compiler<'_> {
+    /// Attaches a route to the listeners of its parents, and records its status.
     pub(super) fn route(&mut self, route: &Arc<Value>, parents: &mut Parents<'_>) {
         let old = tree::items(route, &["status", "parents"]);
         let mut entries = Vec::new();
@@ -35,6 +36,7 @@ impl Compiler<'_> {
                 continue;
             }
             let Some((gateway, listeners)) = parents.get_mut(&key) else { continue };
+            // Compile the rules only once, and only if the route has one of our Gateways as a parent.
             let rules = compiled.get_or_insert_with(|| self.rules(route));
             let hosts = tree::items(route, &["spec", "hostnames"]).len().max(1);
             let cost = hosts * (HOST_COST + rules.routes.len() * MATCH_COST);
@@ -46,6 +48,7 @@ impl Compiler<'_> {
                 });
             let rejection = match &listener_indexes {
                 Err(problem) => Some(problem),
+                // A route without any valid rule is rejected. One with some valid rules is only PartiallyInvalid.
                 Ok(_) if !rules.has_valid => rules.invalid.as_ref(),
                 Ok(_) => None,
             };
@@ -81,7 +84,7 @@ impl Compiler<'_> {
         }
     }
 
-    /// Counts a cost of attaching a route, and warns if that is over budget.
+    /// Counts a cost of attaching a route, and warns if the namespace is over budget.
     fn charge_route(&mut self, route: &Value, bytes: usize) -> Result<(), Problem> {
         let outcome = match budget::over_budget_problem(route) {
             Some(problem) => Err(problem),
@@ -99,6 +102,7 @@ impl Compiler<'_> {
         listeners: &[ListenerDraft<'_>],
     ) -> Result<Vec<usize>, Problem> {
         let mut listener_indexes: Vec<usize> = (0..listeners.len()).collect();
+        // Each step narrows the list. The first step that leaves it empty determines the reason for the rejection.
         let mut keep = |test: &dyn Fn(&ListenerDraft<'_>) -> bool, reason, message: &str| {
             listener_indexes.retain(|index| test(&listeners[*index]));
             if listener_indexes.is_empty() { Err(problem(reason, message)) } else { Ok(()) }

@@ -13,15 +13,17 @@ use super::{Compiler, Problem, budget};
 use crate::model::{Backend, PathMatch, Route, Rule, Text};
 
 /// The maximum number of regular expressions in one route. Further matches are dropped.
-const PATTERNS: usize = 64;
+const MAX_PATTERNS: usize = 64;
 
-/// Compiles a regular expression at the cost of the route's namespace.
+/// A function that compiles a regular expression, and charges it to the budget of the route's namespace.
 type Compile<'a> = &'a dyn Fn(&str) -> Result<Text, Problem>;
 
 /// The rules of one route.
 #[derive(Default)]
 pub(super) struct Rules {
+    /// One entry for each match of each rule.
     pub(super) routes: Vec<Arc<Route>>,
+    /// True if at least one rule is fully supported.
     pub(super) has_valid: bool,
     /// The first rule that is not supported.
     pub(super) invalid: Option<Problem>,
@@ -44,10 +46,11 @@ impl Compiler<'_> {
             });
             let rule = Arc::new(rule);
             let matches = tree::items(spec, &["matches"]);
+            // A rule without matches gets one empty match, which accepts every request.
             for entry in if matches.is_empty() { &[Value::Null] } else { matches } {
                 patterns += count_patterns(entry);
-                if patterns > PATTERNS {
-                    fault = Some(unsupported(&format!("a route with more than {PATTERNS} regular expressions")));
+                if patterns > MAX_PATTERNS {
+                    fault = Some(unsupported(&format!("a route with more than {MAX_PATTERNS} regular expressions")));
                     break;
                 }
                 let compile = |text: &str| pattern(self.patterns, meta::namespace(route), text);
@@ -110,6 +113,7 @@ fn count_patterns(entry: &Value) -> usize {
     listed.chain([&entry["path"], &entry["method"]]).filter(|part| part["type"] == "RegularExpression").count()
 }
 
+/// Compiles one entry of a rule's `matches`.
 fn matching(kind: &str, entry: &Value, rule: Arc<Rule>, pattern: Compile<'_>) -> Result<Route, Problem> {
     let mut route =
         if kind == "GRPCRoute" { grpc(&entry["method"], rule, pattern)? } else { http(entry, rule, pattern)? };
@@ -159,13 +163,15 @@ fn grpc(wanted: &Value, rule: Arc<Rule>, pattern: Compile<'_>) -> Result<Route, 
                 Some(service) if !is_pattern => PathMatch::prefix(&format!("/{service}")),
                 _ => PathMatch::Whole(pattern(&format!("/{}/{}", part(service), part(method)))?),
             };
-            // The longer service wins, then the longer method.
+            // The first number ranks the route with regular expressions: below exact paths and above prefixes. Within
+            // that class, the longer service name wins, and then the longer method name.
             let length = |name: Option<&str>| name.map_or(0, str::len);
             Route { rank: (2, length(service) << 16 | length(method)), ..Route::new(path, rule) }
         }
     })
 }
 
+/// Compiles the test of a header, a query parameter or a path against an exact value or a regular expression.
 fn text(entry: &Value, pattern: Compile<'_>) -> Result<Text, Problem> {
     let value = tree::str_at(entry, &["value"]);
     match entry["type"].as_str().unwrap_or("Exact") {

@@ -9,11 +9,11 @@ use super::{Compiler, Problem};
 use crate::cluster::{identity, key};
 
 /// The maximum number of warnings about one object. The Event recorder would drop any more.
-const WARNINGS: usize = 25;
+const MAX_WARNINGS: usize = 25;
 /// The maximum number of characters in the message of an Event.
-const MESSAGE_LENGTH: usize = 1024;
-/// The types that we write. Conditions of other types belong to other controllers.
-const OURS: [&str; 5] = ["Accepted", "Conflicted", "PartiallyInvalid", "Programmed", "ResolvedRefs"];
+const MAX_MESSAGE_LENGTH: usize = 1024;
+/// The condition types that the gateway writes. Conditions of other types belong to other controllers.
+const OUR_CONDITION_TYPES: [&str; 5] = ["Accepted", "Conflicted", "PartiallyInvalid", "Programmed", "ResolvedRefs"];
 
 pub(super) fn condition(kind: &str, holds: bool, reason: &str, message: &str) -> Value {
     json!({"type": kind, "status": if holds { "True" } else { "False" }, "reason": reason, "message": message})
@@ -38,21 +38,25 @@ impl Compiler<'_> {
                 same.map_or(self.now, |c| tree::str_at(c, &["lastTransitionTime"])).into();
             condition["observedGeneration"] = meta::generation(object).into();
         }
-        new.extend(old.iter().filter(|condition| !OURS.contains(&tree::str_at(condition, &["type"]))).cloned());
+        new.extend(
+            old.iter().filter(|condition| !OUR_CONDITION_TYPES.contains(&tree::str_at(condition, &["type"]))).cloned(),
+        );
         new
     }
 
+    /// Records a warning about an object, unless it repeats an earlier one or the object has too many.
     pub(super) fn warn(&mut self, object: &Value, Problem { reason, message }: Problem) {
         let entry = self.warned.entry((meta::kind(object).to_owned(), key(object)));
         let (subject, messages) = entry.or_insert_with(|| (Arc::new(identity(object)), Vec::new()));
-        if messages.len() < WARNINGS && !messages.contains(&message) {
-            let short = message.chars().take(MESSAGE_LENGTH).collect();
+        if messages.len() < MAX_WARNINGS && !messages.contains(&message) {
+            let short = message.chars().take(MAX_MESSAGE_LENGTH).collect();
             self.out.warnings.push((Arc::clone(subject), Problem { reason, message: short }));
             messages.push(message);
         }
     }
 
-    /// Records the fields of a status, unless the object has them already.
+    /// Queues an update of these fields of an object's status, unless the object has them already. A missing field
+    /// counts as equal to an empty list.
     pub(super) fn report(&mut self, object: &Arc<Value>, status: Value) {
         let is_current = |(field, new): (&String, &Value)| {
             let old = &object["status"][field];

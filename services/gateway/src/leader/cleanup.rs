@@ -41,6 +41,7 @@ async fn attempt(client: &Client) -> Result<(), Error> {
     if client.list(resource::SERVICES, Some(NAMESPACE), &ours).await?.items.is_empty() || has_leader(client).await? {
         return Ok(());
     }
+    // List them again, since `has_leader` has taken several seconds.
     let services = client.list(resource::SERVICES, Some(NAMESPACE), &ours).await?.items;
     let addresses: BTreeSet<&str> = services.iter().flat_map(frontend::addresses).collect();
     for resource in [INGRESSES, GATEWAYS] {
@@ -59,7 +60,7 @@ async fn attempt(client: &Client) -> Result<(), Error> {
 }
 
 /// Watches the Lease for a while, and returns true if another gateway writes it. That includes a gateway that releases
-/// the Lease because it is being disabled too, since that one then runs its own cleanup.
+/// the Lease because it is being disabled too, since that gateway then runs its own cleanup.
 async fn has_leader(client: &Client) -> Result<bool, Error> {
     let Some(first) = ignore_not_found(client.get(resource::LEASES, Some(NAMESPACE), NAME).await)? else {
         return Ok(false);
@@ -79,7 +80,8 @@ async fn has_leader(client: &Client) -> Result<bool, Error> {
 fn observation_time(lease: &Value) -> Duration {
     let ElectionConfig { lease_duration, retry_period, .. } = ElectionConfig::default();
     let is_free = tree::str_at(lease, &["spec", "holderIdentity"]).is_empty();
-    // Jitter stretches a candidate's period to more than twice its length.
+    // Wait for three retry periods, since jitter can stretch one period to more than twice its length. If the Lease is
+    // held, it must also expire first.
     retry_period * 3 + if is_free { Duration::ZERO } else { lease_duration }
 }
 
@@ -115,6 +117,7 @@ mod tests {
     #[test]
     fn only_statuses_with_our_addresses_are_withdrawn() {
         let ours = BTreeSet::from(["192.0.2.1"]);
+        // `expected` is a field that the patch must contain, or `None` if the status must be left alone.
         for (status, expected) in [
             (json!({"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}}), Some("loadBalancer")),
             (json!({"loadBalancer": {"ingress": [{"ip": "192.0.2.2"}]}}), None),
@@ -130,6 +133,7 @@ mod tests {
 
     #[test]
     fn candidates_get_the_time_to_replace_a_leader_that_has_died() {
+        // By default the retry period is 2 seconds, and a Lease lasts 15 seconds.
         for (holder, seconds) in [(json!(null), 6), (json!(""), 6), (json!("other"), 21)] {
             assert_eq!(observation_time(&json!({"spec": {"holderIdentity": holder}})).as_secs(), seconds, "{holder}");
         }

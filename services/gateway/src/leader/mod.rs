@@ -2,7 +2,7 @@
 //!
 //! The leader creates our IngressClass and GatewayClass, maintains the LoadBalancer Services and EndpointSlices that
 //! lead to the nodes ([`plan`], [`presence`]), and writes statuses and Events ([`reports`]). All of that depends on one
-//! compilation of all routes, so the controller has a single key.
+//! compilation of all routes, so the controller reconciles everything at once, under the single key `All`.
 
 pub mod cleanup;
 pub mod plan;
@@ -71,7 +71,8 @@ async fn lead(client: &Client, work: watch::Receiver<Option<Work>>) {
         .triggered_by(&leader.nodes)
         .reconcile_on(on_change(work))
         .reconcile_on(presence_changes)
-        // A node whose gateway stops must leave the EndpointSlices at once. Compilations are rate-limited already.
+        // A node whose gateway stops must leave the EndpointSlices at once. A cooldown is not needed, because
+        // compilations are rate-limited already.
         .without_cooldown()
         .backoff(RETRY)
         .run(|_| leader.reconcile())

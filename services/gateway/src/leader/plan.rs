@@ -62,7 +62,8 @@ pub fn ready_nodes(nodes: &[Arc<Value>]) -> Vec<Node> {
         let addresses: Vec<IpAddr> = internal
             .filter_map(|entry| Some(entry["address"].as_str()?.parse::<IpAddr>().ok()?.to_canonical()))
             .collect();
-        // A kubelet writes these itself, and one invalid address would get the whole EndpointSlice rejected.
+        // A kubelet reports its own addresses. Skip a node with a loopback, link-local or similar address, since the
+        // API server would reject the whole EndpointSlice.
         if !addresses.is_empty() && addresses.iter().copied().all(crate::cluster::is_remote) {
             ready.insert(meta::name(node), Node { name: meta::name(node).to_owned(), addresses, serves: None });
         }
@@ -98,6 +99,7 @@ pub fn plan(compiled: &Compiled, services: Vec<Arc<Value>>, slices: &[Arc<Value>
     }
     for name in services.iter().map(|service| meta::name(service)) {
         let is_wanted = wanted.iter().any(|frontend| frontend.name == name);
+        // A dormant Service belongs to a Gateway that is not served at the moment. It is kept for its address.
         if !is_wanted && !compiled.dormant.contains(name) {
             writes.push(Write::Delete(resource::SERVICES, name.to_owned()));
         }
@@ -124,12 +126,15 @@ fn allocate_ports<'a>(wanted: &'a [Frontend], services: &[Arc<Value>]) -> BTreeM
     for (name, port) in wanted.iter().flat_map(|f| f.ports.iter().map(|port| (f.name.as_str(), *port))) {
         let holder = (name, Some(u64::from(port)));
         let service = services.iter().find(|service| meta::name(service) == name);
-        let held = service.and_then(|service| frontend::node_port(service, port));
-        let held = held.filter(|target| holders.get(&Some(u64::from(*target))) == Some(&holder));
-        // The search starts at a hash, so that a port that was just released rarely goes to another Gateway at once.
+        let current_target = service.and_then(|service| frontend::node_port(service, port));
+        let current_target = current_target.filter(|target| holders.get(&Some(u64::from(*target))) == Some(&holder));
+        // Search for a free port from a position given by a hash, and wrap around. A port that was just released then
+        // rarely goes straight to another Gateway.
         let start = usize::try_from(frontend::hash(&format!("{name}:{port}")) % NODE_PORTS.len() as u64).unwrap_or(0);
         let mut candidates = NODE_PORTS.skip(start).chain(NODE_PORTS);
-        if let Some(target) = held.or_else(|| candidates.find(|free| !holders.contains_key(&Some(u64::from(*free))))) {
+        if let Some(target) =
+            current_target.or_else(|| candidates.find(|free| !holders.contains_key(&Some(u64::from(*free)))))
+        {
             holders.insert(Some(u64::from(target)), holder);
             allocated.entry(name).or_default().insert(port, target);
         }
@@ -178,11 +183,12 @@ fn copy_annotations(frontend: &Frontend, existing: Option<&Value>, patch: &mut V
     patch[COPIED] = json!((!names.is_empty()).then(|| names.join(" ")));
 }
 
+/// Returns the fields of the EndpointSlice for one IP family.
 fn slice_fields(family: &str, ports: &PortMap, existing: Option<&Value>, nodes: &[Node]) -> Value {
     let listed = existing.map_or(&[][..], |slice| tree::items(slice, &["endpoints"]));
     let endpoint = |node: &Node| {
         let address = node.addresses.iter().find(|ip| ip.is_ipv4() == (family == "IPv4"))?;
-        // A new leader changes nothing until it has heard from the node.
+        // Until the leader has heard from a node, as after an election, the node stays listed or unlisted as it is.
         let serves = node.serves.unwrap_or_else(|| listed.iter().any(|entry| entry["nodeName"] == node.name));
         serves
             .then(|| json!({"addresses": [address.to_string()], "nodeName": node.name, "conditions": {"ready": true}}))

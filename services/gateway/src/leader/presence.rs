@@ -66,11 +66,13 @@ async fn monitor(address: IpAddr, serving: watch::Sender<BTreeMap<IpAddr, bool>>
         if let Ok(Ok(mut stream)) = tokio::time::timeout(TIMEOUT, connect(address)).await {
             report(true);
             let since = tokio::time::Instant::now();
-            let is_closed = matches!(stream.read(&mut [0]).await, Ok(0));
-            // A connection that ends right away must not cause a busy loop, so only a lasting one resets the backoff.
+            // The gateway sends nothing more, so this read returns only when the connection ends.
+            let is_normal_close = matches!(stream.read(&mut [0]).await, Ok(0));
+            // A connection that ends right away must not cause a busy loop, so only a connection that has lasted resets
+            // the backoff and is reopened without delay.
             if since.elapsed() > TIMEOUT {
                 retry.reset();
-                if is_closed {
+                if is_normal_close {
                     continue;
                 }
             }

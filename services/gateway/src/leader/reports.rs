@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::compile::{Compiled, NO_ADDRESS, Problem};
 
-/// The time that the load balancer has to assign an address before its lack is worth a warning.
+/// How long the load balancer may take to assign an address before a warning is recorded.
 const ADDRESS_GRACE: Duration = Duration::from_secs(15);
 
 pub enum Report<'a> {
@@ -37,6 +37,7 @@ impl Reports {
         self.without_address_since = if lacks_address { self.without_address_since.or(Some(now)) } else { None };
         self.next_due = self.without_address_since.map(|since| since + ADDRESS_GRACE).filter(|due| now < *due);
         let mut due: Vec<_> = compiled.statuses.iter().map(|(object, new)| (&**object, Report::Status(new))).collect();
+        // Rebuild `warned`, so that a problem that was solved is reported again if it returns.
         let before = std::mem::take(&mut self.warned);
         for (object, problem) in &compiled.warnings {
             if before.contains(&self.hash(object, problem)) {
@@ -45,6 +46,7 @@ impl Reports {
                 due.push((&**object, Report::Warning(problem)));
             }
         }
+        // Round n holds the nth report of each namespace.
         let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
         let mut rounds: BTreeMap<usize, Vec<_>> = BTreeMap::new();
         for (object, report) in due {

@@ -76,9 +76,15 @@ impl Certificate {
 }
 
 impl Listener {
-    /// Chooses the certificate that fits a server name best, among those that the client can verify.
+    /// Chooses the certificate for a server name, among those whose key supports one of the client's signature
+    /// `schemes`.
+    ///
+    /// The first choice is the best match among the certificates that are configured for the name. Next come the
+    /// *spares*, which an Ingress lists for the name in `spec.tls`: one that is valid for the name, or else any. The
+    /// last resort is the self-signed default.
     pub fn certificate(&self, host: &str, schemes: &[SignatureScheme]) -> Option<&Arc<Certificate>> {
         let is_usable = |certificate: &&Arc<Certificate>| {
+            // A namespace must not present its certificate for a host name that another namespace owns.
             self.owners.admits(host, &certificate.namespace) && certificate.key.key.choose_scheme(schemes).is_some()
         };
         let listed = self.certificates.matching(host).take(1).flatten().filter(is_usable);

@@ -15,7 +15,7 @@ pub enum Filter {
         host: Option<HeaderValue>,
         path: Option<NewPath>,
     },
-    /// Copies `share.0` out of `share.1` requests.
+    /// Sends a copy of some requests to `upstream`. `share` is their fraction, as numerator and denominator.
     Mirror {
         upstream: Arc<Upstream>,
         share: (u64, u64),
@@ -73,11 +73,13 @@ pub struct Redirect {
 }
 
 impl Redirect {
-    /// Builds the location up to its path, for a request that came to this host and port.
+    /// Returns the `scheme://host[:port]` of the redirect's location. The arguments describe the request, and supply
+    /// the parts that the filter does not set.
     pub fn origin(&self, is_tls: bool, host: &str, port: u16) -> String {
-        let (scheme, usual) = if self.is_tls.unwrap_or(is_tls) { ("https", 443) } else { ("http", 80) };
+        let (scheme, default_port) = if self.is_tls.unwrap_or(is_tls) { ("https", 443) } else { ("http", 80) };
         let host = self.host.as_deref().unwrap_or(host);
-        let port = self.port.unwrap_or(if self.is_tls.is_some() { usual } else { port });
-        if port == usual { format!("{scheme}://{host}") } else { format!("{scheme}://{host}:{port}") }
+        // Gateway API specifies that a filter with a scheme but no port redirects to that scheme's default port.
+        let port = self.port.unwrap_or(if self.is_tls.is_some() { default_port } else { port });
+        if port == default_port { format!("{scheme}://{host}") } else { format!("{scheme}://{host}:{port}") }
     }
 }

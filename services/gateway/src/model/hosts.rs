@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 pub struct Hosts<T> {
     /// Wildcards are stored without their star, so a suffix of a name finds them.
     values: BTreeMap<String, T>,
-    /// The value of the empty key. It is kept apart because, with AVX-512, comparing an empty string can be slow.
+    /// The value for any host. It is not stored under an empty key in `values`, because comparing an empty string can
+    /// be slow on CPUs with AVX-512.
     any: Option<T>,
     /// True if a star stands for one label, as in an Ingress. In Gateway API it stands for any number.
     is_single_label: bool,
@@ -37,7 +38,7 @@ impl<T: Default> Hosts<T> {
     }
 }
 
-/// True if a pattern stands for all the hosts that `other`, a name or a pattern, stands for.
+/// True if `pattern` matches every host that `other` matches. `other` is a host name or a pattern.
 pub fn covers(pattern: &str, other: &str) -> bool {
     pattern.is_empty() || pattern == other || pattern.strip_prefix('*').is_some_and(|suffix| other.ends_with(suffix))
 }

@@ -11,10 +11,10 @@ use sha1::Sha1;
 use subtle::ConstantTimeEq;
 
 /// The highest cost of bcrypt and the most rounds of SHA-crypt. Either takes about a second.
-const BCRYPT_COST: u32 = 14;
-const SHA_ROUNDS: usize = 1_000_000;
+const MAX_BCRYPT_COST: u32 = 14;
+const MAX_SHA_ROUNDS: usize = 1_000_000;
 /// The maximum length of a password in bytes, as in htpasswd. The cost of some schemes grows with the length.
-const PASSWORD_SIZE: usize = 256;
+const MAX_PASSWORD_BYTES: usize = 256;
 
 #[derive(Default)]
 pub struct Users {
@@ -30,7 +30,7 @@ impl std::fmt::Debug for Users {
 }
 
 impl Users {
-    /// Reads lines of the form `USER:HASH[:COMMENT]`. The first line of a user counts.
+    /// Reads lines of the form `USER:HASH[:COMMENT]`. If a user has several lines, the first one is used.
     pub fn parse(text: &str) -> Users {
         let mut users = Users::default();
         for line in text.lines().filter(|line| !line.trim().is_empty() && !line.starts_with('#')) {
@@ -60,9 +60,9 @@ pub struct PasswordHash {
 enum Scheme {
     Plain,
     Sha1,
-    /// With the prefix, which goes into the hash.
+    /// MD5-crypt, with its prefix (`$1$` or `$apr1$`), which is part of the hash's input.
     Md5(&'static str),
-    /// With the number of rounds.
+    /// SHA-crypt, with the number of rounds.
     Sha256(usize),
     Sha512(usize),
     Bcrypt,
@@ -71,7 +71,11 @@ enum Scheme {
 impl PasswordHash {
     fn parse(text: &str) -> Option<PasswordHash> {
         let new = |scheme, salt: &[u8], digest: &[u8]| {
-            (text.len() <= PASSWORD_SIZE).then(|| PasswordHash { scheme, salt: salt.to_vec(), digest: digest.to_vec() })
+            (text.len() <= MAX_PASSWORD_BYTES).then(|| PasswordHash {
+                scheme,
+                salt: salt.to_vec(),
+                digest: digest.to_vec(),
+            })
         };
         if let Some(password) = text.strip_prefix("{PLAIN}") {
             return new(Scheme::Plain, b"", password.as_bytes());
@@ -81,7 +85,8 @@ impl PasswordHash {
             let (digest, salt) = bytes.split_at_checked(Sha1::output_size())?;
             return new(Scheme::Sha1, salt, digest);
         }
-        let rounds = |field: &str| field.strip_prefix("rounds=")?.parse().ok().filter(|rounds| *rounds <= SHA_ROUNDS);
+        let rounds =
+            |field: &str| field.strip_prefix("rounds=")?.parse().ok().filter(|rounds| *rounds <= MAX_SHA_ROUNDS);
         let (scheme, salt, digest) = match text.strip_prefix('$')?.split('$').collect::<Vec<_>>()[..] {
             ["1", salt, digest] => (Scheme::Md5("$1$"), salt, digest),
             ["apr1", salt, digest] => (Scheme::Md5("$apr1$"), salt, digest),
@@ -89,7 +94,7 @@ impl PasswordHash {
             ["6", salt, digest] => (Scheme::Sha512(sha_crypt::ROUNDS_DEFAULT), salt, digest),
             ["5", field, salt, digest] => (Scheme::Sha256(rounds(field)?), salt, digest),
             ["6", field, salt, digest] => (Scheme::Sha512(rounds(field)?), salt, digest),
-            ["2a" | "2b" | "2y", cost, _] if cost.parse::<u32>().ok()? <= BCRYPT_COST => (Scheme::Bcrypt, "", text),
+            ["2a" | "2b" | "2y", cost, _] if cost.parse::<u32>().ok()? <= MAX_BCRYPT_COST => (Scheme::Bcrypt, "", text),
             _ => return None,
         };
         new(scheme, salt.as_bytes(), digest.as_bytes())
@@ -97,7 +102,7 @@ impl PasswordHash {
 
     /// Checks a password, which is slow by design.
     pub fn verify(&self, password: &[u8]) -> bool {
-        password.len() <= PASSWORD_SIZE && self.compare(password) == Some(true)
+        password.len() <= MAX_PASSWORD_BYTES && self.compare(password) == Some(true)
     }
 
     fn compare(&self, password: &[u8]) -> Option<bool> {
@@ -114,7 +119,8 @@ impl PasswordHash {
     }
 }
 
-/// Computes FreeBSD's MD5-crypt, which is htpasswd's default under another prefix.
+/// Computes MD5-crypt, which is also htpasswd's default scheme, with the prefix `$apr1$`. The steps and constants are
+/// arbitrary but fixed: they follow FreeBSD's `crypt-md5.c`.
 fn md5_crypt(password: &[u8], salt: &[u8], prefix: &str) -> Vec<u8> {
     const ALPHABET: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
     const ORDER: [usize; 16] = [12, 6, 0, 13, 7, 1, 14, 8, 2, 15, 9, 3, 5, 10, 4, 11];
@@ -128,6 +134,7 @@ fn md5_crypt(password: &[u8], salt: &[u8], prefix: &str) -> Vec<u8> {
         let middle = if round % 7 == 0 { &[] } else { password };
         Md5::digest([first, salt, middle, last].concat())
     });
+    // Permute the 16 bytes by `ORDER`, and encode them as 22 characters of 6 bits each, the lowest bits first.
     let number = u128::from_le_bytes(ORDER.map(|index| digest[index]));
     (0..22).map(|place| ALPHABET[(number >> (6 * place)) as usize % 64]).collect()
 }
@@ -136,7 +143,7 @@ fn md5_crypt(password: &[u8], salt: &[u8], prefix: &str) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    /// The scenario `gateway` has htpasswd make the other kinds.
+    /// The end-to-end scenario `gateway` tests the other schemes, with hashes that htpasswd generates.
     #[test]
     fn only_the_right_password_passes() {
         for (hash, password) in [
@@ -145,14 +152,17 @@ mod tests {
             ("{SSHA}IdfzURG1vYyQ1FyGVPK2qgo4BTpzYWx0", "sesame"),
             ("{PLAIN}sesame", "sesame"),
         ] {
+            // The second line for ann, with an empty password, must be ignored.
             let users = Users::parse(&format!("# staff\r\nann:{hash}:Ann\r\nann:{{PLAIN}}\n"));
             let verify = |password: &str| users.hash_of(b"ann").unwrap().verify(password.as_bytes());
-            assert_eq!([password, "other", "", hash].map(verify), [true, false, false, false], "{hash}");
+            assert!(verify(password), "{hash}");
+            assert!(!verify("other") && !verify("") && !verify(hash), "{hash}");
         }
     }
 
     #[test]
     fn costly_and_unknown_hashes_are_left_out() {
+        // User a has too high a bcrypt cost, b has too many rounds, c has a DES hash, and d and e have no hash.
         assert_eq!(Users::parse("a:$2y$15$x\nb:$6$rounds=1000001$s$x\nc:Sq6QfEpcPWkzg\nd:\ne").unusable, 5);
     }
 

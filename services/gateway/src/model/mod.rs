@@ -55,7 +55,8 @@ pub struct Port {
 pub struct Listener {
     pub mode: Mode,
     pub certificates: Hosts<Vec<Arc<Certificate>>>,
-    /// All certificates that Ingresses list for a host, even without a rule for it. They are the fallback.
+    /// All certificates that Ingresses list for a host, even without a rule for it. They are used if `certificates` has
+    /// none for the host.
     pub spare_certificates: Hosts<Vec<Arc<Certificate>>>,
     /// True if a host without any certificate gets a self-signed one.
     pub has_default_certificate: bool,
@@ -92,8 +93,9 @@ impl Listener {
         let decoded = path::decode(request.uri.path());
         let decoded = String::from_utf8_lossy(&decoded);
         let Some(route) = self.first_match(host, &decoded, request)? else { return Ok(None) };
-        // Some backends interpret `;` and `\` in a path. If that interpretation matches a restricted route of another
-        // Ingress, that route handles the request, or none if both are restricted.
+        // Some backends drop `;parameters` from a path or treat `\` as `/`, which could bypass access control. So match
+        // that form of the path too. If it leads to a restricted route of another Ingress, that route handles the
+        // request. If both routes are restricted, neither does.
         let Some(path) = path::alternate_interpretation(&decoded) else { return Ok(Some(route)) };
         Ok(match self.first_match(host, &path, request)? {
             Some(other) if other.rule.is_restricted() && other.rule.source != route.rule.source => {
@@ -107,6 +109,7 @@ impl Listener {
         let query = OnceCell::new();
         for route in self.routes.matching(host).chain(self.fallbacks.matching(host)).flatten() {
             let outcome = route.matches(path, request, &query);
+            // An overloaded route might have matched, so it ends the search too.
             if outcome != Ok(false) && self.owners.admits(host, route.rule.namespace()) {
                 return outcome.map(|_| Some(route));
             }
@@ -121,7 +124,8 @@ pub struct Route {
     pub method: Option<Method>,
     pub headers: Vec<(HeaderName, Text)>,
     pub query: Vec<(String, Text)>,
-    /// The precedence that the path gives; the larger wins.
+    /// The precedence by path; the larger value wins. The first number is 3 for an exact path, 2 for a regular
+    /// expression and 1 for a prefix. The second number breaks ties, as the length of a prefix does.
     pub rank: (u8, usize),
     pub rule: Arc<Rule>,
 }
@@ -132,7 +136,7 @@ impl Route {
             PathMatch::Whole(Text::Exact(_)) => (3, 0),
             PathMatch::Whole(Text::Pattern(_)) => (2, 0),
             PathMatch::Prefix(prefix) => (1, prefix.len()),
-            // The others come from Ingresses, whose routes are made in order.
+            // The other kinds come from Ingresses, whose routes are created in order of precedence and need no rank.
             _ => (0, 0),
         };
         Route { path, method: None, headers: Vec::new(), query: Vec::new(), rank, rule }
@@ -208,7 +212,7 @@ pub struct Rule {
     pub source: Arc<str>,
     pub filters: Vec<Filter>,
     pub backends: Vec<Backend>,
-    /// The time for the whole exchange. Zero asks for no limit at all.
+    /// The timeout for the whole request and response. Zero disables it.
     pub timeout: Option<Duration>,
     pub transport: Transport,
     pub policy: Option<Box<Policy>>,
@@ -225,7 +229,7 @@ impl Rule {
         self.source.split('/').nth(1).unwrap_or_default()
     }
 
-    /// True if the rule of an Ingress keeps some clients out, or all.
+    /// True if the rule has access restrictions, or rejects all requests because it has no valid backend.
     fn is_restricted(&self) -> bool {
         match &self.policy {
             Some(policy) => policy.annotations.access.is_restricted(),

@@ -31,6 +31,7 @@ pub fn alternate_interpretation(path: &str) -> Option<String> {
     String::from_utf8(remove_dot_segments(segments.join("/").as_bytes())).ok()
 }
 
+/// True if a path has no escape, no `//` and no `/.`, and so needs no normalization.
 fn is_plain(path: &str) -> bool {
     path.as_bytes().windows(2).all(|pair| !matches!(pair, [b'%', _] | [b'/', b'/' | b'.']))
 }
@@ -45,13 +46,14 @@ fn remove_dot_segments(path: &[u8]) -> Vec<u8> {
             _ => segments.push(segment),
         }
     }
+    // Keep the trailing slash of a path that ends in a directory.
     if matches!(split().next_back(), Some(b"" | b"." | b"..")) {
         segments.push(b"");
     }
     [b"/", &segments.join(&b'/')[..]].concat()
 }
 
-/// True if some server would find a `..` segment. Some take `%2F` or a backslash for a slash, and some end a
+/// True if some server would find a `..` segment. Some servers treat `%2F` or a backslash as a slash, and some end a
 /// segment at a semicolon.
 pub fn has_dot_segments(path: &str) -> bool {
     if !path.bytes().any(|byte| matches!(byte, b'.' | b'%')) {
@@ -62,7 +64,7 @@ pub fn has_dot_segments(path: &str) -> bool {
     segments.any(|segment| matches!(segment, [b'.', b'.'] | [b'.', b'.', b';', ..]))
 }
 
-/// Returns a request's target with its path normalized, unless that path still [`has_dot_segments`].
+/// Returns a request's target with its path normalized, or `None` if the normalized path still [`has_dot_segments`].
 pub fn resolve(target: &Uri) -> Option<Uri> {
     let normal = normalize(target.path());
     if has_dot_segments(&normal) {
@@ -72,6 +74,7 @@ pub fn resolve(target: &Uri) -> Option<Uri> {
     Uri::try_from(format!("{normal}{mark}{query}")).ok()
 }
 
+/// Decodes the escapes of letters, digits and `-._~`, and converts all other escapes to upper case.
 fn decode_unreserved(path: &str) -> String {
     let mut pieces = path.split('%');
     let mut decoded = pieces.next().unwrap_or_default().to_owned();

@@ -10,18 +10,21 @@ use super::{Text, path};
 
 #[derive(Debug)]
 pub enum PathMatch {
+    /// The whole path equals a text or matches a regular expression.
     Whole(Text),
-    /// Whole segments, without a final slash.
+    /// A prefix of whole segments, stored without a final slash.
     Prefix(String),
     /// A plain string prefix (a *start*), which may end within a segment.
     Start(String),
+    /// A start that is compared without regard to case.
     CaselessStart(String),
     /// A pattern that need not match the whole path.
     Search(Arc<Pattern>),
+    /// Any of these exact paths.
     AnyExact(BTreeSet<String>),
-    /// Prefixes that all have this length.
+    /// Any of these prefixes, which all have the given length.
     AnyPrefix(usize, BTreeSet<String>),
-    /// Starts in lower case that all have this length.
+    /// Any of these case-insensitive starts, which are in lower case and all have the given length.
     AnyCaselessStart(usize, BTreeSet<String>),
 }
 
@@ -66,7 +69,7 @@ impl PathMatch {
         merged
     }
 
-    /// Returns the groups of an Ingress's pattern in a decoded path.
+    /// Returns the positions of the capture groups of an Ingress's regular expression in a decoded path.
     pub fn groups(&self, path: &[u8]) -> Vec<Range<usize>> {
         let PathMatch::Search(regex) = self else { return Vec::new() };
         regex.groups(without_line_feed(path))
@@ -97,7 +100,7 @@ impl PathMatch {
     }
 }
 
-/// Drops a final line feed, before which PCRE's `$` matches too.
+/// Drops a final line feed. nginx uses PCRE, whose `$` also matches before such a line feed, whereas ours does not.
 fn without_line_feed(path: &[u8]) -> &[u8] {
     path.strip_suffix(b"\n").unwrap_or(path)
 }

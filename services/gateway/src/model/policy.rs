@@ -21,7 +21,7 @@ pub struct Policy {
     pub rewrites: bool,
     /// The default path of an affinity cookie.
     pub cookie_path: String,
-    /// The annotations and the backend of a canary that has endpoints.
+    /// The annotations and the backend of this path's canary Ingress, if there is one and it has endpoints.
     pub canary: Option<(Arc<Annotations>, Arc<Upstream>)>,
 }
 
@@ -38,7 +38,7 @@ pub struct Referents {
 #[derive(Debug)]
 pub struct AuthServer {
     pub host: HeaderValue,
-    /// `None` if the host is no Service, but a name for the node's resolver.
+    /// `None` if the host is an external name, which is resolved through DNS when a request needs it.
     pub upstream: Option<Arc<Upstream>>,
     pub transport: Transport,
 }

@@ -7,30 +7,30 @@ use std::time::Duration;
 use rustls::ClientConfig;
 use sha2::{Digest, Sha256};
 
-/// The settings of ingress-nginx's `proxy-*` annotations and their like. The default is the gateway's own behaviour.
+/// The settings of ingress-nginx's `proxy-*` and related annotations. The default is the gateway's own behaviour.
 #[derive(Clone, Debug, Default)]
 pub struct Transport {
     /// The maximum size of a request's body in bytes. A larger one gets status 413.
     pub max_body_size: Option<u64>,
-    /// True if a body of unknown length is gathered first, for backends that need a Content-Length.
+    /// True if a body of unknown length is buffered first, for backends that need a Content-Length.
     pub buffers_requests: bool,
-    /// The time for a connection to one endpoint, with its TLS handshake.
+    /// The timeout for connecting to one endpoint, including the TLS handshake.
     pub connect_timeout: Option<Duration>,
-    /// The time for which a backend may send nothing, in whole seconds.
+    /// How long a backend may send no data, in whole seconds.
     pub read_timeout: Option<Duration>,
-    /// The time for which a backend may take nothing of a request, in whole seconds.
+    /// How long a backend may accept no data of a request, in whole seconds.
     pub send_timeout: Option<Duration>,
     /// True for HTTP/2, whatever the Service says.
     pub is_http2: bool,
     pub tls: Option<Arc<BackendTls>>,
-    /// True if headers are hidden, passed and added as by ingress-nginx, where the gateway's own way differs.
+    /// True if headers are removed, passed on and added exactly as ingress-nginx does it.
     pub has_nginx_headers: bool,
 }
 
-/// TLS to a backend. By default no name is sent and any certificate is taken, as by nginx.
+/// The settings for TLS to a backend. As in nginx, the default sends no server name and accepts any certificate.
 #[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BackendTls {
-    /// The name that the certificate must have. Without one, that is the endpoint's address.
+    /// The name that the certificate must have. The default is the endpoint's IP address.
     pub name: Option<String>,
     /// True if the name is sent in the handshake (SNI).
     pub sends_name: bool,
@@ -45,7 +45,8 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// Reads PEM, in which `identity` has a certificate and its key. Returns `None` if either is unusable.
+    /// Parses two PEM texts: `ca` has the CA certificates, and `identity` has the client certificate and its key.
+    /// Returns `None` if either text is unusable.
     pub fn parse(ca: Option<&str>, identity: Option<&str>) -> Option<Credentials> {
         let mut config = match ca {
             Some(ca) => pki::Roots::from_pem(ca.as_bytes()).ok()?.client(),
