@@ -26,7 +26,7 @@ use crate::model::{Mode, Route};
 /// The start of the HTTP/2 connection preface, which identifies HTTP/2 without TLS.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0";
 /// The maximum size of a TLS ClientHello in bytes.
-const HELLO_SIZE: usize = 64 << 10;
+const MAX_HELLO_BYTES: usize = 64 << 10;
 
 /// Serves a connection until it ends.
 pub async fn serve(stream: TcpStream, client: Client) {
@@ -56,6 +56,7 @@ async fn serve_presence(mut stream: TcpStream, client: &Client) {
 
 async fn serve_plaintext(mut stream: TcpStream, client: Client) {
     let mut start = Vec::with_capacity(1024);
+    // Read until the bytes either contain the whole preface or differ from it.
     while start.len() < PREFACE.len() && PREFACE.starts_with(&start) {
         let Some(Ok(1..)) = client.watchdog.guard(stream.read_buf(&mut start)).await else { return };
     }
@@ -63,6 +64,7 @@ async fn serve_plaintext(mut stream: TcpStream, client: Client) {
     serve_http(Box::new(stream), start.into(), client, is_http2).await;
 }
 
+/// Serves HTTP. `unread` holds the bytes that were already read from `stream` to detect the protocol.
 async fn serve_http(stream: Box<dyn Stream>, unread: Bytes, client: Client, is_http2: bool) {
     let socket =
         Socket::new(stream, unread, (!is_http2).then(|| Rc::clone(&client.watchdog)), client.account.charge(0));
@@ -73,7 +75,10 @@ async fn serve_http(stream: Box<dyn Stream>, unread: Bytes, client: Client, is_h
     }
 }
 
-/// Serves TLS. A name that nothing serves ends the connection without an alert, as Gateway API's conformance asks.
+/// Serves TLS. If no listener matches the server name, the connection is closed without a TLS alert, as Gateway API's
+/// conformance tests require.
+///
+/// The handshake's buffers and certificates are charged to the connection's memory account.
 async fn serve_tls(mut stream: TcpStream, mut client: Client) {
     let mut charge = client.account.charge(0);
     let reading = read_client_hello(&mut stream, |bytes| charge.set(bytes));
@@ -85,7 +90,7 @@ async fn serve_tls(mut stream: TcpStream, mut client: Client) {
     let route = if mode == Mode::Http { None } else { listener.routes.matching(&name).flatten().next().cloned() };
     let certificate = listener.certificate(&name, accepted.client_hello().signature_schemes());
     let key = certificate.map(|certificate| Arc::clone(&certificate.key));
-    // A slow connection must not keep an old table alive.
+    // A slow connection must not keep an old routing table alive.
     drop(port);
     let backend = match mode {
         Mode::Http => None,
@@ -129,9 +134,10 @@ async fn read_client_hello(
 ) -> Option<(Accepted, Vec<u8>)> {
     let mut acceptor = Acceptor::default();
     let mut bytes = Vec::with_capacity(4096);
-    while bytes.len() < HELLO_SIZE {
+    while bytes.len() < MAX_HELLO_BYTES {
         let known = bytes.len();
         let Ok(1..) = stream.read_buf(&mut bytes).await else { return None };
+        // The estimate covers this buffer, the acceptor's copy of it, and the parsed message.
         charge(bytes.len() * 3);
         let mut new = &bytes[known..];
         while !new.is_empty() {

@@ -27,7 +27,7 @@ const IDLE_FACTOR: usize = 8;
 /// The accounts of all connections. Lock order: `accounts` first, then the `state` of an account.
 pub struct ConnectionLimiter {
     settings: Settings,
-    /// The oldest comes first.
+    /// The accounts in the order in which they were opened.
     accounts: Mutex<Vec<Weak<Account>>>,
     count: AtomicUsize,
     bytes: AtomicUsize,
@@ -76,14 +76,16 @@ impl ConnectionLimiter {
         }
     }
 
-    /// Closes connections by max-min fairness until their total weight is a sixteenth below `limit`, so that this runs
-    /// rarely.
+    /// Closes connections until their total weight is a sixteenth below `limit`. The margin keeps this from running for
+    /// every new connection. `weigh` returns a connection's weight, which is 1 or its bytes. The clients with the most
+    /// weight lose connections first (max-min fairness).
     fn shed_to(&self, accounts: &[Weak<Account>], limit: usize, weigh: fn(&State) -> usize) {
         // Other threads go on changing the accounts, and sorting needs keys that stay the same.
         let snapshot = |account: Arc<Account>| {
             let (activity, weight) = account.state.lock().as_ref().map(|state| (state.activity, weigh(state)))?;
             Some((if account.streams.used() > 0 { Activity::Working } else { activity }, weight, account))
         };
+        // Newest first, so that among equal connections the oldest gets the highest rank and is shed first.
         let mut accounts: Vec<_> = accounts.iter().rev().filter_map(Weak::upgrade).filter_map(snapshot).collect();
         accounts.sort_by_key(|(activity, weight, _)| (*activity, *weight));
         // A connection's rank is the running total of its client's weights, so heavy clients get the highest ranks.
@@ -96,6 +98,7 @@ impl ConnectionLimiter {
             ranked.push((*total * factor, weight, account));
         }
         ranked.sort_by_key(|(rank, ..)| *rank);
+        // Keep the lowest ranks until the target is reached, and shed the rest.
         let mut kept = 0;
         for (_, weight, account) in ranked {
             kept += weight;
@@ -169,7 +172,7 @@ impl Drop for Account {
     }
 }
 
-/// Bytes that count against a connection until this is dropped. The default counts against none.
+/// Bytes that count against a connection until this is dropped. The default value belongs to no connection.
 #[derive(Default)]
 pub struct Charge {
     account: Option<Arc<Account>>,
@@ -189,7 +192,7 @@ impl Charge {
         let Some(account) = self.account.as_deref() else { return };
         if let Some(state) = &mut *account.state.lock() {
             state.bytes = state.bytes - old + new;
-            // The sum wraps around, so this also subtracts.
+            // If `new` is smaller, the difference wraps around, and adding it then subtracts.
             account.limiter.bytes.fetch_add(new.wrapping_sub(old), Relaxed);
         }
         if new > old {
@@ -230,6 +233,7 @@ mod tests {
     async fn a_connection_that_is_shed_before_its_task_starts_is_closed() {
         let address = IpAddr::from([192, 0, 2, 1]);
         let limiter = ConnectionLimiter::new(Settings { connections: 1, ..Settings::new(address) });
+        // With a limit of one connection, opening the second sheds the first.
         let accounts = [limiter.open(address), limiter.open(address)];
         let task = tokio::spawn(async {});
         accounts[0].attach(task.abort_handle());

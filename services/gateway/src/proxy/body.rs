@@ -68,7 +68,7 @@ pub enum WaitState {
     Read,
 }
 
-/// The watchdog's phase for each [`WaitState`].
+/// The timeout for each [`WaitState`]. The [`Watchdog`] enforces idle timeouts, and its [`Phase`] selects their length.
 #[derive(Clone, Copy)]
 struct Timeouts {
     client: Phase,
@@ -148,7 +148,8 @@ impl RequestBody {
         }
     }
 
-    /// Reads ahead, and returns the body's length unless that exceeds [`BUFFERED_SIZE`]. Trailers are then lost.
+    /// Reads the body into a buffer, and returns its length. Returns `None` if the body exceeds [`BUFFERED_SIZE`]; the
+    /// rest is then streamed. The trailers of a fully buffered body are lost.
     pub fn poll_buffer(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<usize>, ProxyError>> {
         while self.buffered.len() <= BUFFERED_SIZE {
             let Some(frame) = ready!(self.poll_source(cx)).transpose()? else {
@@ -156,13 +157,15 @@ impl RequestBody {
                 return Poll::Ready(Ok(Some(self.buffered.len())));
             };
             let data = frame.into_data().unwrap_or_default();
+            // Charge twice the length, since the buffer grows by doubling.
             self.charge.add(2 * data.len());
             self.buffered.extend_from_slice(&data);
         }
         Poll::Ready(Ok(None))
     }
 
-    /// Asks for a copy, which never comes if the body is too large or not read to its end.
+    /// Returns a channel that receives a copy of the complete body. It receives nothing if the body is too large or is
+    /// not read to its end.
     pub fn copy(&mut self) -> oneshot::Receiver<Bytes> {
         let (sender, receiver) = oneshot::channel();
         self.copy.senders.push(sender);
@@ -266,6 +269,7 @@ impl BodySender {
     ) -> Poll<Result<(), ProxyError>> {
         while self.stream.poll_reset(cx).is_pending() {
             if !self.waiting.is_empty() {
+                // Wait for any capacity at all. h2 buffers the part of the data that exceeds it.
                 self.stream.reserve_capacity(1);
                 while self.stream.capacity() == 0 {
                     let Some(Ok(_)) = ready!(self.stream.poll_capacity(cx)) else { return Poll::Ready(Ok(())) };
@@ -277,6 +281,7 @@ impl BodySender {
             }
             match ready!(Pin::new(&mut *body).poll_frame(cx)).map(|next| next.map(Frame::into_data)) {
                 Some(Ok(Ok(data))) => self.waiting = data,
+                // A frame that is not data holds the trailers.
                 Some(Ok(Err(frame))) => {
                     let mut trailers = frame.into_trailers().unwrap_or_default();
                     headers::remove_hop_by_hop(&mut trailers);
@@ -284,7 +289,8 @@ impl BodySender {
                     break;
                 }
                 None => {
-                    let _ = self.stream.send_data(Bytes::new(), true);
+                    let is_last = true;
+                    let _ = self.stream.send_data(Bytes::new(), is_last);
                     break;
                 }
                 Some(Err(failure)) => {

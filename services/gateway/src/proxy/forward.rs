@@ -33,7 +33,10 @@ pub fn random_below(limit: u64) -> u64 {
     rand::random_range(0..limit)
 }
 
-/// Answers a request in any version of HTTP.
+/// Answers a request in any version of HTTP. `inform` passes 1xx responses on to the client.
+///
+/// `watchdog.enter` selects the idle timeout, and `upload.charge` counts the request's memory against the connection's
+/// limit. The response's headers count twice, since they are also encoded into a buffer.
 pub async fn handle(
     client: &Client,
     mut head: Parts,
@@ -49,9 +52,9 @@ pub async fn handle(
     // A request holds only its route. Otherwise a few slow requests could each keep a whole old routing table alive.
     let found = match_route(client, &client.bound.port(), &mut head);
     let is_grpc = head.headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
-    let counted = client.shared.metrics.count_request(found.as_ref().map_or("", |route| &route.rule.source));
+    let route_metrics = client.shared.metrics.count_request(found.as_ref().map_or("", |route| &route.rule.source));
     let mut deadline = None;
-    let mut added = None;
+    let mut policy_headers = None;
     let outcome = match found {
         Err((status, text)) => Err((status, text.into())),
         Ok(ref route) => {
@@ -67,23 +70,24 @@ pub async fn handle(
                 backend::Call { head: &mut head, upload: &mut upload, transport, inform, deadline: &mut deadline };
             match &route.rule.policy {
                 Some(policy) => {
-                    Box::pin(policy::proxy(client, route, policy, call, added.insert(Default::default()))).await
+                    Box::pin(policy::proxy(client, route, policy, call, policy_headers.insert(Default::default())))
+                        .await
                 }
                 None => proxy(client, route, call).await,
             }
         }
     };
     let status = outcome.as_ref().map_or_else(|(status, _)| *status, Response::status);
-    if let Some(counted) = counted {
-        counted.count_response(status, started.elapsed());
+    if let Some(route_metrics) = route_metrics {
+        route_metrics.count_response(status, started.elapsed());
     }
     let mut response = outcome.unwrap_or_else(|rejection| {
         deadline = None;
         upload.watchdog.enter(Phase::Busy);
         error_response(&rejection, is_grpc)
     });
-    if let Some(added) = added {
-        added.add_to(response.headers_mut());
+    if let Some(policy_headers) = policy_headers {
+        policy_headers.add_to(response.headers_mut());
     }
     upload.charge.add(2 * headers::size(response.headers()));
     if head.method == Method::HEAD {
@@ -109,7 +113,8 @@ fn match_route(client: &Client, port: &Port, head: &mut Parts) -> Result<Arc<Rou
     }
     let listener = port.listeners.matching(&host).next().ok_or(NO_ROUTE)?;
     if port.is_tls {
-        // Browsers reuse a connection for all names in its certificate. This status makes them open another.
+        // Browsers reuse a connection for all names in its certificate. If the Host header selects another listener
+        // than the TLS server name did, status 421 makes the browser open a new connection.
         let by_sni = port.listeners.matching(client.server_name.as_deref().unwrap_or_default()).next();
         if !by_sni.is_some_and(|by_sni| std::ptr::eq(by_sni, listener)) || listener.mode != Mode::Http {
             return Err((StatusCode::MISDIRECTED_REQUEST, "the host belongs to another listener"));
@@ -139,8 +144,8 @@ async fn proxy(client: &Client, route: &Route, call: backend::Call<'_>) -> Resul
         let upstream = backend.and_then(|backend| backend.upstream.as_ref());
         let upstream = upstream.ok_or(NO_BACKEND)?;
         for filter in filters() {
-            if let Filter::Mirror { upstream, share } = filter
-                && random_below(share.1) < share.0
+            if let Filter::Mirror { upstream, share: (numerator, denominator) } = filter
+                && random_below(*denominator) < *numerator
             {
                 mirror(client, upstream, call.head, call.upload);
             }
@@ -175,7 +180,7 @@ pub async fn send(
     Ok(response)
 }
 
-/// Applies a filter to a request. Returns the response if that is a redirect.
+/// Applies a filter to a request. Returns a response if the filter is a redirect.
 fn apply(
     filter: &Filter,
     port: &Port,
@@ -247,6 +252,7 @@ fn rejection_of(failure: ProxyError) -> Rejection {
     (status, failure.to_string().into())
 }
 
+/// Builds the response for a rejection. A gRPC client gets HTTP status 200, with the error in `grpc-status`.
 fn error_response((status, text): &Rejection, is_grpc: bool) -> Response<BodySource> {
     if !is_grpc {
         return plain(*status, "text/plain; charset=utf-8", format!("{text}\n"));
@@ -270,7 +276,8 @@ fn error_response((status, text): &Rejection, is_grpc: bool) -> Response<BodySou
 
 fn metrics(client: &Client, head: &Parts) -> Response<BodySource> {
     if head.uri.path() != "/metrics" {
-        return error_response(&(StatusCode::NOT_FOUND, "only /metrics is served here".into()), false);
+        let is_grpc = false;
+        return error_response(&(StatusCode::NOT_FOUND, "only /metrics is served here".into()), is_grpc);
     }
     let shared = &client.shared;
     let page = shared.metrics.page(shared.connections.len(), shared.limiter.shed.load(Ordering::Relaxed));

@@ -41,7 +41,7 @@ pub fn authority(head: &Parts) -> Result<HeaderValue, (StatusCode, &'static str)
     }
     // The authority of HTTP/2, or of an absolute target, takes precedence over the header.
     let authority = head.uri.authority().and_then(|authority| HeaderValue::from_str(authority.as_str()).ok());
-    // Health checks often name no host. ingress-nginx then sends the name of its default server.
+    // HTTP/1.0 health checks often name no host. Like ingress-nginx, send `_`, the name of nginx's default server.
     let nameless = || (head.version == Version::HTTP_10).then(|| HeaderValue::from_static("_"));
     let authority =
         authority.or_else(|| host.cloned()).or_else(nameless).filter(|authority| is_authority(authority.as_bytes()));
@@ -56,9 +56,11 @@ fn is_authority(text: &[u8]) -> bool {
         [] | [b'.', ..] => false,
         name => name.iter().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_')),
     };
+    // DNS limits a name to 255 bytes. The first byte of `port` is the colon.
     is_host && host.len() <= 255 && port.iter().skip(1).all(u8::is_ascii_digit)
 }
 
+/// Splits an authority into the host and `:PORT`. The second part is empty if there is no port.
 fn split_port(authority: &[u8]) -> (&[u8], &[u8]) {
     let last = authority.iter().rposition(|byte| matches!(byte, b':' | b']'));
     authority.split_at(last.filter(|at| authority[*at] == b':').unwrap_or(authority.len()))
@@ -87,6 +89,7 @@ pub fn is_hop_by_hop(name: &HeaderName) -> bool {
 /// Removes the headers that concern one connection only, with those that `Connection` names.
 pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
     let named = elements(headers, &CONNECTION).filter_map(|name| HeaderName::from_bytes(name).ok());
+    // `Connection` must not be able to remove the length, which would change the message's framing.
     let named = named.filter(|name| *name != CONTENT_LENGTH);
     let to_remove: Vec<HeaderName> = headers.keys().filter(|name| is_hop_by_hop(name)).cloned().chain(named).collect();
     for name in to_remove {
@@ -101,7 +104,8 @@ fn remove_where(headers: &mut HeaderMap, should_remove: impl Fn(&HeaderName) -> 
     }
 }
 
-/// Removes the headers of a request that nginx calls invalid. To CGI, `Remote_User` is the same as `Remote-User`.
+/// Removes the request headers that nginx considers invalid: those whose name has anything but letters, digits and
+/// dashes. A CGI backend could not tell `Remote_User` from `Remote-User`.
 pub fn remove_invalid(headers: &mut HeaderMap) {
     remove_where(headers, |name| !name.as_str().bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-'));
 }
@@ -136,6 +140,7 @@ pub fn prepare(head: &mut Parts, authority: &HeaderValue) -> Result<(), (StatusC
         }
         set_upgrade(headers, protocols);
     }
+    // HTTP/2 may split the cookies into several headers, but HTTP/1.1 allows only one (RFC 9113, section 8.2.3).
     if head.version == Version::HTTP_2 && headers.get_all(COOKIE).iter().nth(1).is_some() {
         let crumbs: Vec<&[u8]> = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
         if let Ok(joined) = HeaderValue::from_bytes(&crumbs.join(&b"; "[..])) {
@@ -196,7 +201,8 @@ pub fn write(headers: &HeaderMap, output: &mut Vec<u8>) {
 mod tests {
     use super::*;
 
-    /// Reads a head. Its first byte chooses the version, since HTTP/2 has no text form.
+    /// Reads a head. Its first byte chooses the version, since HTTP/2 has no text form: `0` is HTTP/1.0, `1` is
+    /// HTTP/1.1 and `2` is HTTP/2.
     fn parse(input: &[u8]) -> Option<Parts> {
         let (version, text) = input.split_first()?;
         let mut lines = [httparse::EMPTY_HEADER; MAX_HEADER_LINES];
@@ -228,19 +234,20 @@ mod tests {
                 return false;
             }
             let headers = &mut head.headers;
-            origin::set_forwarded(headers, &checked, &client, true);
+            let is_tls = true;
+            origin::set_forwarded(headers, &checked, &client, is_tls);
             for name in ["transfer-encoding", "keep-alive", "proxy-connection", "forwarded", "proxy"] {
                 assert!(!headers.contains_key(name), "{name}");
             }
             assert!(!(is_chunked && headers.contains_key(CONTENT_LENGTH)));
             assert!(!lists(headers, &UPGRADE, "h2c"));
-            for (name, fact) in [
+            for (name, expected) in [
                 ("host", &checked),
                 ("x-forwarded-host", &checked),
                 ("x-forwarded-for", &client.0),
                 ("x-real-ip", &client.0),
             ] {
-                assert_eq!(headers.get_all(name).iter().collect::<Vec<_>>(), [fact], "{name}");
+                assert_eq!(headers.get_all(name).iter().collect::<Vec<_>>(), [expected], "{name}");
             }
             true
         });

@@ -11,7 +11,7 @@ use http::StatusCode;
 use parking_lot::{Mutex, RwLock};
 
 const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
-/// The kinds of sources that take HTTP requests.
+/// The kinds of objects that receive HTTP requests. The object that a rule comes from is called its *source*.
 const KINDS: [&str; 3] = ["Ingress", "HTTPRoute", "GRPCRoute"];
 
 /// The metrics of one Ingress or route.
@@ -25,7 +25,8 @@ pub struct RouteMetrics {
 impl RouteMetrics {
     pub fn count_response(&self, status: StatusCode, elapsed: Duration) {
         let (classes, durations) = &mut *self.answered.lock();
-        classes[usize::from(status.as_u16() / 100 - 1).min(4)] += 1;
+        // A status above 599 counts as 5xx.
+        classes[usize::from(status.as_u16() / 100 - 1).min(CLASSES.len() - 1)] += 1;
         durations.observe(elapsed.as_secs_f64());
     }
 }
@@ -34,6 +35,7 @@ impl RouteMetrics {
 pub struct Metrics {
     /// By the source of the rule, `KIND/NAMESPACE/NAME`, which is empty for requests that match none.
     routes: RwLock<BTreeMap<Arc<str>, Arc<RouteMetrics>>>,
+    /// The number of connections that were refused because their client had too many.
     pub refused: AtomicU64,
 }
 
@@ -44,6 +46,7 @@ impl Metrics {
         routes.retain(|source, _| source.is_empty() || sources.contains(source));
         for source in sources.iter().cloned().chain(["".into()]) {
             routes.entry(source).or_insert_with(|| {
+                // There are 8 buckets, from 1 ms up to about 16 s.
                 let answered = Mutex::new(([0; 5], Histogram::exponential(0.001, 4.0, 8)));
                 Arc::new(RouteMetrics { arrived: AtomicU64::new(0), answered })
             });
@@ -57,6 +60,7 @@ impl Metrics {
         Some(route)
     }
 
+    /// Renders the metrics. `shed` is the number of connections that were closed to make room for others.
     pub fn page(&self, connections: usize, shed: u64) -> String {
         let all = self.routes.read().clone();
         let mut page = Page::default();

@@ -1,12 +1,13 @@
 //! The proxy, which serves a [`Table`] on threads of its own.
 //!
-//! One thread listens on the [`ports`] and hands each connection to the least loaded [`worker`], on which it stays. All
-//! limits are in [`state::Shared`], and so apply to the whole node. Only backend connections belong to one worker.
+//! One thread listens on the [`ports`] and hands each connection to the least loaded [`worker`], where the connection
+//! stays. All limits are in [`state::Shared`], and so apply to the whole node. Only backend connections belong to one
+//! worker.
 //!
 //! An HTTP/1.1 request costs no new task or timer: the task of the client's connection writes it to a pooled
 //! connection and reads the response from there. [`accept`] detects the protocol, [`serve1`] and [`serve2`] speak
 //! HTTP/1.1 and HTTP/2 with clients, [`forward`] applies the rules, and [`backend`] speaks with the endpoints. Only the
-//! annotations of an Ingress, which [`policy`] applies, cost more.
+//! annotations of an Ingress, which [`policy`] applies, make a request more expensive.
 
 mod accept;
 mod accounting;
@@ -45,6 +46,7 @@ pub struct Proxy {
 }
 
 enum Command {
+    /// The sender is dropped once the table is in use.
     Serve(Arc<Table>, oneshot::Sender<()>),
     Withdraw,
     Close,
@@ -62,19 +64,22 @@ impl Proxy {
         let workers = Workers::start(&shared)?;
         start_thread("accept", move || async move {
             run(&shared, workers, receiver).await;
+            // This completes `Proxy::ended`.
             drop(running);
         })?;
         Ok(Proxy { commands, ended })
     }
 
-    /// Switches to a table. Connections stay, and their next request follows it.
+    /// Switches to a new routing table. Existing connections stay open, and use the new table from their next request
+    /// on.
     pub(crate) async fn serve(&self, table: Arc<Table>) {
         let (done, applied) = oneshot::channel();
         let _ = self.commands.send(Command::Serve(table, done));
         let _ = applied.await;
     }
 
-    /// Closes the presence port, which tells the leader to send no more clients to this node.
+    /// Closes the presence port, to which the gateways' leader stays connected. The leader then sends no more clients
+    /// to this node.
     pub(crate) fn withdraw(&self) {
         let _ = self.commands.send(Command::Withdraw);
     }
@@ -130,6 +135,7 @@ async fn run(shared: &Arc<Shared>, workers: Workers, mut commands: mpsc::Unbound
                 }
                 let served = if shared.connections.is_closed() { None } else { table.as_deref() };
                 ports.reconcile(served, is_present).await;
+                // Tell `Proxy::serve` that the table is in use.
                 drop(done);
             }
             _ = ticks.tick() => {

@@ -13,7 +13,7 @@ static ORIGINALS: [(HeaderName, HeaderName); 2] = [
     (FORWARDED_FOR, HeaderName::from_static("x-original-forwarded-for")),
     (FORWARDED_HOST, HeaderName::from_static("x-original-forwarded-host")),
 ];
-/// The headers that [`set_forwarded`] fills, in its order.
+/// The headers that [`set_forwarded`] fills. It lists their values in the same order.
 static FORWARDED: [HeaderName; 7] = [
     FORWARDED_FOR,
     HeaderName::from_static("x-real-ip"),
@@ -24,7 +24,8 @@ static FORWARDED: [HeaderName; 7] = [
     HeaderName::from_static("x-scheme"),
 ];
 
-/// True if a backend might trust a header as the gateway's. Some servers read an underscore as a dash.
+/// True if a backend might assume that the gateway has set this header. Some servers read an underscore as a dash, so
+/// those spellings count too.
 pub fn is_forwarding_header(name: &HeaderName) -> bool {
     match name.as_str().as_bytes() {
         [b'x', b'-' | b'_', rest @ ..] => {
@@ -32,7 +33,8 @@ pub fn is_forwarding_header(name: &HeaderName) -> bool {
                 || rest.starts_with(b"original-forwarded-")
                 || matches!(rest, b"real-ip" | b"real_ip" | b"scheme")
         }
-        // CGI turns `Proxy` into the variable HTTP_PROXY.
+        // CGI turns `Proxy` into the variable HTTP_PROXY, with which a client could redirect the backend's own
+        // requests.
         other => matches!(other, b"forwarded" | b"proxy"),
     }
 }
@@ -60,7 +62,16 @@ pub fn set_forwarded(
     }
     let scheme =
         if is_tls { const { HeaderValue::from_static("https") } } else { const { HeaderValue::from_static("http") } };
-    for (name, value) in FORWARDED.iter().zip([address, address, authority, port, &scheme, &scheme, &scheme]) {
+    let values = [
+        address,   // x-forwarded-for
+        address,   // x-real-ip
+        authority, // x-forwarded-host
+        port,      // x-forwarded-port
+        &scheme,   // x-forwarded-proto
+        &scheme,   // x-forwarded-scheme
+        &scheme,   // x-scheme
+    ];
+    for (name, value) in FORWARDED.iter().zip(values) {
         headers.insert(name, value.clone());
     }
     if headers.get(REQUEST_ID).is_none_or(HeaderValue::is_empty)

@@ -21,8 +21,10 @@ use super::worker::Workers;
 use crate::frontend::{METRICS_PORT, PRESENCE_PORT};
 use crate::model::{Port, Table};
 
-/// The unsent bytes that the kernel takes for a client. It would otherwise keep megabytes for one that does not read.
+/// The most unsent bytes that the kernel buffers for a client (`TCP_NOTSENT_LOWAT`). Without this limit, it would keep
+/// megabytes for a client that does not read.
 const UNSENT_SIZE: u32 = 128 << 10;
+const LISTEN_BACKLOG: i32 = 4096;
 
 /// Whether a port is bound for the first time. A failed retry is not logged again.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -58,7 +60,8 @@ impl Ports {
             }
         }
         for (number, (bound, task)) in std::mem::take(&mut self.bound) {
-            // A connection must never pass to another Gateway that has inherited the port.
+            // A node port can be reassigned to another Gateway, which must not inherit the open connections. So keep
+            // the socket only if it still serves the same Service and port.
             let identity = |port: &Port| (port.frontend.clone(), port.number, port.is_tls);
             match self.wanted.get(&number).filter(|(_, port)| identity(port) == identity(&bound.port())) {
                 Some((_, port)) => {
@@ -69,6 +72,7 @@ impl Ports {
                     bound.drain();
                     self.workers.wake_connections();
                     task.abort();
+                    // Wait until the socket is closed, so that the port can be bound again below.
                     let _ = task.await;
                 }
             }
@@ -112,12 +116,12 @@ fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     }
     socket.set_reuse_address(true)?;
     socket.set_nonblocking(true)?;
-    // Connections inherit these three.
+    // Accepted connections inherit the next three options.
     socket.set_tcp_notsent_lowat(UNSENT_SIZE)?;
     socket.set_tcp_nodelay(true)?;
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(Duration::from_secs(120)))?;
     socket.bind(&address.into())?;
-    socket.listen(4096)?;
+    socket.listen(LISTEN_BACKLOG)?;
     TcpListener::from_std(socket.into())
 }
 
@@ -126,7 +130,8 @@ async fn accept(listener: TcpListener, bound: Arc<BoundPort>, workers: Rc<Worker
         match listener.accept().await.and_then(|(stream, peer)| Ok((stream.into_std()?, peer))) {
             Ok((stream, peer)) => workers.dispatch(stream, peer.ip().to_canonical(), &bound).await,
             Err(error) => {
-                // Out of descriptors: closing connections will free some; spinning would not.
+                // The process has probably run out of file descriptors. Wait for connections to close instead of
+                // spinning.
                 warn!(%error, "accept failed");
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }

@@ -20,6 +20,7 @@ use super::socket::Socket;
 use super::state::Client;
 
 pub async fn serve(socket: Socket, client: &Client) {
+    // hyper cannot send 1xx responses, so they are encoded into this buffer, which the socket writes on a flush.
     let interim = Rc::clone(&socket.interim);
     let has_body = Cell::new(false);
     let service = service_fn(|request: Request<Incoming>| {
@@ -27,8 +28,8 @@ pub async fn serve(socket: Socket, client: &Client) {
         handle(client, &interim, request)
     });
     let mut builder = hyper::server::conn::http1::Builder::new();
-    // The watchdog enforces the header timeout. Without vectored writes, a response needs only one system call and one
-    // TLS record.
+    // hyper's header timeout is off, because the connection's watchdog (its idle timer) enforces one. Vectored writes
+    // are off, so that a response needs only one system call and one TLS record.
     builder.header_read_timeout(None).max_headers(MAX_HEADER_LINES).max_buf_size(MAX_HEAD_BYTES).writev(false);
     let mut connection = builder.serve_connection(TokioIo::new(socket), service);
     let mut is_closing = false;
@@ -49,6 +50,8 @@ pub async fn serve(socket: Socket, client: &Client) {
         socket.unread = [parts.read_buf, socket.unread].concat().into();
         Box::pin(socket.tunnel(backend, &client.watchdog)).await;
     } else if has_body.get() && !is_closing {
+        // The client may still be sending its body. Closing now would cause a TCP reset, which can destroy the
+        // response.
         Box::pin(socket.linger(&client.watchdog)).await;
     }
 }
@@ -60,7 +63,8 @@ async fn handle(
 ) -> Result<Response<ResponseBody>, Infallible> {
     let (head, body) = request.into_parts();
     let accepts_interim = head.version == Version::HTTP_11;
-    // hyper itself sends 100 when the body is first read, which happens once the backend has agreed.
+    // `100 Continue` is left out: hyper sends it when the body is first read, which happens once the backend has
+    // agreed.
     let inform = |response: Response<()>| {
         if accepts_interim && response.status() != StatusCode::CONTINUE {
             let mut bytes = interim.borrow_mut();
@@ -71,12 +75,13 @@ async fn handle(
     };
     let upload = RequestBody::new(Source::Http1(body), Rc::clone(&client.watchdog));
     let mut response = forward::handle(client, head, upload, &inform).await;
-    // The backend's response may wake this task before its thread has been notified of the drain.
+    // The port may have started draining before `serve` has noticed, so tell the client here that the connection
+    // closes.
     if client.bound.is_draining() && response.status() != StatusCode::SWITCHING_PROTOCOLS {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
     if !interim.borrow().is_empty() {
-        // Lets hyper flush the 1xx responses. Any that remain would follow the final response, so they are dropped.
+        // Yield so that hyper flushes the 1xx responses. Any that remain would follow the final response, so drop them.
         tokio::task::yield_now().await;
         interim.take();
     }

@@ -44,12 +44,14 @@ pub async fn serve(socket: Socket, client: Rc<Client>) {
     let mut windows: Vec<Weak<FlowControl>> = Vec::new();
     let mut uploads = client.account.charge(0);
     let serving = poll_fn(|cx| {
-        // Streams have watchdogs of their own.
+        // A watchdog is an idle timer, and `enter` restarts it. Each stream has its own, so the connection must not
+        // time out while it has streams.
         if streams.used() > 0 {
             watchdog.enter(Phase::Idle);
         }
         if (client.bound.is_draining() || watchdog.is_expired()) && !is_closing {
             is_closing = true;
+            // Give the client the short timeout of this phase to acknowledge the shutdown.
             watchdog.enter(Phase::Head);
             connection.graceful_shutdown();
         }
@@ -64,6 +66,7 @@ pub async fn serve(socket: Socket, client: Rc<Client>) {
                 windows.push(Rc::downgrade(&window));
             }
             let client = Rc::clone(&client);
+            // The task holds these until it ends, so that the stream counts against the limits for that long.
             let slots = (slot, streams.clone(), window);
             tokio::task::spawn_local(task::local::isolated(async move {
                 let watchdog = client.watchdogs.start(None);
@@ -91,7 +94,7 @@ async fn handle(client: &Client, watchdog: &Rc<Watchdog>, request: Request<RecvS
     });
     let Some(response) = response.await else { return };
     let (mut head, mut reply) = response.into_parts();
-    // RFC 9110, section 6.6.1. For HTTP/1.1, hyper does this.
+    // A proxy must add a missing Date header (RFC 9110, section 6.6.1). For HTTP/1.1, hyper does this.
     if !head.headers.contains_key(DATE) {
         let now = jiff::Timestamp::now().strftime("%a, %d %b %Y %H:%M:%S GMT").to_string();
         let Ok(date) = HeaderValue::try_from(now) else { return };
@@ -105,6 +108,7 @@ async fn handle(client: &Client, watchdog: &Rc<Watchdog>, request: Request<RecvS
         let mut charge = client.account.charge(0);
         let sending = poll_fn(|cx| {
             let polled = sender.poll(cx, &mut reply);
+            // A large response whose client does not read fills the kernel's buffers too, which `BACKLOG` includes.
             charge.set(if sender.is_blocked() && buffered == SEND_BUFFER { BACKLOG } else { buffered });
             polled
         });

@@ -39,12 +39,15 @@ struct Buffers {
     charge: Charge,
     /// The bytes that have been read and may not be parsed yet.
     unparsed: usize,
+    /// The largest sizes that the input and the output buffer have reached.
     input: usize,
     output: usize,
+    /// True if the last write could not complete, because the client does not read.
     is_blocked: bool,
 }
 
 impl Buffers {
+    /// Records a read. The reads of one request head add up, since the head stays buffered until it is complete.
     fn read(&mut self, length: usize, continues_head: bool) {
         self.unparsed = (length + if continues_head { self.unparsed } else { 0 }).min(MAX_HEAD_BYTES);
         self.input = self.input.max(self.unparsed);
@@ -58,6 +61,7 @@ impl Buffers {
     }
 
     fn update(&mut self) {
+        // A buffer that grows by doubling may be up to twice as large as its content.
         self.charge.set(2 * (self.input + self.output) + if self.is_blocked { BACKLOG } else { 0 });
     }
 }
@@ -71,6 +75,7 @@ impl Socket {
     /// Copies between client and backend until both have closed.
     pub async fn tunnel(mut self, backend: Connection, watchdog: &Watchdog) {
         watchdog.enter(backend.idle_timeout().map_or(Phase::Tunnel, Phase::for_idle_timeout));
+        // `early` holds the bytes that the backend has sent right after its response's head.
         let (mut backend, early) = backend.into_parts();
         let copying = async {
             self.write_all(&early).await?;
@@ -109,6 +114,7 @@ impl AsyncRead for Socket {
         let continues_head = self.watchdog.as_ref().is_none_or(|watchdog| watchdog.phase() == Phase::Head);
         self.buffers.read(buffer.filled().len() - before, continues_head);
         match &self.watchdog {
+            // The first bytes of a new request start the timeout for its head.
             Some(watchdog) if watchdog.phase() == Phase::Idle => watchdog.enter(Phase::Head),
             Some(watchdog) => watchdog.progress(),
             None => {}

@@ -43,7 +43,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Returns the settings for the size of this process.
+    /// Returns the default settings, which scale with the resources that this node gives to the gateway.
     pub fn new(address: IpAddr) -> Settings {
         let Size { threads, connections, memory_limit, .. } = sizing::current("gateway");
         Settings {
@@ -54,7 +54,8 @@ impl Settings {
             connections_per_client: connections / 16,
             streams: connections,
             streams_per_client: connections / 8,
-            // The rest is left for the routing tables, and for errors in the estimate of the connections' memory.
+            // Connections get 3/8 of the memory limit. The rest is left for routing tables and for errors in the
+            // estimate.
             memory: memory_limit.map_or(usize::MAX, |limit| limit as usize / 8 * 3),
         }
     }
@@ -66,7 +67,7 @@ impl Settings {
     }
 }
 
-/// Returns the address under which a client is counted.
+/// Returns the address under which a client is counted: its IPv4 address, or the /64 of its IPv6 address.
 pub fn network(client: IpAddr) -> IpAddr {
     match client {
         IpAddr::V4(_) => client,
@@ -85,7 +86,7 @@ impl Slots {
 
     /// Returns a slot, which counts until it is dropped, or `None` if `limit` slots are in use.
     pub fn take(&self, limit: usize) -> Option<Slots> {
-        // Counting first keeps two threads from both taking the last one.
+        // Clone before checking the count, so that two threads cannot both take the last slot.
         let slot = self.clone();
         (self.used() <= limit).then_some(slot)
     }
@@ -111,7 +112,7 @@ pub struct Shared {
     pub buffered: Arc<Slots>,
     pub metrics: Metrics,
     pub policies: policy::State,
-    /// Copied for each handshake; the copies share the sessions.
+    /// The TLS settings. Each handshake uses a copy with its own certificate, and all copies share the session cache.
     pub tls: ServerConfig,
 }
 
@@ -223,6 +224,7 @@ mod tests {
         let shared = Shared::new(Settings { streams: 3, streams_per_client: 2, ..Settings::new(ip("::")) });
         let clients = ["2001:db8::1", "2001:db8::2", "2001:db8::3", "192.0.2.1", "192.0.2.2"];
         let slots = clients.map(|client| shared.admit_stream(&shared.usage(ip(client))));
+        // The IPv6 addresses share a /64, so the third exceeds the limit per client. The last exceeds the total limit.
         assert_eq!(slots.each_ref().map(Option::is_some), [true, true, false, true, false]);
     }
 }

@@ -1,7 +1,7 @@
 //! Idle timeouts for connections and HTTP/2 streams, without a timer for each.
 //!
-//! Each has a [`Watchdog`] that counts the ticks (normally seconds) since its last progress. One periodic tick per
-//! thread increments all counters, so recording progress is just a store to memory.
+//! Each connection or stream has a [`Watchdog`] that counts the ticks (normally seconds) since its last progress. One
+//! periodic tick per thread increments all counters, so recording progress is just a store to memory.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -33,8 +33,9 @@ impl Phase {
     /// Returns the phase of a request with an overall timeout. That timeout has its own timer, which is polled only
     /// while the client reads the response, so the watchdog is a backstop that expires later.
     pub fn for_request_timeout(timeout: Duration) -> Phase {
-        let beyond = u32::try_from(timeout.as_secs()).unwrap_or(u32::MAX).saturating_add(Phase::Busy.timeout_ticks());
-        if timeout.is_zero() { Phase::Tunnel } else { Phase::Timeout(beyond) }
+        let backstop_ticks =
+            u32::try_from(timeout.as_secs()).unwrap_or(u32::MAX).saturating_add(Phase::Busy.timeout_ticks());
+        if timeout.is_zero() { Phase::Tunnel } else { Phase::Timeout(backstop_ticks) }
     }
 
     /// Returns the phase that ends after this long without progress.
@@ -64,6 +65,7 @@ pub struct Watchdog {
 }
 
 impl Watchdog {
+    /// Switches to a phase, and restarts the timeout.
     pub fn enter(&self, phase: Phase) {
         if self.phase.replace(phase) != phase
             && let Some(account) = &self.account
@@ -81,6 +83,7 @@ impl Watchdog {
         self.phase.get()
     }
 
+    /// Restarts the timeout, except in [`Phase::Head`].
     pub fn progress(&self) {
         if self.phase() != Phase::Head {
             self.idle_ticks.set(0);
@@ -102,7 +105,7 @@ impl Watchdog {
             Poll::Ready(output) => Poll::Ready(Some(output)),
             Poll::Pending if self.is_expired() => Poll::Ready(None),
             Poll::Pending => {
-                // A watchdog belongs to one task.
+                // A watchdog belongs to one task, so its waker needs to be stored only once.
                 self.waker.borrow_mut().get_or_insert_with(|| cx.waker().clone());
                 Poll::Pending
             }
@@ -137,7 +140,7 @@ impl Watchdogs {
         });
     }
 
-    /// Wakes all connections to check for a drain.
+    /// Wakes all connections, so that they notice if their port is being drained.
     pub fn wake_all(&self) {
         for watchdog in self.0.borrow().iter().filter_map(Weak::upgrade) {
             watchdog.wake();

@@ -71,16 +71,16 @@ impl Workers {
             shared.metrics.refused.fetch_add(1, Ordering::Relaxed);
             return;
         };
-        // A worker that is too busy to take connections must not hold up those for the others.
+        // Choose a worker with a full queue last, since waiting for its queue would block the accept loop.
         let load = |worker: &&Handle| (worker.queue.capacity() == 0, worker.connections.used());
         let Some(worker) = self.handles.iter().min_by_key(load) else { return };
         let account = shared.limiter.open(network(address));
         let guards = (slot, worker.connections.clone(), shared.connections.token());
-        // It fails only if the worker has died, which ends the process.
+        // Sending fails only if the worker has died, which ends the process.
         let _ = worker.queue.send(Accepted { stream, address, bound: Arc::clone(bound), usage, account, guards }).await;
     }
 
-    /// Wakes all connections to check for a drain.
+    /// Wakes all connections, so that they notice if their port is being drained.
     pub fn wake_connections(&self) {
         self.drains.send_replace(());
     }
@@ -137,6 +137,7 @@ impl Worker {
             }
             drop(guards);
         }));
+        // This lets the limiter abort the task when it has to close connections.
         account.attach(task.abort_handle());
     }
 }

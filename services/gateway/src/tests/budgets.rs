@@ -1,4 +1,5 @@
-//! A namespace that is over its budget loses its own routes, and no others.
+//! Tests that a namespace that exceeds its memory budget loses only its own routes, and that parsed Secrets and old
+//! routing tables are not kept twice.
 
 use std::sync::Arc;
 
@@ -10,6 +11,7 @@ use super::rig::Rig;
 use super::world::CA;
 use crate::compile::{Memos, compile};
 
+/// Returns `count` copies of `one`, separated by commas, with `#` replaced by the number of the copy.
 fn many(count: usize, one: &str) -> String {
     (0..count).map(|number| one.replace('#', &number.to_string())).collect::<Vec<_>>().join(", ")
 }
@@ -17,6 +19,7 @@ fn many(count: usize, one: &str) -> String {
 #[tokio::test]
 async fn only_the_namespace_that_is_over_budget_fails() {
     let backend = "backend: {service: {name: b, port: {number: 80}}}";
+    // The placeholders in the cases stand for lists that are too long to write out.
     let text = include_str!("cases/budgets.txt")
         .replace("PATHS", &many(600, &format!("{{pathType: Prefix, path: /p#, {backend}}}")))
         .replace("PATTERNS", &many(100, &format!("{{pathType: Prefix, path: '/p#/(.*)', {backend}}}")))
@@ -33,6 +36,7 @@ async fn a_secret_is_parsed_once_for_each_version_and_no_request_keeps_a_table()
     let data = format!("ca.crt: '{}', auth: ''", STANDARD.encode(CA.cert_pem()));
     let secret = format!("Secret edge/s {{metadata: {{}}, data: {{{data}}}}}");
     rig.world.put(&secret);
+    // The words are the name, class, host, path, path type and Service, followed by annotations.
     rig.world.put_ingress(
         "i corten a.test / Prefix a backend-protocol: HTTPS, proxy-ssl-secret: s, proxy-ssl-verify: 'on', \
          auth-type: basic, auth-secret: s",
@@ -41,16 +45,19 @@ async fn a_secret_is_parsed_once_for_each_version_and_no_request_keeps_a_table()
     let table = rig.settle().await.table;
     let ports: Vec<_> = table.ports.values().map(Arc::downgrade).collect();
     drop(table);
+    // A request that still waits for its backend must not keep the old table alive after the next compilation.
     let _waiting = (rig.send("GET / HTTP/1.1\nHost: a.test\n\n").await, rig.accept().await);
     rig.settle().await;
     assert!(ports.iter().all(|port| port.upgrade().is_none()));
 
     let mut memos = Memos::default();
-    let [first, same, changed] = [false, false, true].map(|changes| {
-        if changes {
+    // Compile three times, and update the Secret before the third. Each result is (credentials, users).
+    let [first, same, changed] = [false, false, true].map(|updates_secret| {
+        if updates_secret {
             rig.world.put(&secret);
         }
-        let table = compile(&rig.world, false, "", &mut memos).table;
+        let host_ownership = false;
+        let table = compile(&rig.world, host_ownership, "", &mut memos).table;
         let port = table.ports.values().find(|port| port.is_tls).unwrap();
         let rule = &port.listeners.matching("").next().unwrap().routes.matching("a.test").next().unwrap()[0].rule;
         let credentials = rule.transport.tls.as_ref().unwrap().credentials.clone().unwrap();

@@ -8,9 +8,10 @@
 //! ? KIND KEY => WORD…          expects words in its status
 //! > GATEWAY REQUEST => WORD…   expects words in the outcome of a request; see `Rig::ask`
 //! % GATEWAY REQUEST => WORD=PERCENT…
+//!                              repeats a request, and expects each word in that percentage of the outcomes
 //! ```
 //!
-//! `!WORD` expects that no word begins like that. `@a` is short for `backendRefs: [{name: a, port: 80}]`. `␣` is a
+//! `!WORD` expects that no word starts with WORD. `@a` is short for `backendRefs: [{name: a, port: 80}]`. `␣` is a
 //! space within a word.
 
 use apimachinery::{meta, tree};
@@ -92,6 +93,7 @@ async fn tenants_stay_within_their_bounds() {
 #[tokio::test]
 async fn ingresses_beyond_the_limits_are_closed() {
     let path = "{pathType: Prefix, path: /pNUMBER, backend: {service: {name: b, port: {number: 80}}}}";
+    // The placeholders PATHS and HOSTS stand for lists of 998 entries, which are too long to write out.
     let many = |one: &str| (0..998).map(|n| one.replace("NUMBER", &n.to_string())).collect::<Vec<_>>().join(", ");
     run(&include_str!("cases/limits.txt").replace("PATHS", &many(path)).replace("HOSTS", &many("hNUMBER.test"))).await;
 }
@@ -100,6 +102,7 @@ async fn ingresses_beyond_the_limits_are_closed() {
 fn a_closed_ingress_costs_a_request_few_comparisons() {
     let prefixes = (0..5000).map(|number| PathMatch::prefix(&format!("/{number}")));
     let exact = (0..5000).map(|number| PathMatch::exact(&format!("/{number}")));
+    // The result is one set of exact paths, and one set of prefixes for each of the four lengths.
     assert_eq!(PathMatch::merge(prefixes.chain(exact).collect()).len(), 5);
 }
 
@@ -155,27 +158,32 @@ async fn run_on(mut rig: Rig, text: &str) {
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
-/// Repeats a request, and confirms the shares that are right. Chance misses the margin once in 10^8 runs.
+/// Repeats a request 500 times, and returns `WORD=PERCENT` for each expected word. PERCENT is the expected value if the
+/// measured one is within 13 percentage points, and otherwise the measured one. A correct gateway misses that margin
+/// once in 10^8 runs.
 async fn shares(rig: &Rig, request: &str, expected: &str) -> Vec<String> {
     let mut all = Vec::new();
     for _ in 0..500 {
         all.extend(rig.ask(request).await);
     }
-    let judge = |wanted: &str| {
+    let measure = |wanted: &str| {
         let (word, percent) = wanted.rsplit_once('=').unwrap();
         let percent = percent.parse::<usize>().unwrap();
         let found = all.iter().filter(|other| *other == word).count();
+        // One percent is 5 of the 500 requests.
         let margin = if percent == 0 { 0 } else { 65 };
         format!("{word}={}", if found.abs_diff(percent * 5) <= margin { percent } else { found / 5 })
     };
-    expected.split(' ').map(judge).collect()
+    expected.split(' ').map(measure).collect()
 }
 
-/// Describes a status. A condition is `PLACE:TYPE` if it is true, else `PLACE:not-TYPE`, and again with `=REASON`.
+/// Describes a status as words. A condition becomes `PLACE:TYPE` if it is true and `PLACE:not-TYPE` otherwise, and
+/// appears a second time with `=REASON` appended. `PLACE:` names a listener or a parent, and is absent for the object
+/// itself.
 fn status(object: &Value, compiled: &Compiled) -> Vec<String> {
     let status = &object["status"];
     let mut words = Vec::new();
-    let mut listener_indexes = vec![(String::new(), status)];
+    let mut places = vec![(String::new(), status)];
     for listener in tree::items(status, &["listeners"]) {
         let name = tree::str_at(listener, &["name"]);
         let kinds: Vec<&str> =
@@ -184,13 +192,13 @@ fn status(object: &Value, compiled: &Compiled) -> Vec<String> {
             format!("{name}:attached={}", listener["attachedRoutes"]),
             format!("{name}:kinds={}", kinds.join(",")),
         ]);
-        listener_indexes.push((format!("{name}:"), listener));
+        places.push((format!("{name}:"), listener));
     }
     for parent in tree::items(status, &["parents"]) {
         let name = parent["parentRef"].get("sectionName").unwrap_or(&parent["parentRef"]["name"]);
-        listener_indexes.push((format!("{}:", name.as_str().unwrap()), parent));
+        places.push((format!("{}:", name.as_str().unwrap()), parent));
     }
-    for (place, part) in listener_indexes {
+    for (place, part) in places {
         for condition in tree::items(part, &["conditions"]) {
             let not = if condition["status"] == "True" { "" } else { "not-" };
             let word = format!("{place}{not}{}", tree::str_at(condition, &["type"]));

@@ -1,4 +1,8 @@
-//! The details of HTTP in which proxies differ, byte by byte.
+//! Tests the details of HTTP in which proxies tend to differ, at the level of bytes.
+//!
+//! The Services `a` and `h2` echo each request. For the Service `raw`, the test plays the backend through
+//! `Rig::accept`. In `assert_has`, a leading `!` means that the text must be absent. `Rig::ask` reports the headers
+//! that the backend has received as `>name=value`, and those of the response as `<name=value`.
 
 use std::time::Duration;
 
@@ -11,7 +15,11 @@ use super::rig::{Rig, assert_has, exchange, read_head, read_rest, read_until, so
 
 const GET: &str = "GET / HTTP/1.1\nHost: a.test\n\n";
 const OK: &str = "HTTP/1.1 200 OK\nContent-Length: 0\n\n";
+/// The values for the `end_of_stream` parameters of `h2`.
+const END_OF_STREAM: bool = true;
+const MORE_FOLLOWS: bool = false;
 
+/// Starts a gateway that sends all requests to `service`.
 async fn rig(service: &str) -> Rig {
     let mut rig = Rig::new().await;
     rig.route_to(service).await;
@@ -34,6 +42,7 @@ async fn heads_are_checked_and_may_be_large() {
         ("GET /", "Host: a.test\nHost: a.test\n".to_owned(), "400"),
         ("GET /", "Host: a.test:80@b.test\n".to_owned(), "400"),
         ("GET /", "Host: [2001:db8::1]:80\n".to_owned(), "200"),
+        // The limit is 256 header lines.
         ("GET /", format!("Host: a.test\n{}", lines(200)), "200"),
         ("GET /", format!("Host: a.test\n{}", lines(300)), "431"),
         ("GET /", format!("Host: a.test\n{}", cookie(20_000)), "200"),
@@ -49,7 +58,7 @@ async fn heads_are_checked_and_may_be_large() {
 }
 
 #[tokio::test]
-async fn headers_of_one_hop_and_claims_of_origin_stop_here() {
+async fn hop_by_hop_headers_and_forged_forwarding_headers_are_removed() {
     let rig = rig("raw").await;
     let request = "GET http://a.test:81/ HTTP/1.1\nHost: b.test\nConnection: secret, upgrade, x-real-ip\nSecret: 1\n\
         Keep-Alive: 5\nTE: gzip\nUpgrade: h2c\nX-Forwarded-For: 203.0.113.1\nX-Forwarded-Port: 1\nForwarded: for=x\n\
@@ -79,9 +88,10 @@ async fn early_hints_and_trailers_reach_the_client() {
     write(&mut backend, "HTTP/1.1 200 OK\nTransfer-Encoding: chunked\nTrailer: sum\n\n2\nhi\n0\nSum: 7\n\n").await;
     assert_has(&read_until(&mut client, "sum: 7\n\n").await, &["200 OK", "2\nhi\n0\nsum: 7"]);
 
+    // An HTTP/2 client gets the hints too.
     let (mut sender, connection) = h2::client::handshake(rig.send("").await).await.unwrap();
     tokio::spawn(connection);
-    let (mut answer, _) = sender.send_request(Request::get("http://a.test/").body(()).unwrap(), true).unwrap();
+    let (mut answer, _) = sender.send_request(Request::get("http://a.test/").body(()).unwrap(), END_OF_STREAM).unwrap();
     read_head(&mut backend).await;
     write(&mut backend, &format!("{hints}{OK}")).await;
     let interim = soon(std::future::poll_fn(|cx| answer.poll_informational(cx))).await.unwrap().unwrap();
@@ -96,7 +106,7 @@ async fn only_the_backend_asks_for_a_body() {
     let (mut backend, _) = rig.accept().await;
     write(&mut backend, "HTTP/1.1 401 Unauthorized\nContent-Length: 0\n\n").await;
     assert_has(&read_rest(&mut client).await, &["401", "!100 Continue"]);
-    // The second backend never says that it agrees.
+    // The second backend never sends `100 Continue`, so the gateway asks for the body after a timeout.
     for agreement in ["HTTP/1.1 100 Continue\n\n", ""] {
         let mut client = rig.send(request).await;
         let (mut backend, _) = rig.accept().await;
@@ -128,12 +138,13 @@ async fn a_websocket_joins_the_two_streams() {
     assert_eq!(read_rest(&mut backend).await, "ping");
 
     let mut client = rig.send(GET).await;
+    // A backend must not switch protocols unless the client has asked for it.
     write(&mut rig.accept().await.0, switch).await;
     assert_has(&read_head(&mut client).await, &["502"]);
 }
 
 #[tokio::test]
-async fn only_a_harmless_request_is_repeated_when_a_kept_connection_closes() {
+async fn only_an_idempotent_request_is_retried_when_a_pooled_connection_closes() {
     let rig = rig("raw").await;
     let mut client = rig.send(GET).await;
     let (mut kept, _) = rig.accept().await;
@@ -155,6 +166,7 @@ async fn only_a_harmless_request_is_repeated_when_a_kept_connection_closes() {
 async fn an_endpoint_that_refuses_connections_fails_no_request() {
     let mut rig = Rig::new().await;
     let alive = rig.world.find("EndpointSlice", "edge/a-0").unwrap()["ports"][0]["port"].as_u64().unwrap();
+    // Nothing listens on port 1.
     let endpoints = [(rig.ip, 1).into(), (rig.ip, u16::try_from(alive).unwrap()).into()];
     for protocol in [None, Some("kubernetes.io/h2c")] {
         rig.world.serve("edge/half", protocol, &endpoints);
@@ -170,7 +182,7 @@ async fn an_endpoint_that_refuses_connections_fails_no_request() {
 }
 
 #[tokio::test]
-async fn bodies_keep_their_bounds() {
+async fn the_framing_of_bodies_is_preserved() {
     let rig = rig("raw").await;
     let mut client =
         rig.send("POST / HTTP/1.1\nHost: a.test\nTransfer-Encoding: chunked\n\n2\nhi\n0\nSum: 7\nHost: b\n\n").await;
@@ -179,6 +191,7 @@ async fn bodies_keep_their_bounds() {
     assert_eq!(read_head(&mut backend).await, "2\nhi\n0\nsum: 7\n\n");
     write(&mut backend, OK).await;
     read_head(&mut client).await;
+    // The response to HEAD has a length but no body, so the pipelined GET must follow at once.
     write(&mut client, &format!("HEAD / HTTP/1.1\nHost: a.test\n\n{GET}")).await;
     read_head(&mut backend).await;
     write(&mut backend, "HTTP/1.1 200 OK\nContent-Length: 9\n\n").await;
@@ -193,6 +206,7 @@ async fn bodies_keep_their_bounds() {
 #[tokio::test]
 async fn large_bodies_flow_in_both_directions_at_once() {
     let mut rig = Rig::new().await;
+    // The pattern's period, 251, is a prime, so that misplaced blocks are noticed.
     let data: Bytes = (0..3_000_000u32).map(|n| (n % 251) as u8).collect();
     for (service, is_http2) in [("a", false), ("a", true), ("h2", false), ("h2", true)] {
         rig.route_to(service).await;
@@ -208,9 +222,9 @@ async fn grpc_echo(listener: TcpListener) {
     let (mut request, mut respond) = connection.accept().await.unwrap().unwrap();
     tokio::spawn(async move { connection.accept().await.is_some() });
     assert_eq!(request.headers()["te"], "trailers");
-    let mut stream = respond.send_response(Response::new(()), false).unwrap();
+    let mut stream = respond.send_response(Response::new(()), MORE_FOLLOWS).unwrap();
     while let Some(message) = request.body_mut().data().await {
-        stream.send_data(message.unwrap(), false).unwrap();
+        stream.send_data(message.unwrap(), MORE_FOLLOWS).unwrap();
     }
     stream.send_trailers(HeaderMap::from_iter([("grpc-status".parse().unwrap(), 5.into())])).unwrap();
 }
@@ -228,7 +242,7 @@ async fn grpc_stream(rig: &mut Rig) -> (h2::SendStream<Bytes>, h2::RecvStream) {
     tokio::spawn(connection);
     let request = Request::post("http://a.test/s/m").header("te", "trailers");
     let request = request.header("content-type", "application/grpc").body(()).unwrap();
-    let (response, stream) = sender.send_request(request, false).unwrap();
+    let (response, stream) = sender.send_request(request, MORE_FOLLOWS).unwrap();
     (stream, soon(response).await.unwrap().into_body())
 }
 
@@ -236,9 +250,9 @@ async fn grpc_stream(rig: &mut Rig) -> (h2::SendStream<Bytes>, h2::RecvStream) {
 async fn a_quiet_grpc_stream_outlasts_other_requests() {
     let mut rig = Rig::with(|settings| settings.tick = Duration::from_millis(20)).await;
     let (mut stream, mut body) = grpc_stream(&mut rig).await;
-    // This request is the clock: it starts later, and ends when the usual limit on silence has passed.
+    // Use a second request as a timer. It starts after the stream, and fails once the normal idle timeout has passed.
     assert_has(&read_head(&mut rig.send(GET).await).await, &["504"]);
-    stream.send_data("late".into(), false).unwrap();
+    stream.send_data("late".into(), MORE_FOLLOWS).unwrap();
     assert_eq!(soon(body.data()).await.unwrap().unwrap(), "late");
 }
 
@@ -247,15 +261,15 @@ async fn grpc_streams_take_turns_and_end_with_trailers() {
     let mut rig = Rig::new().await;
     let (mut stream, mut body) = grpc_stream(&mut rig).await;
     for message in ["one", "two"] {
-        stream.send_data(message.into(), false).unwrap();
+        stream.send_data(message.into(), MORE_FOLLOWS).unwrap();
         assert_eq!(soon(body.data()).await.unwrap().unwrap(), message);
     }
-    stream.send_data(Bytes::new(), true).unwrap();
+    stream.send_data(Bytes::new(), END_OF_STREAM).unwrap();
     while soon(body.data()).await.is_some() {}
     assert_eq!(soon(body.trailers()).await.unwrap().unwrap()["grpc-status"], "5");
 }
 
-/// The counterpart of HTTPRouteRequestMirror and HTTPRouteRequestPercentageMirror.
+/// Corresponds to the conformance tests HTTPRouteRequestMirror and HTTPRouteRequestPercentageMirror.
 #[tokio::test]
 async fn a_mirror_gets_a_copy_and_delays_nobody() {
     let mut rig = Rig::new().await;
@@ -269,6 +283,7 @@ async fn a_mirror_gets_a_copy_and_delays_nobody() {
             rig.send(&format!("PUT /{body} HTTP/1.1\nHost: a.test\nContent-Length: 2\n\n{body}")).await;
         assert_has(&read_until(&mut client, body).await, &["200 OK"]);
     }
+    // The mirror gets only the second request, and has not answered although the client already has its response.
     let (mut mirror, head) = rig.accept().await;
     assert_has(&head, &["PUT /hi ", "content-length: 2"]);
     assert_eq!(read_until(&mut mirror, "hi").await, "hi");
@@ -277,12 +292,13 @@ async fn a_mirror_gets_a_copy_and_delays_nobody() {
 #[tokio::test]
 async fn a_backend_that_breaks_at_once_gives_502_with_a_date() {
     let rig = rig("raw").await;
+    // Every response is truncated or has a malformed chunk.
     let chunked = ["", "x\n", "2\nhi\n", "2\nhi!!"].map(|body| format!("Transfer-Encoding: chunked\n\n{body}"));
     for rest in chunked.iter().map(String::as_str).chain(["", "Content-Length: 9\n\n", "Content-Length: 9\n\nhalf"]) {
         for request in ["edge/web GET http://a.test/", "edge/web GET h2c://a.test/"] {
             let (words, ()) = tokio::join!(rig.ask(request), async {
                 let (mut backend, _) = rig.accept().await;
-                // The bytes leave together with the end of the connection.
+                // TCP_CORK holds the bytes back, so that they arrive together with the end of the connection.
                 socket2::SockRef::from(&backend).set_tcp_cork(true).unwrap();
                 write(&mut backend, &format!("HTTP/1.1 200 OK\n{rest}")).await;
             });

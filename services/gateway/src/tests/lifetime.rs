@@ -1,4 +1,8 @@
-//! Connections across changes and shutdown, the limits on them, and the leader's choice of ports and nodes.
+//! Tests how connections behave across routing changes and shutdown, the limits on connections, and the leader's choice
+//! of ports and nodes.
+//!
+//! The Services `a`, `b` and `h2` echo each request. For the Service `raw`, the test plays the backend through
+//! `Rig::accept`.
 
 use std::time::Duration;
 
@@ -49,7 +53,7 @@ async fn connections_spread_over_the_threads_which_all_follow_changes_and_drain(
     let mut pairs = Vec::new();
     for _ in 0..3 {
         let mut client = rig.send(GET).await;
-        // The thread of an earlier client would use its pooled connection instead.
+        // A new backend connection proves that this client is on a new thread. An earlier thread would reuse its own.
         let (mut backend, _) = rig.accept().await;
         write(&mut backend, OK).await;
         assert_has(&read_head(&mut client).await, &["200 OK"]);
@@ -62,6 +66,7 @@ async fn connections_spread_over_the_threads_which_all_follow_changes_and_drain(
     }
     let mut scraper = TcpStream::connect((rig.ip, METRICS_PORT)).await.unwrap();
     write(&mut scraper, "GET /metrics HTTP/1.0\n\n").await;
+    // Three clients have made two requests each, and the scraper is the fourth connection.
     assert_has(&read_rest(&mut scraper).await, &[r#"code="2xx"} 6"#, "gateway_connections 4"]);
     rig.proxy.close();
     soon(rig.proxy.ended()).await;
@@ -75,6 +80,7 @@ async fn a_stopping_proxy_withdraws_first_and_finishes_its_requests() {
     assert_eq!(read_until(&mut leader, "\n").await, "\n");
     rig.proxy.withdraw();
     assert_eq!(read_rest(&mut leader).await, "");
+    // The gateway rejects this request itself, since it has no Host, and the connection then stays idle.
     let mut idle = rig.send("GET / HTTP/1.1\n\n").await;
     read_head(&mut idle).await;
     let mut busy = rig.send(GET).await;
@@ -97,9 +103,11 @@ async fn slow_clients_and_silent_backends_are_cut_off() {
     let mut rig = Rig::with(|settings| settings.tick = Duration::from_millis(10)).await;
     rig.route_to("raw").await;
     let mut waiting = rig.send(GET).await;
+    // Each of these connections falls silent and must be closed: at once, after a request, and after HTTP/2's preface.
     for start in ["", "GET / HTTP/1.1\n\n", "PRI * HTTP/2.0\n\nSM\n\n"] {
         read_rest(&mut rig.send(start).await).await;
     }
+    // Sending a header byte by byte must not extend the timeout.
     let mut trickling = rig.send("GET / HTTP/1.1\nA: ").await;
     let mut pace = tokio::time::interval(Duration::from_millis(5));
     soon(async {
@@ -121,6 +129,7 @@ async fn one_client_cannot_take_all_connections() {
     rig.route_to("a").await;
     let _held = [rig.send("").await, rig.send("").await];
     assert_eq!(read_rest(&mut rig.send("").await).await, "");
+    // Sends a request from another source address than the connections above.
     let other = async |address, path| {
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind((rig.ip, 0).into()).unwrap();
@@ -149,6 +158,7 @@ fn world_with_gateway() -> World {
 fn the_load_balancer_leads_to_the_nodes_that_serve() {
     let mut world = world_with_gateway();
     let both = json!([["192.0.2.1"], ["2001:db8::1"]]);
+    // `None` means that the node's state is unknown, which keeps the result of the previous step.
     for (serves, expected) in [(None, &both), (Some(false), &json!([])), (None, &json!([])), (Some(true), &both)] {
         world.nodes[0].serves = serves;
         world.settle();
@@ -170,6 +180,8 @@ fn the_older_service_keeps_a_port_of_the_nodes() {
     let mut world = world_with_gateway();
     let port = |world: &World, gateway| frontend::node_port(&world.frontend(gateway).unwrap(), 80).unwrap();
     let held = port(&world, "edge/web");
+    // A younger Service claims the same node port. The table must end up with ports 80 and 443 for Ingresses, and the
+    // Gateway's port.
     world.put(&format!("Service {NAMESPACE}/gateway-ingress {{ports: [{{port: 80, targetPort: {held}}}]}}"));
     assert_eq!(world.settle().table.ports.len(), 3);
     assert!(port(&world, "edge/web") == held && port(&world, "ingress") != held);
@@ -186,6 +198,7 @@ fn ready_endpoints_of_the_first_family_are_preferred() {
         "{addresses: [10.0.0.3]}",
         "{addresses: ['fd00::3'], conditions: {ready: true}}",
     ];
+    // The endpoints are listed from worst to best, and each round removes the best one.
     for expected in ["[[fd00::3]:8080]", "[10.0.0.3:8080]", "[10.0.0.2:8080]", "[]"] {
         let slice = "metadata: {labels: {kubernetes.io/service-name: s}}, ports: [{port: 8080}]";
         world.put(&format!("EndpointSlice edge/s {{{slice}, endpoints: [{}]}}", endpoints.join(", ")));

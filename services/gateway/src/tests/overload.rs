@@ -13,7 +13,8 @@ use crate::frontend::PRESENCE_PORT;
 
 const GET: &str = "GET / HTTP/1.1\nHost: a.test\n\n";
 
-/// Starts a proxy with 512 KiB and eight connections for its three threads, whose time limits never end one.
+/// Starts a proxy with three threads that is limited to 512 KiB and eight connections. Its timeouts are too long to
+/// close any connection during a test.
 async fn rig() -> Rig {
     let mut rig = Rig::with(|settings| {
         settings.tick = Duration::from_secs(3600);
@@ -26,7 +27,8 @@ async fn rig() -> Rig {
     rig
 }
 
-/// Has a client of another address wait for its answer during a flood, and another come afterwards.
+/// Runs `flood`, and checks that two clients from another address are still served: one whose request is in flight
+/// during the flood, and one that connects afterwards.
 async fn others_outlast<T>(rig: &Rig, flood: impl Future<Output = T>) {
     let connect = async |request| {
         let socket = TcpSocket::new_v4().unwrap();
@@ -38,6 +40,7 @@ async fn others_outlast<T>(rig: &Rig, flood: impl Future<Output = T>) {
     let mut waiting = connect(GET).await;
     let (mut backend, _) = rig.accept().await;
     let _held = soon(flood).await;
+    // The request has no Host, so the gateway answers it without a backend.
     assert_has(&read_head(&mut connect("GET / HTTP/1.1\n\n").await).await, &["400"]);
     write(&mut backend, "HTTP/1.1 204 No Content\n\n").await;
     assert_has(&read_head(&mut waiting).await, &["204"]);
@@ -45,6 +48,7 @@ async fn others_outlast<T>(rig: &Rig, flood: impl Future<Output = T>) {
 
 #[tokio::test]
 async fn too_many_connections_or_unfinished_heads_are_closed() {
+    // The first flood exceeds the connection limit. The second exceeds the memory limit with unfinished headers.
     for (count, start) in [(8, String::new()), (5, format!("GET / HTTP/1.1\r\nA: {}", "a".repeat(60_000)))] {
         let rig = rig().await;
         others_outlast(&rig, async {
@@ -67,9 +71,12 @@ async fn the_requests_of_an_http2_connection_count_together() {
     others_outlast(&rig, async {
         let (mut sender, connection) = h2::client::handshake(rig.send("").await).await.unwrap();
         let request = Request::get("http://a.test/").body(()).unwrap();
-        let _answers: Vec<_> = (0..30).map(|_| sender.clone().send_request(request.clone(), true).unwrap()).collect();
+        // Together, 30 requests exceed the memory limit, so the gateway closes the connection.
+        let end_of_stream = true;
+        let _answers: Vec<_> =
+            (0..30).map(|_| sender.clone().send_request(request.clone(), end_of_stream).unwrap()).collect();
         let _ = connection.await;
-        assert!(sender.send_request(request, true).is_err());
+        assert!(sender.send_request(request, end_of_stream).is_err());
     })
     .await;
 }
@@ -85,6 +92,7 @@ async fn clients_that_do_not_read_are_closed() {
             flood.spawn(async move {
                 let _client = client;
                 write(&mut backend, "HTTP/1.1 200 OK\n\n").await;
+                // The client reads none of these 256 MiB, so the copy fails when the gateway closes the connection.
                 tokio::io::copy(&mut tokio::io::repeat(0).take(1 << 28), &mut backend).await
             });
         }
@@ -95,7 +103,7 @@ async fn clients_that_do_not_read_are_closed() {
 }
 
 #[tokio::test]
-async fn nobody_stays_on_the_port_for_the_leader() {
+async fn a_connection_to_the_presence_port_times_out() {
     let mut rig = Rig::with(|settings| settings.tick = Duration::from_millis(2)).await;
     rig.settle().await;
     assert_eq!(read_rest(&mut TcpStream::connect((rig.ip, PRESENCE_PORT)).await.unwrap()).await, "\n");

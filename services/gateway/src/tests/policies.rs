@@ -1,4 +1,8 @@
-//! The annotations whose tests must play a server or keep a cookie. The others are in `cases/annotations.txt`.
+//! Tests of the Ingress annotations for which a test must play a server or keep a cookie. The other annotations are
+//! tested in `cases/annotations.txt`.
+//!
+//! The Services `a`, `b`, `c` and `h2` echo each request, with its headers as `>name=value`. For the Service `raw`, the
+//! test plays the server through `Rig::accept`. In `assert_has`, a leading `!` means that the text must be absent.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -9,6 +13,7 @@ use super::rig::{Rig, assert_has, read_head, read_rest, write};
 
 const GET: &str = "GET / HTTP/1.1\nHost: a.test\nConnection: close\n\n";
 
+/// Serves an Ingress that sends all requests for `a.test` to `service`.
 async fn serve(rig: &mut Rig, service: &str, annotations: &str) {
     rig.world.put_ingress(&format!("i corten a.test / Prefix {service} {annotations}"));
     rig.settle().await;
@@ -26,6 +31,7 @@ async fn the_server_of_auth_url_decides_and_names_the_user() {
     rig.world.put("ConfigMap edge/more {metadata: {}, data: {X-Site: $host}}");
     let url = "auth-url: 'http://raw.edge.svc.cluster.local/check?m=$request_method', auth-proxy-set-headers: more";
     let signin = "location: https://a.test/in?rd=http://a.test%2Fx%3Fy%3D1\n";
+    // Each row has further annotations, the authentication server's status, and parts of the client's response.
     for (more, status, expected) in [
         ("auth-response-headers: 'X-User, X-Role'", 202, &["200 OK", ">x-user=ann", "!boss", "set-cookie: s=2"][..]),
         ("", 401, &["1.1 401", "www-authenticate: Bearer", "!set-cookie"]),
@@ -67,6 +73,7 @@ async fn limits_hold_for_all_threads_together() {
     for limit in ["limit-connections: '2'", "limit-rpm: '1', limit-burst-multiplier: '1'"] {
         let mut rig = Rig::with(|settings| settings.threads = 3).await;
         serve(&mut rig, "raw", limit).await;
+        // Either limit admits two requests. Each goes to another thread, and the third is rejected.
         let _held = [(send(&rig, GET).await, rig.accept().await), (send(&rig, GET).await, rig.accept().await)];
         assert_has(&read_head(&mut send(&rig, GET).await).await, &["503"]);
     }
@@ -81,7 +88,7 @@ async fn the_location_of_a_backend_is_replaced() {
     assert_has(&read_head(&mut client).await, &["location: https://a.test/app/x\n"]);
 }
 
-/// Gives the Service `many` the endpoints of these others.
+/// Creates or updates the Service `many`, whose endpoints are those of `services`.
 fn gather(rig: &mut Rig, services: &[&str]) {
     let endpoint = |name: &&str| {
         let slice = rig.world.find("EndpointSlice", &format!("edge/{name}-0")).unwrap();
@@ -113,12 +120,16 @@ async fn a_cookie_keeps_a_client_with_its_endpoint_and_with_the_canary() {
         assert_eq!(visit(&rig, &cookie).await, (endpoint.clone(), None));
         sessions.push((endpoint, cookie));
     }
+    // The sessions have reached all three endpoints: a, b and the canary c.
     assert_eq!(sessions.iter().map(|session| &session.0).collect::<BTreeSet<_>>().len(), 3);
+    // Replace the endpoint b. Only its sessions may move, and only they get a new cookie.
     gather(&mut rig, &["a", "h2"]);
     serve(&mut rig, "many", &format!("{affinity}, affinity-mode: persistent")).await;
     for (before, cookie) in sessions {
         let (after, new) = visit(&rig, &cookie).await;
-        assert_eq!([after != before, new.is_some()], [before == "b"; 2]);
+        let must_move = before == "b";
+        assert_eq!(after != before, must_move);
+        assert_eq!(new.is_some(), must_move);
     }
 }
 

@@ -1,4 +1,5 @@
-//! A proxy with backends and clients, on a loopback address of its own.
+//! The test rig: a proxy with backends and clients. Each rig has a random loopback address, so that tests can run in
+//! parallel on the same ports.
 
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -22,6 +23,9 @@ use crate::compile::Compiled;
 use crate::frontend;
 use crate::proxy::{Proxy, Settings};
 
+/// The first byte of a TLS connection.
+const TLS_HANDSHAKE_RECORD: u8 = 22;
+
 pub trait Io: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Io for T {}
 
@@ -34,7 +38,7 @@ pub struct Rig {
     pub ip: IpAddr,
     pub world: World,
     pub proxy: Proxy,
-    /// The endpoint of the Service `edge/raw`, which a test plays itself.
+    /// The endpoint of the Service `edge/raw`, on which a test acts as the backend itself.
     pub raw: TcpListener,
 }
 
@@ -43,7 +47,8 @@ impl Rig {
         Rig::with(|_| {}).await
     }
 
-    /// Starts with the Gateway `edge/web` on port 80, and the Services `a`, `b`, `c` and `h2` in `edge` and in `shop`.
+    /// Starts with the Gateway `edge/web` on port 80, and the Services `edge/a`, `edge/b`, `edge/c`, `edge/h2`,
+    /// `shop/a` and `shop/b`, which [`echo`] requests. `adjust` can change the proxy's settings.
     pub async fn with(adjust: impl FnOnce(&mut Settings)) -> Rig {
         let ip = Ipv4Addr::new(127, rand::random_range(1..255), rand::random(), rand::random_range(1..255)).into();
         let mut world = World::new(ip);
@@ -61,6 +66,7 @@ impl Rig {
         Rig { ip, world, proxy: Proxy::start(settings).unwrap(), raw }
     }
 
+    /// Compiles the cluster's objects until nothing changes, and makes the proxy serve the result.
     pub async fn settle(&mut self) -> Compiled {
         let compiled = self.world.settle();
         self.proxy.serve(Arc::clone(&compiled.table)).await;
@@ -96,8 +102,11 @@ impl Rig {
         (stream, head)
     }
 
-    /// Performs `GATEWAY METHOD URL NAME:VALUE…` and describes the outcome in words. The schemes are `http`, `h2c`,
-    /// `grpc`, `https` for HTTP/2 over TLS, and `tls` for HTTP/1.1 over TLS.
+    /// Sends the request `GATEWAY METHOD URL NAME:VALUE…`. The schemes are `http`, `h2c`, `grpc`, `https` for HTTP/2
+    /// over TLS, and `tls` for HTTP/1.1 over TLS. In a header's value, `␣` stands for a space.
+    ///
+    /// Returns the outcome as words: `cert=COMMON_NAME` with TLS, the status, each response header as `<name=value`,
+    /// and each line of the body. A request that fails yields the single word `refused`.
     pub async fn ask(&self, line: &str) -> Vec<String> {
         soon(self.try_ask(line)).await.unwrap_or_else(|| vec!["refused".to_owned()])
     }
@@ -165,13 +174,15 @@ pub async fn exchange(
     }
 }
 
-/// Writes each header as one word, with `|` between its lines.
+/// Formats each header as one word, `MARKname=value`, with `|` between the values of a repeated header.
 fn describe(mark: char, headers: &HeaderMap) -> Vec<String> {
     let lines = |name| headers.get_all(name).iter().map(|v| String::from_utf8_lossy(v.as_bytes())).collect::<Vec<_>>();
     headers.keys().map(|name| format!("{mark}{name}={}", lines(name).join("|"))).collect()
 }
 
-/// Describes each request in its answer, except that it returns the body of a PUT. Speaks TLS if the client does.
+/// Runs a backend that responds with a description of the request, one word per line, with its headers as
+/// `>name=value`. A PUT gets its own body back instead, and a request with the header `hang` gets no response. The
+/// backend speaks TLS if the client does.
 async fn echo(key: &'static str, listener: TcpListener) {
     let issued = issue("backend", &["a.test", "x.a.test", "y.a.test", "b.test"]);
     let certificate = daemon::tls::certified_key(&format!("{}{}", issued.cert_pem, issued.key_pem)).unwrap();
@@ -200,15 +211,20 @@ async fn echo(key: &'static str, listener: TcpListener) {
             let mut first = [0];
             stream.set_nodelay(true).ok()?;
             stream.peek(&mut first).await.ok()?;
-            let stream: Box<dyn Io> =
-                if first == [22] { Box::new(acceptor.accept(stream).await.ok()?) } else { Box::new(stream) };
+            let stream: Box<dyn Io> = if first == [TLS_HANDSHAKE_RECORD] {
+                Box::new(acceptor.accept(stream).await.ok()?)
+            } else {
+                Box::new(stream)
+            };
             let mut builder = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
+            // Accept more headers than the gateway does.
             builder.http1().max_headers(300);
             builder.serve_connection(TokioIo::new(stream), hyper::service::service_fn(answer)).await.ok()
         });
     }
 }
 
+/// Writes text, with each line feed replaced by CRLF.
 pub async fn write(stream: &mut TcpStream, text: &str) {
     stream.write_all(text.replace('\n', "\r\n").as_bytes()).await.unwrap();
 }
@@ -228,10 +244,12 @@ pub async fn read_head(stream: &mut TcpStream) -> String {
     read_until(stream, "\n\n").await
 }
 
+/// Reads until the connection closes. No test sends a NUL byte in text.
 pub async fn read_rest(stream: &mut TcpStream) -> String {
     read_until(stream, "\0").await
 }
 
+/// Asserts that `text` contains each part, or, for a part that starts with `!`, that it does not.
 #[track_caller]
 pub fn assert_has(text: &str, parts: &[&str]) {
     for part in parts {

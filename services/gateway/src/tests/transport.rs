@@ -1,4 +1,7 @@
-//! The limits of the `proxy-*` annotations, and the handshakes that nothing is configured for.
+//! Tests the limits and timeouts of the `proxy-*` annotations, and TLS handshakes for names that have no route or no
+//! certificate.
+//!
+//! The Service `a` echoes each request. For the Service `raw`, the test plays the backend through `Rig::accept`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,6 +42,7 @@ async fn handshake(rig: &Rig, gateway: &str) -> std::io::Result<TlsStream<TcpStr
 #[tokio::test]
 async fn a_tls_listener_closes_without_an_alert() {
     let mut rig = Rig::new().await;
+    // The client asks for a.test. In turn, no listener matches, no route matches, and the route's backend is missing.
     for (listener, route) in [("b.test", "b.test"), ("'*.test'", "b.test"), ("a.test", "a.test")] {
         let listener =
             format!("{{name: t, port: 443, protocol: TLS, hostname: {listener}, tls: {{mode: Passthrough}}}}");
@@ -57,7 +61,8 @@ async fn a_host_without_a_certificate_gets_a_self_signed_one() {
     let rig = rig("a", "").await;
     let stream = handshake(&rig, "ingress").await.unwrap();
     let request = Request::get("/").header("host", "a.test").body(Full::default()).unwrap();
-    assert_eq!(soon(exchange(Box::new(stream), request, false)).await.unwrap().status(), 200);
+    let is_http2 = false;
+    assert_eq!(soon(exchange(Box::new(stream), request, is_http2)).await.unwrap().status(), 200);
 }
 
 #[tokio::test]
@@ -65,7 +70,7 @@ async fn the_read_timeout_spares_a_slow_client() {
     let rig = rig("raw", "proxy-read-timeout=2").await;
     let mut slow = send(&rig, "PUT / HTTP/1.1\nHost: a.test\nContent-Length: 4\n\nhi").await;
     let (mut backend, _) = rig.accept().await;
-    // This request is the clock.
+    // Use a second request as a timer. Once it has failed, the slow client has paused for longer than the read timeout.
     assert_has(&read_head(&mut send(&rig, "GET / HTTP/1.1\nHost: a.test\n\n").await).await, &["504"]);
     write(&mut slow, "ho").await;
     assert_eq!(read_until(&mut backend, "ho").await, "hiho");
@@ -87,6 +92,7 @@ async fn the_read_timeout_ends_a_silent_upgrade() {
 async fn the_send_timeout_ends_a_request_that_is_not_taken() {
     let rig = rig("raw", "proxy-send-timeout=1 proxy-read-timeout=3600 proxy-body-size=0").await;
     let mut client = send(&rig, "PUT / HTTP/1.1\nHost: a.test\nContent-Length: 99000000\n\n").await;
+    // The backend never reads, and 32 MiB is more than the socket buffers hold.
     soon(client.write_all(&vec![0; 32 << 20])).await.unwrap();
     assert_has(&read_head(&mut client).await, &["504"]);
 }
@@ -111,13 +117,15 @@ async fn a_streamed_body_is_limited_too() {
 
 #[tokio::test]
 async fn tls_to_backends_carries_large_bodies_and_is_reused() {
+    // The pattern's period, 251, is a prime, so that misplaced blocks are noticed.
     let data: Bytes = (0..3_000_000u32).map(|n| (n % 251) as u8).collect();
     for protocol in ["HTTPS", "GRPCS"] {
         let rig = rig("a", &format!("proxy-body-size=0 backend-protocol={protocol}")).await;
         let peer = async || rig.ask("ingress GET http://a.test/").await.into_iter().find(|w| w.starts_with("peer="));
         assert_eq!(peer().await.unwrap(), peer().await.unwrap());
         let request = Request::put("http://a.test/").body(Full::new(data.clone())).unwrap();
-        let response = soon(exchange(Box::new(send(&rig, "").await), request, true)).await.unwrap();
+        let is_http2 = true;
+        let response = soon(exchange(Box::new(send(&rig, "").await), request, is_http2)).await.unwrap();
         assert!(soon(response.collect()).await.unwrap().to_bytes() == data, "{protocol}");
     }
 }

@@ -1,4 +1,4 @@
-//! A cluster in memory, in which the leader's writes take effect at once.
+//! A fake cluster in memory for the gateway's tests. The writes of the gateway's leader take effect at once.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -31,6 +31,7 @@ pub struct World {
     objects: BTreeMap<(String, String), Arc<Value>>,
     /// The one loopback address that endpoints may have.
     ip: IpAddr,
+    /// A counter that serves as both the time and the resource version.
     clock: u32,
     pub nodes: Vec<Node>,
     pub host_ownership: bool,
@@ -74,8 +75,9 @@ impl World {
         self.objects.remove(&(kind.to_owned(), key.to_owned())).unwrap();
     }
 
-    /// Creates or updates an object from `KIND KEY YAML`. The YAML is its spec, unless it has metadata or a spec
-    /// itself. For a Secret, it lists the names of the certificate.
+    /// Creates or updates an object from the line `KIND KEY YAML`. The YAML is the object's spec, or the whole object
+    /// if it has a `metadata` or `spec` field. If the YAML is a list of DNS names, the object is a TLS Secret with a
+    /// certificate for them.
     pub fn put(&mut self, line: &str) {
         let [kind, key, text] = line.splitn(3, ' ').collect::<Vec<_>>()[..] else { panic!("{line}") };
         let (mut object, _) =
@@ -89,9 +91,12 @@ impl World {
         self.store(kind, key, object);
     }
 
-    /// Puts an Ingress into `edge`, with its class, from `NAME CLASS HOST PATH TYPE SERVICE KEY: VALUE, …`. The type
-    /// `Other` is ImplementationSpecific, and a key without a prefix gets that of ingress-nginx. The name may have
-    /// another namespace, and the host `-` is none.
+    /// Creates an Ingress with one path, and its IngressClass, from the line `NAME CLASS HOST PATH TYPE SERVICE KEY:
+    /// VALUE, …`.
+    ///
+    /// NAME is in the namespace `edge` unless it has the form `NAMESPACE/NAME`. The HOST `-` means no host, and the
+    /// path TYPE `Other` means ImplementationSpecific. The pairs are annotations; a KEY without a prefix gets
+    /// ingress-nginx's prefix.
     pub fn put_ingress(&mut self, line: &str) {
         let words: Vec<&str> = line.split(' ').collect();
         let [name, class, host, path, kind, service, rest @ ..] = &words[..] else { panic!("{line}") };
@@ -120,6 +125,7 @@ impl World {
             &json!({"kind": kind, "metadata": metadata, "status": old.get("status").unwrap_or(&json!({}))}),
         );
         object["metadata"]["resourceVersion"] = self.clock.to_string().into();
+        // Record the Ingress's claims to host names, as the API server does on admission.
         if self.host_ownership && kind == "Ingress" {
             let others = self.iter(kind, Some(namespace)).map(Arc::unwrap_or_clone);
             let record = claims::record(&object, Some(&old), others, &format!("{:06}", self.clock));
@@ -145,6 +151,7 @@ impl World {
     /// Plays the leader, the API server and the load balancer until nothing changes any more.
     pub fn settle(&mut self) -> Compiled {
         let mut memos = Memos::default();
+        // A few rounds are enough, so a leader that needs more is in a loop.
         for _ in 0..6 {
             self.clock += 1;
             let compiled = compile(self, self.host_ownership, &self.clock.to_string(), &mut memos);
@@ -186,7 +193,8 @@ impl World {
     }
 }
 
-/// Gives a Service both families, and its address from 198.51.100.0/24.
+/// Acts as the API server and the load balancer for a new Service. Assigns both IP families, and the requested address
+/// if that is in the pool 198.51.100.0/24.
 fn balance(service: &mut Value) {
     let ip = meta::annotation(service, "corten.dev/load-balancer-ips").unwrap_or("198.51.100.1").to_owned();
     service["spec"]["ipFamilies"] = json!(["IPv4", "IPv6"]);

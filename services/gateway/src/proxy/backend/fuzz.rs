@@ -1,4 +1,5 @@
-//! Compares the reader of HTTP/1.1 responses with hyper's client. Ours may refuse more, but never read differently.
+//! Compares the gateway's parser of HTTP/1.1 responses with hyper's client. The gateway may reject more responses than
+//! hyper, but must never read one differently.
 
 use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, Request, StatusCode};
@@ -28,7 +29,7 @@ struct Message {
 }
 
 /// Reads a complete response that arrives `step` bytes at a time.
-fn ours(response: &[u8], step: usize) -> Option<Message> {
+fn parse_with_gateway(response: &[u8], step: usize) -> Option<Message> {
     let mut pieces = response.chunks(step);
     let mut input = BytesMut::new();
     let mut searched = 0;
@@ -40,7 +41,9 @@ fn ours(response: &[u8], step: usize) -> Option<Message> {
     };
     let line = parse::status_line(&block).ok()?;
     let mut message = Message { status: line.status, headers: HeaderMap::new(), body: Vec::new() };
-    let (mut decoder, _) = parse::head(&block, &line, false, &mut message.headers).ok()?;
+    let is_head_request = false;
+    let (mut decoder, _) = parse::head(&block, &line, is_head_request, &mut message.headers).ok()?;
+    // The empty first piece decodes the part of the body that has arrived with the headers.
     for piece in std::iter::once(&[][..]).chain(pieces) {
         input.extend_from_slice(piece);
         while let Some(frame) = decoder.next(&mut input).ok()? {
@@ -50,12 +53,14 @@ fn ours(response: &[u8], step: usize) -> Option<Message> {
     matches!(decoder, Decoder::Length(0) | Decoder::UntilClose).then_some(message)
 }
 
-/// Returns what hyper reads before the end or an error, which it also finds in trailers without carriage returns.
-async fn hypers(response: &[u8]) -> Option<Message> {
+/// Returns what hyper has read when the body ends or fails. A failure is ignored, because hyper rejects trailers
+/// without carriage returns, which the gateway accepts.
+async fn parse_with_hyper(response: &[u8]) -> Option<Message> {
     let (near, mut far) = tokio::io::duplex(INPUT_SIZE);
     let mut builder = hyper::client::conn::http1::Builder::new();
     let (mut sender, connection) = builder.max_headers(MAX_HEADER_LINES).handshake(TokioIo::new(near)).await.unwrap();
     let backend = async {
+        // Respond only after the request has begun to arrive.
         far.read_u8().await.unwrap();
         far.write_all(response).await.unwrap();
         far.shutdown().await.unwrap();
@@ -76,10 +81,10 @@ fn fuzz_http1_response() {
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     fuzzing::check(5000, &SEEDS, |input| {
         let input = &input[..input.len().min(INPUT_SIZE)];
-        let whole = ours(input, INPUT_SIZE);
-        assert_eq!(whole, ours(input, 1));
+        let whole = parse_with_gateway(input, INPUT_SIZE);
+        assert_eq!(whole, parse_with_gateway(input, 1));
         let Some(ours) = whole.filter(|message| !message.status.is_informational()) else { return false };
-        let Some(theirs) = runtime.block_on(hypers(input)) else {
+        let Some(theirs) = runtime.block_on(parse_with_hyper(input)) else {
             // hyper refuses chunks in HTTP/1.0. We read them, and do not use the connection again.
             assert!(input.starts_with(b"HTTP/1.0"), "hyper refuses {ours:?}");
             return false;

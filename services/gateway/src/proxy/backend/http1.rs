@@ -21,16 +21,22 @@ use crate::proxy::headers;
 
 /// How long to wait for a backend's `100 Continue` before sending the body anyway. Some backends never send one.
 const CONTINUE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The largest body that the backend's kernel takes even if the backend does not read.
+/// A body up to this size fits into the backend's socket buffer, even if the backend does not read.
 const SMALL_BODY: u64 = 16 << 10;
-/// The bytes and the time for which a response is held back, so that one that breaks at once becomes status 502.
+/// A response is held back until this many bytes have arrived or this time has passed. If its body fails right away,
+/// the client can then still get status 502.
 const PREREAD_SIZE: usize = 16 << 10;
 const PREREAD_TIME: Duration = Duration::from_millis(20);
+/// More of a request's body is encoded only while the output buffer holds less than this.
+const OUTPUT_BUFFER_BYTES: usize = 16 << 10;
+/// The input buffer is grown by `READ_BYTES` when it has less than `MIN_READ_BYTES` of free space.
+const READ_BYTES: usize = 16 << 10;
+const MIN_READ_BYTES: usize = 4 << 10;
 
 /// The part of a request's body that has not been written to the buffer yet.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Encoder {
-    /// The bytes that remain; a complete body of any framing has none.
+    /// The number of bytes that remain. `Length(0)` also marks a chunked body as complete.
     Length(u64),
     Chunked,
     /// The backend accepts no more of the body.
@@ -44,7 +50,7 @@ pub struct Exchange {
     /// The bytes of the connection's output that have been sent.
     sent: usize,
     encoder: Encoder,
-    /// Holds the body back until the backend asks for it.
+    /// Set while the body is held back for the backend's `100 Continue`.
     expecting: Deadline,
     /// The bytes of the input that have been searched for the end of the response's headers.
     searched: usize,
@@ -54,7 +60,8 @@ pub struct Exchange {
     is_reusable: bool,
 }
 
-/// Sends a request on a kept connection, or on a new one.
+/// Sends a request on a pooled connection if `is_pooled`, and otherwise on a new one. If the pool has no connection,
+/// the error is `Refused`, which makes the caller try again with a new connection.
 pub async fn send(
     pool: &Rc<Pool>,
     peer: &Peer,
@@ -64,6 +71,7 @@ pub async fn send(
     let mut connection =
         if is_pooled { pool.take(peer).ok_or(ProxyError::Refused)? } else { super::open(peer, call).await? };
     let encoder = write_head(call, &mut connection.0.output)?;
+    // A backend may stop reading a larger body for a while, which must not trigger the TCP user timeout.
     connection.allow_pauses(!matches!(encoder, Encoder::Length(..=SMALL_BODY)));
     let expects = encoder != Encoder::Length(0) && headers::lists(&call.head.headers, &EXPECT, "100-continue");
     let mut exchange = Box::new(Exchange {
@@ -142,7 +150,7 @@ impl Exchange {
             // A small body goes out together with the head.
             while !matches!(self.encoder, Encoder::Length(0))
                 && self.expecting.is_none()
-                && output.len() < 16 << 10
+                && output.len() < OUTPUT_BUFFER_BYTES
                 && let Poll::Ready(frame) = Pin::new(&mut *upload).poll_frame(cx)
             {
                 self.encoder = Self::encode(self.encoder, frame.transpose()?, output)?;
@@ -163,6 +171,7 @@ impl Exchange {
         }
         // The TLS layer may still hold data that did not fit into the socket's buffer.
         let is_blocked = Pin::new(stream).poll_flush(cx).is_pending() || !output.is_empty();
+        // Select the timeout according to which side the request is waiting for.
         upload.begin(match self.encoder {
             Encoder::Broken => WaitState::Read,
             _ if is_blocked => WaitState::Send,
@@ -172,6 +181,7 @@ impl Exchange {
         Ok(())
     }
 
+    /// Appends a frame of the body to `output`, and returns the encoder's next state. `None` is the end of the body.
     fn encode(encoder: Encoder, frame: Option<Frame<Bytes>>, output: &mut Vec<u8>) -> Result<Encoder, ProxyError> {
         match (encoder, frame.as_ref().and_then(Frame::data_ref)) {
             (Encoder::Length(rest), Some(data)) => {
@@ -199,8 +209,8 @@ impl Exchange {
         }
     }
 
-    /// Waits for the final response, and puts its headers in place of the request's. hyper then uses that memory for
-    /// the next request.
+    /// Waits for the final response's head, and passes 1xx responses on to the client. The response's headers are
+    /// stored in the request's header map, whose allocation hyper then reuses for the next request.
     fn poll_head(&mut self, cx: &mut Context<'_>, call: &mut Call<'_>) -> Poll<Result<StatusLine, ProxyError>> {
         loop {
             self.send(cx, call.upload)?;
@@ -233,7 +243,8 @@ impl Exchange {
             }
             let mut response = Response::new(());
             let mut headers = HeaderMap::new();
-            parse::head(&block, &line, false, &mut headers)?;
+            let is_head = false;
+            parse::head(&block, &line, is_head, &mut headers)?;
             *response.status_mut() = line.status;
             *response.headers_mut() = headers;
             (call.inform)(response);
@@ -290,9 +301,9 @@ impl Exchange {
 
 fn poll_fill(connection: &mut Buffered, cx: &mut Context<'_>) -> Poll<std::io::Result<usize>> {
     // Start at the front of the buffer again, which is still in the CPU cache.
-    let is_rewound = connection.input.is_empty() && connection.input.try_reclaim(16 << 10);
-    if !is_rewound && connection.input.capacity() - connection.input.len() < 4 << 10 {
-        connection.input.reserve(16 << 10);
+    let is_rewound = connection.input.is_empty() && connection.input.try_reclaim(READ_BYTES);
+    if !is_rewound && connection.input.capacity() - connection.input.len() < MIN_READ_BYTES {
+        connection.input.reserve(READ_BYTES);
     }
     tokio_util::io::poll_read_buf(Pin::new(&mut connection.stream), cx, &mut connection.input)
 }

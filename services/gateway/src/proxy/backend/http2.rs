@@ -21,6 +21,8 @@ use crate::proxy::socket::Socket;
 /// The flow-control window of a stream in bytes. The connection's window covers all its streams, so that a slow client
 /// blocks no other.
 const WINDOW: u32 = 128 << 10;
+/// The most bytes of one request that are buffered for sending.
+const SEND_BUFFER_BYTES: usize = 64 << 10;
 
 /// A request whose response headers have arrived. The request's body may still be uploading.
 pub struct Exchange {
@@ -31,7 +33,8 @@ pub struct Exchange {
     _connection: Rc<Multiplexed>,
 }
 
-/// Sends a request on a shared connection, or on a new one.
+/// Sends a request on a pooled connection if `is_pooled`, and otherwise on a new one. If the pool has no connection,
+/// the error is `Refused`, which makes the caller try again with a new connection.
 pub async fn send(
     pool: &Rc<Pool>,
     peer: &Peer,
@@ -66,6 +69,7 @@ pub async fn send(
         _ => Poll::Ready(Ok(None)),
     });
     let first = first.await?;
+    // The client's connection may be HTTP/1.1, and an HTTP/2 server ignores this field.
     head.version = Version::HTTP_11;
     Ok(Response::from_parts(
         head,
@@ -73,6 +77,7 @@ pub async fn send(
     ))
 }
 
+/// Converts a request's head to HTTP/2, where `Host` becomes the authority of the URI.
 fn request(call: &Call<'_>) -> Option<Request<()>> {
     let mut request = Request::new(());
     *request.headers_mut() = call.head.headers.clone();
@@ -85,6 +90,7 @@ fn request(call: &Call<'_>) -> Option<Request<()>> {
     Some(request)
 }
 
+/// Classifies an error. After GOAWAY or REFUSED_STREAM the backend has not processed the request, so a retry is safe.
 fn failure(error: &h2::Error) -> ProxyError {
     if error.is_remote() && (error.is_go_away() || error.reason() == Some(Reason::REFUSED_STREAM)) {
         ProxyError::Refused
@@ -98,7 +104,7 @@ fn failure(error: &h2::Error) -> ProxyError {
 async fn open(pool: &Pool, peer: &Peer, call: &mut Call<'_>) -> Result<Rc<Multiplexed>, ProxyError> {
     let (stream, _) = super::open(peer, call).await?.into_parts();
     let mut builder = h2::client::Builder::new();
-    builder.enable_push(false).max_send_buffer_size(64 << 10).initial_max_send_streams(STREAMS as usize);
+    builder.enable_push(false).max_send_buffer_size(SEND_BUFFER_BYTES).initial_max_send_streams(STREAMS as usize);
     builder.initial_window_size(WINDOW).initial_connection_window_size(WINDOW * STREAMS);
     builder.max_header_list_size(u32::try_from(MAX_HEAD_BYTES).unwrap_or(u32::MAX));
     let handshake =
@@ -116,6 +122,7 @@ async fn open(pool: &Pool, peer: &Peer, call: &mut Call<'_>) -> Result<Rc<Multip
     Ok(connection)
 }
 
+/// Sends more of the request's body, and selects the timeout according to which side the request is waiting for.
 fn poll_upload(
     request: &mut Option<BodySender>,
     cx: &mut Context<'_>,

@@ -1,4 +1,4 @@
-//! Sends a request to an endpoint of a Service, and tries another as long as that is safe.
+//! Sends a request to an endpoint of a Service, and retries on another endpoint if the first fails and a retry is safe.
 
 #[cfg(test)]
 mod fuzz;
@@ -49,7 +49,7 @@ pub struct Call<'a> {
 }
 
 impl Call<'_> {
-    /// Polls a step towards the response's head, within the time limits.
+    /// Polls `step` until it completes, or fails if the idle timeout or the request's deadline expires first.
     async fn wait<T>(
         &mut self,
         mut step: impl FnMut(&mut Context<'_>, &mut Self) -> Poll<Result<T, ProxyError>>,
@@ -63,7 +63,7 @@ impl Call<'_> {
         .await
     }
 
-    /// Applies the rule's limits to the body, and finds out its length if the rule asks for that.
+    /// Applies the rule's limits to the body, and buffers a body of unknown length if the rule asks for buffering.
     async fn prepare(&mut self, pool: &Pool, is_http2: bool) -> Result<(), ProxyError> {
         self.upload.limit(self.transport);
         if self.upload.is_end_stream() {
@@ -76,6 +76,7 @@ impl Call<'_> {
         if !self.transport.buffers_requests || is_http2 {
             return Ok(());
         }
+        // The gateway reads the body itself, so it answers `Expect: 100-continue` in the backend's place.
         if self.head.headers.remove(EXPECT).is_some() {
             let mut agreement = Response::new(());
             *agreement.status_mut() = StatusCode::CONTINUE;
@@ -97,7 +98,7 @@ fn has_passed(deadline: &mut Deadline, cx: &mut Context<'_>) -> bool {
     deadline.as_mut().is_some_and(|sleep| sleep.as_mut().poll(cx).is_ready())
 }
 
-/// Iterates over the endpoints to try, from the index `first` or else a random one on.
+/// Iterates over the endpoints to try. It starts at the index `first`, or at a random one, and wraps around.
 pub fn candidates(upstream: &Upstream, first: Option<usize>) -> impl Iterator<Item = SocketAddr> {
     let endpoints = &upstream.endpoints;
     let first = first.unwrap_or_else(|| if endpoints.len() > 1 { rand::random_range(0..endpoints.len()) } else { 0 });
@@ -115,9 +116,10 @@ pub async fn send(
     mut call: Call<'_>,
 ) -> Result<Response<BodySource>, ProxyError> {
     let is_http2 = (upstream.is_http2 || call.transport.is_http2) && !call.head.headers.contains_key(UPGRADE);
+    // Count the encoded copy of the head against the connection's memory, twice since buffers grow by doubling.
     call.upload.charge.add(2 * headers::head_size(call.head));
     call.prepare(pool, is_http2).await?;
-    let mut last = ProxyError::Unreachable;
+    let mut last_error = ProxyError::Unreachable;
     for address in candidates(upstream, first) {
         let peer = Peer { address, is_http2, tls: call.transport.tls.clone() };
         // The backend may close a pooled connection just as the request arrives, so a new connection is tried next.
@@ -128,7 +130,7 @@ pub async fn send(
                 http1::send(pool, &peer, is_pooled, &mut call).await
             };
             call.upload.begin(WaitState::Client);
-            last = match outcome {
+            last_error = match outcome {
                 Ok(mut response) => {
                     if call.transport.has_nginx_headers {
                         headers::remove_hidden(response.headers_mut());
@@ -137,7 +139,7 @@ pub async fn send(
                 }
                 Err(failure) => failure,
             };
-            let is_safe = match last {
+            let is_safe = match last_error {
                 ProxyError::Unreachable | ProxyError::ConnectTimeout | ProxyError::Handshake | ProxyError::Refused => {
                     true
                 }
@@ -145,11 +147,11 @@ pub async fn send(
                 ProxyError::Client | ProxyError::TooLarge | ProxyError::Backend | ProxyError::Timeout => false,
             };
             if !is_safe || call.upload.is_consumed {
-                return Err(last);
+                return Err(last_error);
             }
         }
     }
-    Err(last)
+    Err(last_error)
 }
 
 /// Opens a connection within the time limits of a call.
@@ -169,7 +171,8 @@ pub enum BodySource {
     Broken(ProxyError),
 }
 
-/// The body of a response. Reading it also sends the rest of the request, since a backend may answer before that.
+/// The body of a response. Reading it also sends the rest of the request, since a backend may answer before the upload
+/// is complete.
 pub struct ResponseBody {
     answer: BodySource,
     upload: RequestBody,

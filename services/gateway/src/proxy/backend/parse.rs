@@ -25,6 +25,7 @@ const CHUNK_LINE_SIZE: usize = 1024;
 pub fn block(input: &mut BytesMut, searched: &mut usize) -> Result<Option<Bytes>, ProxyError> {
     let mut at = *searched;
     while at < input.len().min(MAX_HEAD_BYTES) {
+        // A line is empty if its line feed follows the start or another line feed, with at most a CR in between.
         if input[at] == b'\n' && matches!(input[..at], [] | [b'\r'] | [.., b'\n'] | [.., b'\n', b'\r']) {
             *searched = 0;
             return Ok(Some(input.split_to(at + 1).freeze()));
@@ -35,7 +36,7 @@ pub fn block(input: &mut BytesMut, searched: &mut usize) -> Result<Option<Bytes>
     if input.len() < MAX_HEAD_BYTES { Ok(None) } else { Err(MALFORMED) }
 }
 
-/// Returns the number of bytes before the first line feed, or of all.
+/// Returns the number of bytes before the first line feed, or the whole length if there is none.
 fn line_length(bytes: &[u8]) -> usize {
     memchr::memchr(b'\n', bytes).unwrap_or(bytes.len())
 }
@@ -68,7 +69,7 @@ pub fn status_line(block: &[u8]) -> Result<StatusLine, ProxyError> {
     let mut response = httparse::Response::new(&mut []);
     response.parse(line).map_err(|_| MALFORMED)?;
     let status = response.code.and_then(|code| StatusCode::from_u16(code).ok()).ok_or(MALFORMED)?;
-    // httparse checks the reason, but withholds one that is not ASCII.
+    // httparse validates the reason phrase, but does not return one that is not ASCII. So take it from the line.
     let text = line.get("HTTP/1.1 200".len()..).unwrap_or_default().trim_ascii();
     let is_usual = status.canonical_reason().is_some_and(|usual| usual.as_bytes() == text);
     let reason = if is_usual { None } else { ReasonPhrase::try_from(text).ok() };
@@ -76,6 +77,7 @@ pub fn status_line(block: &[u8]) -> Result<StatusLine, ProxyError> {
 }
 
 /// Reads the end-to-end headers of a response. Returns its framing, and true if the connection can be used again.
+/// `is_head` is true for the response to a HEAD request, which has no body.
 ///
 /// # Errors
 /// A header is malformed, there are more than [`MAX_HEADER_LINES`], or the framing is ambiguous.
@@ -91,12 +93,13 @@ pub fn head(
     let mut is_reusable = line.is_http11;
     if headers.keys().any(headers::is_hop_by_hop) {
         is_chunked = headers.contains_key(TRANSFER_ENCODING);
-        let is_plain = headers::elements(headers, &TRANSFER_ENCODING).map(<[u8]>::len).eq([7])
+        // `chunked` must be the one and only transfer coding.
+        let is_only_chunked = headers::elements(headers, &TRANSFER_ENCODING).map(<[u8]>::len).eq(["chunked".len()])
             && headers::lists(headers, &TRANSFER_ENCODING, "chunked");
-        if is_chunked && (!is_plain || length.is_some()) {
+        if is_chunked && (!is_only_chunked || length.is_some()) {
             return Err(MALFORMED);
         }
-        // The usual case needs no list of names.
+        // This is a shortcut for the usual value, which saves `remove_hop_by_hop` from collecting header names.
         if headers.get_all(CONNECTION).iter().eq(["keep-alive"]) {
             headers.remove(CONNECTION);
         }
@@ -121,13 +124,13 @@ pub fn head(
 /// The state of decoding a response's body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decoder {
-    /// The bytes that remain; a complete body of any framing has none.
+    /// The number of bytes that remain. `Length(0)` also marks a body of any other framing as complete.
     Length(u64),
     UntilClose,
     ChunkSize,
     Chunk(u64),
     ChunkEnd,
-    /// With the bytes that have been searched for their end.
+    /// Reading the trailers, with the number of bytes that have been searched for their end.
     Trailers(usize),
 }
 
@@ -203,7 +206,9 @@ fn chunk_size(input: &mut BytesMut) -> Result<Option<u64>, ProxyError> {
 mod tests {
     use super::*;
 
-    /// Reads a response that arrives `step` bytes at a time, and describes it.
+    /// Reads a response that arrives `step` bytes at a time. Describes it as `STATUS {HEADERS} keep|close BODY`, where
+    /// `keep` means that the connection is reusable. The text ends with `.` if the body is complete, and with `…` if
+    /// not.
     fn read(response: &str, step: usize) -> Result<String, ProxyError> {
         let mut input = BytesMut::new();
         let mut searched = 0;
@@ -216,7 +221,8 @@ mod tests {
             {
                 let line = status_line(&block)?;
                 let mut headers = HeaderMap::new();
-                let (framing, is_reusable) = head(&block, &line, false, &mut headers)?;
+                let is_head = false;
+                let (framing, is_reusable) = head(&block, &line, is_head, &mut headers)?;
                 seen = format!("{} {headers:?} {} ", line.status.as_u16(), if is_reusable { "keep" } else { "close" });
                 decoder = Some(framing);
             }
@@ -242,15 +248,20 @@ mod tests {
             (format!("{chunked}2;x=y\r\nhi\r\nA\r\n0123456789\r\n0\r\n\r\n"), Some("200 {} keep hi0123456789.")),
             (format!("{chunked}1\r\na\r\n0\r\nSum: 1\r\n\r\n"), Some("200 {} keep a {sum: 1}.")),
             (format!("{chunked}2\r\nh"), Some("200 {} keep h…")),
+            // `None` means that the response is rejected. This chunk is longer than its size.
             (format!("{chunked}1\r\nab\r\n"), None),
+            // The chunk size is missing.
             (format!("{chunked}\r\n"), None),
+            // The size line lacks its carriage return.
             (format!("{chunked}1\n"), None),
             (format!("{chunked}1;{}\r\n", "x".repeat(CHUNK_LINE_SIZE)), None),
             ("\r\nHTTP/1.1 200 OK\r\n\r\n".into(), None),
             ("HTTP/1.1 200 O\0K\r\n\r\n".into(), None),
+            // No space may precede the colon.
             ("HTTP/1.1 200 OK\r\nA : b\r\n\r\n".into(), None),
             (format!("HTTP/1.1 200 OK\r\n{}\r\n", "A: b\r\n".repeat(MAX_HEADER_LINES + 1)), None),
             (format!("{chunked}one\r\n"), None),
+            // The chunk size overflows 64 bits.
             (format!("{chunked}{}\r\n", "f".repeat(17)), None),
             ("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nContent-Length: 1\r\n\r\n".into(), None),
             ("HTTP/1.1 200 OK\r\nTransfer-Encoding: gzip, chunked\r\n\r\n".into(), None),

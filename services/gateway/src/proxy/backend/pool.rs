@@ -29,6 +29,8 @@ const MAX_IDLE_PER_ENDPOINT: usize = 256;
 const MAX_IDLE: usize = 4096;
 /// The requests that share one HTTP/2 connection.
 pub const STREAMS: u32 = 100;
+/// The capacity to which an idle connection's output buffer is reduced.
+const IDLE_BUFFER_BYTES: usize = 8 << 10;
 
 /// A backend connection with its buffers. It is boxed because it is moved often.
 pub struct Connection(pub(super) Box<Buffered>);
@@ -38,6 +40,7 @@ pub struct Buffered {
     peer: Peer,
     pub(super) input: BytesMut,
     pub(super) output: Vec<u8>,
+    /// The number of ticks that the connection has spent in the pool since its last use.
     idle: u32,
     may_pause: bool,
     idle_timeout: Option<Duration>,
@@ -76,7 +79,8 @@ impl Connection {
         self.0.idle_timeout
     }
 
-    /// Lifts [`USER_TIMEOUT`], which would also cut off a backend that merely stops reading, or puts it back.
+    /// Disables [`USER_TIMEOUT`] if `may_pause`, and enables it otherwise. That timeout would also disconnect a healthy
+    /// backend that merely stops reading.
     pub fn allow_pauses(&mut self, may_pause: bool) {
         if std::mem::replace(&mut self.0.may_pause, may_pause) != may_pause {
             let _ = SockRef::from(self.0.stream.tcp()).set_tcp_user_timeout((!may_pause).then_some(USER_TIMEOUT));
@@ -93,6 +97,7 @@ impl Connection {
 pub struct Multiplexed {
     pub sender: SendRequest<Bytes>,
     pub is_usable: Cell<bool>,
+    /// The number of ticks since it last had a request.
     pub idle: Cell<u32>,
 }
 
@@ -102,6 +107,7 @@ pub struct Pool {
     pub(super) buffered: Arc<Slots>,
     max_idle: usize,
     http1: RefCell<BTreeMap<Peer, Vec<Connection>>>,
+    /// The number of connections in `http1`.
     kept: Cell<usize>,
     http2: RefCell<BTreeMap<Peer, Vec<Rc<Multiplexed>>>>,
 }
@@ -136,7 +142,7 @@ impl Pool {
         let kept = all.entry(connection.0.peer.clone()).or_default();
         if kept.len() < MAX_IDLE_PER_ENDPOINT && self.kept.get() < self.max_idle {
             connection.0.idle = 0;
-            connection.0.output.shrink_to(8 << 10);
+            connection.0.output.shrink_to(IDLE_BUFFER_BYTES);
             kept.push(connection);
             self.kept.update(|count| count + 1);
         }
@@ -146,6 +152,7 @@ impl Pool {
     pub(super) fn share(&self, peer: &Peer) -> Option<Rc<Multiplexed>> {
         let has_capacity = |shared: &&Rc<Multiplexed>| {
             let limit = shared.sender.current_max_send_streams().min(STREAMS as usize);
+            // The pool holds one reference, and each request holds another.
             shared.is_usable.get() && Rc::strong_count(shared) <= limit
         };
         let connections = self.http2.borrow();
@@ -229,6 +236,7 @@ mod tests {
         let pool = Pool::new(1, Arc::default());
         let peer = connection.0.peer.clone();
         drop(backend);
+        // Wait until the backend's close has arrived.
         soon(connection.0.stream.read_u8()).await.unwrap_err();
         pool.keep(connection);
         assert!(pool.take(&peer).is_none() && pool.kept.get() == 0);

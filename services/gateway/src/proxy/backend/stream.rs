@@ -60,8 +60,9 @@ impl MaybeTlsStream {
 
     /// True if the peer has neither closed nor sent anything.
     pub fn is_idle(&self) -> bool {
-        !matches!(self, MaybeTlsStream::Tls(stream) if !stream.get_ref().1.wants_read())
-            && self.tcp().try_read(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+        // rustls stops wanting to read when it holds unread data or has seen the peer's close.
+        let has_tls_input = matches!(self, MaybeTlsStream::Tls(stream) if !stream.get_ref().1.wants_read());
+        !has_tls_input && self.tcp().try_read(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
     }
 
     fn stream(&mut self) -> Pin<&mut dyn Stream> {
@@ -82,7 +83,7 @@ fn config(tls: &BackendTls) -> ClientConfig {
 impl AsyncRead for MaybeTlsStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match self.stream().poll_read(cx, buffer) {
-            // Many servers close without ending TLS first.
+            // Many servers close the connection without a TLS `close_notify`. Treat that as a normal end of the stream.
             Poll::Ready(Err(error)) if error.kind() == ErrorKind::UnexpectedEof => Poll::Ready(Ok(())),
             polled => polled,
         }

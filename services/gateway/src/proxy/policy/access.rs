@@ -18,6 +18,7 @@ struct CheckResults {
     has_passed: bool,
     /// The status of a failed check. 401 takes precedence over 403, since a client can retry with credentials.
     denial: Option<StatusCode>,
+    /// The `WWW-Authenticate` header for a 401 response.
     challenge: Option<HeaderValue>,
 }
 
@@ -65,6 +66,7 @@ pub async fn check(
         let (status, answer) = Box::pin(external_auth::ask(client, request, policy, auth)).await?;
         results.record(status.is_success(), status);
         results.challenge = results.challenge.or_else(|| answer.get(WWW_AUTHENTICATE).cloned());
+        // The server's cookies reach the client on success, on request, or with the redirect to the sign-in page.
         if status.is_success()
             || auth.always_set_cookie
             || (status == StatusCode::UNAUTHORIZED && auth.signin.is_some())
@@ -95,7 +97,8 @@ pub async fn check(
     }
 }
 
-/// Hides the password from the backend, and lets only the server of `auth-url` fill the `auth-response-headers`.
+/// Prepares the request's headers for the backend. Removes the password, and replaces the headers that
+/// `auth-response-headers` lists with the values in `identity`, the response of the `auth-url` server.
 pub fn identify(request: &mut HeaderMap, policy: &Policy, identity: HeaderMap) {
     let access = &policy.annotations.access;
     if access.basic.is_some() {
@@ -104,7 +107,7 @@ pub fn identify(request: &mut HeaderMap, policy: &Policy, identity: HeaderMap) {
     let Some(auth) = &access.external else { return };
     let trusted =
         || auth.response_headers.iter().filter(|name| *name != CONTENT_LENGTH && !headers::is_hop_by_hop(name));
-    // Some servers read an underscore as a dash.
+    // Some backends read an underscore as a dash, so remove the client's headers in both spellings.
     let is_alike = |a: &HeaderName, b: &HeaderName| a.as_str().split(['-', '_']).eq(b.as_str().split(['-', '_']));
     let forged: Vec<HeaderName> =
         request.keys().filter(|name| trusted().any(|trusted| is_alike(name, trusted))).cloned().collect();

@@ -1,4 +1,4 @@
-//! Chooses between a backend and its canary, and among their endpoints.
+//! Chooses between an Ingress's main backend and its canary backend, and then one of that backend's endpoints.
 //!
 //! Session affinity uses rendezvous hashing: a key goes to the endpoint with which it has the highest score. All
 //! threads and nodes therefore agree without shared state. The cookie holds a random key and the score of its endpoint.
@@ -14,7 +14,8 @@ use super::variables::Request;
 use crate::frontend::hash;
 use crate::model::{Policy, Upstream};
 
-/// Returns the backend and, under affinity, the index of the endpoint to try first.
+/// Returns the backend and, with session affinity or `upstream-hash-by`, the index of the endpoint to try first. A new
+/// affinity cookie is put into `added`.
 pub fn choose<'p>(
     request: &Request<'_>,
     policy: &'p Policy,
@@ -29,15 +30,18 @@ pub fn choose<'p>(
         return (upstream, key.and_then(|key| best(key, upstream)));
     };
     let session = request.cookie(&affinity.name).and_then(parse_cookie);
-    if let Some((key, known)) = session {
+    if let Some((key, cookie_score)) = session {
         let sticky = canary.filter(|(canary, _)| canary.is_sticky).map(|(_, upstream)| upstream);
-        for side in [main].into_iter().chain(sticky) {
-            if let Some(index) = side.endpoints.iter().position(|endpoint| score(key, endpoint) == known) {
-                return (side, if affinity.is_persistent { Some(index) } else { best(key, side) });
+        // The score in the cookie identifies the session's endpoint, and so its backend. A persistent session stays on
+        // that endpoint. Any other session moves if an endpoint with a higher score has appeared.
+        for candidate in [main].into_iter().chain(sticky) {
+            if let Some(index) = candidate.endpoints.iter().position(|endpoint| score(key, endpoint) == cookie_score) {
+                return (candidate, if affinity.is_persistent { Some(index) } else { best(key, candidate) });
             }
         }
     }
-    // The key is kept, so that several Services can share one cookie.
+    // There is no session, or its endpoint is gone. Reuse an existing key, so that several Services can share one
+    // cookie.
     let key = session.map_or_else(rand::random, |(key, _)| key);
     let sets_cookie = chosen_canary.is_none_or(|(canary, _)| canary.is_sticky);
     let first = if sets_cookie { best(key, upstream) } else { None };

@@ -15,12 +15,12 @@ use super::variables::Request;
 use crate::model::{PasswordHash, Users};
 use crate::proxy::forward::Rejection;
 
-/// The time for which a request waits for its check.
+/// How long a request may wait for its password to be verified.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A lock that is granted in the order of arrival.
 type Queue = Arc<tokio::sync::Mutex<()>>;
-/// A hash, and the SHA-256 of a password.
+/// The user's stored hash, and the SHA-256 of the password that a client has offered.
 type Attempt = (Arc<PasswordHash>, [u8; 32]);
 
 #[derive(Default)]
@@ -49,6 +49,7 @@ impl Verifier {
             return true;
         }
         let queue = Arc::clone(self.namespaces.lock().entry(namespace.to_owned()));
+        // Check the cache again after the wait, since an earlier request may have verified the same password.
         let _namespace_guard = queue.lock().await;
         if self.accepted.lock().contains(&attempt) {
             return true;
@@ -61,6 +62,7 @@ impl Verifier {
         });
         let is_right = work.await.unwrap_or(false);
         if is_right {
+            // `entry` inserts the key.
             self.accepted.lock().entry(attempt);
         }
         is_right

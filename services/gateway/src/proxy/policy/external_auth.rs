@@ -23,13 +23,14 @@ use crate::proxy::forward::Rejection;
 use crate::proxy::headers;
 use crate::proxy::state::Client;
 
-/// The timeouts for the server's response, and for its body, which is read only so that the connection can be reused.
+/// The timeout for the server's response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The timeout for the response's body, which is read only so that the connection can be reused.
 const BODY_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long a successful DNS lookup is cached, and a failed one.
 const ADDRESS_LIFETIME: Duration = Duration::from_secs(30);
 const FAILURE_LIFETIME: Duration = Duration::from_secs(1);
-/// The header by which some servers recognize the form of the subrequest.
+/// The name and value of the header that marks a subrequest. Some servers use it to recognize ingress-nginx's format.
 const SENT_FROM: (&str, &str) = ("x-sent-from", "nginx-ingress-controller");
 
 fn failure(text: &'static str) -> Rejection {
@@ -44,11 +45,12 @@ pub async fn ask(
     auth: &ExternalAuth,
 ) -> Result<(StatusCode, HeaderMap), Rejection> {
     let server = policy.auth_server.as_ref().ok_or(failure("the route has no valid server for authentication"))?;
-    // The request is itself such a subrequest, so sending another would loop forever.
+    // If the request is itself a subrequest, sending another one would loop forever.
     if request.header(SENT_FROM.0) == SENT_FROM.1 {
         return Err(failure("the server for authentication is itself behind auth-url"));
     }
     let mut head = subrequest(request, policy, auth, server)?;
+    // The head counts twice against the connection's memory: as a header map, and encoded for sending.
     let _charge = client.account.charge(2 * headers::head_size(&head));
     let exchange = async {
         let upstream = match &server.upstream {
@@ -101,6 +103,7 @@ fn subrequest(
     }
     for (name, template) in policy.referents.auth_headers.iter().filter(|(name, _)| name != SENT_FROM.0) {
         head.headers.insert(name, header_value(request.render(template))?);
+        // Each template can expand to the size of a whole head, so limit the total.
         if headers::size(&head.headers) > 4 * headers::MAX_HEAD_BYTES {
             return Err(failure("the headers for authentication are too large"));
         }
@@ -127,7 +130,7 @@ impl Resolver {
         let lookup = tokio::spawn(task::isolated(async move {
             let found = tokio::net::lookup_host(name).await.into_iter().flatten();
             let mut endpoints: Vec<_> = found.filter(|address| is_remote(address.ip())).collect();
-            // The resolver lists first the family that this node can reach.
+            // Keep only one IP family. The system's resolver sorts the family that this node can reach first.
             let family = endpoints.first().map(|address| address.is_ipv4());
             endpoints.retain(|address| Some(address.is_ipv4()) == family);
             let until = Instant::now() + if endpoints.is_empty() { FAILURE_LIFETIME } else { ADDRESS_LIFETIME };

@@ -35,6 +35,7 @@ impl Limiter {
         }
         let mut clients = self.0.lock();
         let usage = clients.entry((Arc::clone(source), client));
+        // `usage` holds one reference, and each request in flight holds another.
         if limits.connections > 0 && Arc::strong_count(&usage.in_flight.0) > limits.connections as usize {
             return None;
         }
@@ -46,6 +47,8 @@ impl Limiter {
         ] {
             // A rate of zero means no limit.
             let Some(interval) = period.checked_div(rate) else { continue };
+            // Each request adds `interval` to the time that the bucket needs to drain. A full bucket holds the requests
+            // of `burst_multiplier` periods.
             let backlog = bucket.map_or(Duration::ZERO, |time| time.saturating_duration_since(now));
             if backlog > period * limits.burst_multiplier {
                 return None;
@@ -68,6 +71,7 @@ mod tests {
         let limits = Limits { per_second: 10, per_minute: 0, burst_multiplier: 5, connections: 0, exempt: Vec::new() };
         let state = State::default();
         let start = Instant::now();
+        // Sends 100 requests from a client to an Ingress at a time in seconds, and counts the admitted ones.
         let admitted = |source: &str, client: u8, seconds| {
             let now = start + Duration::from_secs(seconds);
             let admit = |_| state.limiter.admit(&source.into(), [192, 0, 2, client].into(), &limits, now);
@@ -76,6 +80,11 @@ mod tests {
         let together: usize = std::thread::scope(|scope| {
             [(); 4].map(|()| scope.spawn(|| admitted("a", 1, 0))).map(|thread| thread.join().unwrap()).iter().sum()
         });
-        assert_eq!([together, admitted("a", 1, 2), admitted("a", 2, 2), admitted("b", 1, 2)], [51, 20, 51, 51]);
+        // An empty bucket admits one request plus a burst of 5 * 10.
+        assert_eq!(together, 51);
+        // After 2 seconds, the bucket has room for 2 * 10 more.
+        assert_eq!(admitted("a", 1, 2), 20);
+        // Another client, and another Ingress, have buckets of their own.
+        assert_eq!([admitted("a", 2, 2), admitted("b", 1, 2)], [51, 51]);
     }
 }

@@ -1,6 +1,7 @@
 //! A bounded map that approximately evicts the least recently used entries.
 //!
-//! It keeps two generations. Used entries move to the young one; when that is full, it replaces the old one.
+//! The map has a young and an old generation. An entry moves to the young generation when it is used. When the young
+//! generation is full, it becomes the old one, and the previous old generation is dropped.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -23,6 +24,7 @@ impl<K: Eq + Hash, V: Default, const SIZE: usize> LruMap<K, V, SIZE> {
         self.young.contains_key(key) || self.old.contains_key(key)
     }
 
+    /// Returns an entry, inserting the default value if it is missing, and marks it as recently used.
     pub fn entry(&mut self, key: K) -> &mut V {
         let kept = self.old.remove(&key);
         if self.young.len() >= SIZE && !self.young.contains_key(&key) {

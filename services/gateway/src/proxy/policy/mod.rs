@@ -23,6 +23,7 @@ use super::forward::{self, Rejection};
 use super::state::Client;
 use crate::model::{Policy, Route};
 
+/// The `Strict-Transport-Security` header that ingress-nginx sends by default. Its `max-age` is one year.
 const HSTS: &str = "max-age=31536000; includeSubDomains";
 
 /// The policy state that outlives requests and routing tables. Its size is bounded, and all threads share it.
@@ -76,6 +77,7 @@ pub async fn proxy(
     }
     added.extend(policy.referents.custom_headers.clone());
     if add_cors(&request, policy, added) && request.head.method == Method::OPTIONS {
+        // The gateway answers CORS preflight requests itself.
         return Ok(empty(StatusCode::NO_CONTENT));
     }
     if let Some((status, location)) = rewrite::redirect(&request, policy) {
@@ -89,14 +91,18 @@ pub async fn proxy(
     let identity = access::check(client, &request, policy, added).await?;
     let upstream = route.rule.backends.first().and_then(|backend| backend.upstream.as_deref());
     let choice = upstream.map(|main| balance::choose(&request, policy, main, added));
-    let relocation =
+    // `proxy-redirect-from` and `-to` replace a prefix of the response's Location. Render them before the rewrite
+    // below.
+    let location_rewrite =
         annotations.routing.proxy_redirect.as_ref().map(|(from, to)| [from, to].map(|t| request.render(t)));
-    call.upload.charge.add(relocation.iter().flatten().map(String::len).sum::<usize>() + super::headers::size(added));
+    call.upload
+        .charge
+        .add(location_rewrite.iter().flatten().map(String::len).sum::<usize>() + super::headers::size(added));
     rewrite::Changes::of(&request, policy)?.apply(call.head);
     access::identify(&mut call.head.headers, policy, identity);
     let (upstream, first) = choice.ok_or(forward::NO_BACKEND)?;
     let mut response = forward::send(client, upstream, first, call).await?;
-    if let Some([from, to]) = relocation
+    if let Some([from, to]) = location_rewrite
         && let Some(rest) = response.headers().get(LOCATION).and_then(|old| old.to_str().ok()?.strip_prefix(&from))
     {
         let location = variables::header_value(to + rest)?;

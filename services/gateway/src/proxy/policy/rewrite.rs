@@ -15,6 +15,7 @@ pub fn redirect(request: &Request<'_>, policy: &Policy) -> Option<(StatusCode, S
     if let Some(redirect) = &policy.redirect {
         return Some((redirect.status, request.render(&redirect.location)));
     }
+    // nginx turns a rewrite to an absolute URL into a redirect.
     if let Some(url) = rewrite_target(policy).filter(|target| is_url(target)) {
         return Some((StatusCode::FOUND, rewritten(request, url)));
     }
@@ -62,6 +63,7 @@ fn rewrite_target(policy: &Policy) -> Option<&Template> {
     if policy.rewrites { policy.annotations.routing.rewrite_target.as_ref() } else { None }
 }
 
+/// True if a template starts with `http://`, `https://` or `$scheme`.
 fn is_url(template: &Template) -> bool {
     match template.0.first() {
         Some(Part::Text(text)) => text.starts_with("http://") || text.starts_with("https://"),

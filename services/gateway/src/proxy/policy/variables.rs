@@ -15,13 +15,15 @@ use crate::model::{Route, path};
 use crate::proxy::forward::Rejection;
 use crate::proxy::headers;
 
-/// The bytes that `ngx_escape_uri` escapes in a path, in a query, and in a component.
+/// The bytes that nginx's `ngx_escape_uri` escapes in a path, in a query, and in a component.
 const IN_PATH: &AsciiSet = &escaping(CONTROLS, b" \"#%<>?\\^`{|}");
 const IN_QUERY: &AsciiSet = &escaping(IN_PATH, b"&+;");
 const IN_COMPONENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
+/// Returns `set` with the bytes in `more` added.
 const fn escaping(set: &AsciiSet, more: &[u8]) -> AsciiSet {
     match more {
+        // `AsciiSet` is not `Copy`, so the union with nothing serves as a copy.
         [] => set.union(AsciiSet::EMPTY),
         [first, rest @ ..] => escaping(&set.add(*first), rest),
     }
@@ -97,6 +99,7 @@ impl Request<'_> {
     }
 }
 
+/// Finds the value of `name` among `NAME=VALUE` pairs, ignoring the case of the name.
 fn value_of<'a>(name: &str, pairs: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     pairs.filter_map(|pair| pair.split_once('=')).find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|pair| pair.1)
 }
