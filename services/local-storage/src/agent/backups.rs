@@ -19,15 +19,16 @@ use super::{Agent, Key, plan, truncate_message};
 use crate::driver::Driver;
 use crate::resources::event_subject;
 
-/// The delays are long, because each attempt briefly freezes the volume's file system.
+/// The delays between failed attempts. They are long, because each attempt briefly freezes the volume's file system.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(15 * 60));
-/// The interval at which a sealed volume is checked for whether its last pod has gone.
+/// How often to check whether the last pod of a sealed volume has gone. A volume is sealed against new pods before it
+/// is moved, and its final backup waits for the running ones.
 const SEALED_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The consecutive failed attempts to back up one volume.
 ///
-/// The controller's own backoff is not enough here. Each reconciliation of a volume queues its backup again, which must
-/// not cut the delay short, whereas a new request must.
+/// The controller's own backoff is not enough here. Each reconciliation of a volume queues its backup again, and that
+/// must not shorten the delay. A new `spec.backupRequest`, however, must be attempted at once.
 #[derive(Clone)]
 struct FailedAttempts {
     /// The `spec.backupRequest` that the attempts were for, or `None` for a scheduled backup.
@@ -74,7 +75,8 @@ impl Backups {
         self.schedule.as_ref()?.last(Timestamp::UNIX_EPOCH, Timestamp::now())
     }
 
-    /// Has all volumes reconciled at each scheduled time, which queues the backups that are then due.
+    /// Queues all volumes for reconciliation at each scheduled time. Reconciling a volume queues its backup if one is
+    /// due.
     async fn follow_schedule(&self, agent: &Agent) {
         let Some(schedule) = &self.schedule else { return };
         while let Some(start) = self.period_start()
@@ -113,7 +115,8 @@ impl Backups {
         }
     }
 
-    /// Makes one attempt, and reports its outcome in the volume's status and in an Event of the claim.
+    /// Makes one attempt, and reports its outcome in the volume's status and in an Event of the claim. `failures` is
+    /// the number of earlier attempts that have failed.
     async fn back_up(&self, agent: &Agent, volume: &LocalVolume, request: Option<String>, failures: u32) -> Action {
         let name = &volume.metadata.name;
         let claim = event_subject(PERSISTENTVOLUMECLAIMS, &volume.spec.claim_ref);

@@ -57,6 +57,7 @@ impl Reporter<'_> {
         let published = storage_node.map(|object| object.status.disks.clone()).unwrap_or_default();
         let has_more_space = published.iter().zip(&disks).any(|(old, new)| new.available_bytes > old.available_bytes);
         if must_be_exact && has_more_space {
+            // The driver has freed space, so retry the objects that did not fit.
             self.enqueue_matching(|status| status.has_problem(Reason::NoRoom));
         }
         let is_outdated = if must_be_exact { published != disks } else { plan::has_drifted(&published, &disks) };

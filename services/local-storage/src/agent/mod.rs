@@ -58,8 +58,9 @@ impl fmt::Display for Key {
     }
 }
 
-/// Filling a volume from its source can take hours. So that one tenant cannot occupy all workers, a namespace may run
-/// only one local copy and one restore from a backup at a time. Each of these two permissions is a slot.
+/// The permission for a namespace to run one copy. Filling a volume from its source can take hours. To keep one tenant
+/// from occupying all workers, each namespace has only two slots: one for a local copy, and one for a restore from a
+/// backup.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct CopySlot {
     namespace: String,
@@ -105,8 +106,8 @@ fn start_informer<T: Object>(client: &Client, node: &str) -> Informer<T> {
     Informer::builder(&client.with_watch_proxy()).fields(format!("spec.nodeName={node}")).start()
 }
 
-/// Ignores the agent's own report of a problem. The numbers in its message can differ with each attempt, so reacting to
-/// the report would retry without any backoff.
+/// Returns the key to reconcile for a change, or `None` if the change is only the agent's own report of a problem. The
+/// numbers in that report can differ with each attempt, so reacting to it would retry without any backoff.
 fn key_to_reconcile<T: LocalData>(change: &Change<T>) -> Option<Key> {
     let object = change.object().as_ref();
     let is_same_spec = change.old().is_some_and(|old| old.spec() == object.spec());
@@ -125,6 +126,7 @@ impl Agent {
         let Some(object) = informer.get("", &key.name) else { return Ok(Action::AwaitChange) };
         let spec = object.spec();
         let mut status = object.status().clone();
+        // Data that has yet to be copied from a source needs a slot.
         let outcome = if spec.source.is_some() && status.created.is_none() && !spec.erase {
             let Some(outcome) = self.apply_spec_in_slot(informer, key, spec, &mut status).await else {
                 return Ok(Action::AwaitChange);

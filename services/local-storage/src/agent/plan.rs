@@ -17,7 +17,8 @@ pub enum Step {
     Nothing,
 }
 
-/// `record` is `None` if the driver does not have the data. `disk` is the disk that the spec names, if the node has it.
+/// Decides the next step. `record` is `None` if the driver does not have the data. `disk` is the disk that the spec
+/// names, if the node has that disk.
 pub fn next_step(spec: &Spec, status: &Status, record: Option<&Record>, disk: Option<&Disk>) -> Step {
     if record.is_none() && status.created.is_some() {
         return step_for_missing_data(spec, disk);
@@ -35,7 +36,8 @@ pub fn next_step(spec: &Spec, status: &Status, record: Option<&Record>, disk: Op
     }
 }
 
-/// Decides about data that once existed and that the driver does not have now. It must never be created again, empty.
+/// Decides about data that once existed and that the driver does not have now. Such data is never created again,
+/// because an empty volume would hide the loss.
 fn step_for_missing_data(spec: &Spec, disk: Option<&Disk>) -> Step {
     let name = &spec.layout.disk;
     let report = |reason, message| Step::Report(Problem { reason, message });
@@ -59,10 +61,11 @@ pub fn pending_request<'a>(spec: &'a Spec, record: &Record) -> Option<&'a String
     spec.backup_request.as_ref().filter(|request| record.backup.request.as_ref() != Some(request))
 }
 
-/// `period_start` is the latest scheduled time that has passed, if there is a schedule.
+/// Returns true if a backup should be taken now. `period_start` is the latest scheduled time that has passed, if there
+/// is a schedule.
 pub fn is_backup_due(spec: &Spec, record: &Record, is_in_use: bool, period_start: Option<Timestamp>) -> bool {
-    // The final backup before a move must contain every write, so it waits until the seal is on disk and no pod is
-    // left.
+    // Before a move, a volume is sealed so that no new pod can use it. The final backup must contain every write, so it
+    // waits until the record is sealed too and the last pod has gone.
     let must_wait = spec.sealed != record.sealed || (spec.sealed && is_in_use);
     if spec.erase || must_wait {
         return false;
@@ -100,6 +103,7 @@ mod tests {
         let failed = |message| report(Reason::Failed, message);
         let cannot_erase = "the disk DATA: is not mounted; bring it back, or remove the finalizer of this object to \
                             leave the data there";
+        // A null record or disk is missing from the node. DATA is the default disk.
         for (spec, status, record, disk, expected) in [
             (json!({}), &new, Value::Null, &mounted, Step::Create),
             (json!({}), &created, Value::Null, &mounted, report(Reason::Lost, "its disk DATA was reset or replaced")),
@@ -125,15 +129,18 @@ mod tests {
 
     #[test]
     fn backups_follow_requests_and_the_schedule() {
-        let at = |time: &str| json!({"backup": {"last": format!("n/s/c/v/20260101T{time}Z"), "request": "a"}});
+        // Builds a record whose last backup was taken at `time` (HHMMSS) and fulfilled the request "a".
+        let backed_up_at =
+            |time: &str| json!({"backup": {"last": format!("n/s/c/v/20260101T{time}Z"), "request": "a"}});
         let sealed = json!({"sealed": true, "backupRequest": "b"});
+        // The current period of the schedule began at 12:00:00.
         for (spec, record, is_in_use, expected) in [
             (json!({}), json!({}), true, false),
             (json!({"scheduledBackups": true}), json!({}), true, true),
-            (json!({"scheduledBackups": true}), at("115959"), true, true),
-            (json!({"scheduledBackups": true}), at("120000"), true, false),
-            (json!({"backupRequest": "a"}), at("000000"), true, false),
-            (json!({"backupRequest": "b"}), at("130000"), true, true),
+            (json!({"scheduledBackups": true}), backed_up_at("115959"), true, true),
+            (json!({"scheduledBackups": true}), backed_up_at("120000"), true, false),
+            (json!({"backupRequest": "a"}), backed_up_at("000000"), true, false),
+            (json!({"backupRequest": "b"}), backed_up_at("130000"), true, true),
             (sealed.clone(), json!({}), false, false),
             (sealed.clone(), json!({"sealed": true}), true, false),
             (sealed, json!({"sealed": true}), false, true),

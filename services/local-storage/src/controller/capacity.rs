@@ -16,7 +16,7 @@ use crate::NAME;
 
 const MIB: u64 = 1 << 20;
 
-/// Returns a SHA-256 in hexadecimal. A prefix of it stands for the parts in names that must be short.
+/// Returns the SHA-256 of `parts` in hexadecimal. Callers use a prefix of it to build short, unique object names.
 pub fn digest(parts: &[&str]) -> String {
     hex::encode(Sha256::digest(parts.join("/")))
 }
@@ -68,7 +68,8 @@ fn size_fields(storage_node: &StorageNode, class: &StorageClass) -> Option<Value
     if class.provisioner != DRIVER {
         return None;
     }
-    let layout = Layout::parse(class.parameter_pairs(), false).ok()?;
+    let is_block = false;
+    let layout = Layout::parse(class.parameter_pairs(), is_block).ok()?;
     let disk = storage_node.status.disk(&layout.disk)?;
     let whole_mebibytes = |bytes: u64| format_bytes(bytes / MIB * MIB);
     Some(json!({

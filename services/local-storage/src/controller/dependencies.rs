@@ -1,4 +1,7 @@
-//! Remembers what the last decision about each object has read, so that the object is reconciled when that changes.
+//! Tracks which objects must be reconciled when another object changes.
+//!
+//! Reconciling an object runs a *decision*: a pure function that reads from the caches. Everything that the latest
+//! decision has read is a dependency of that object.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;

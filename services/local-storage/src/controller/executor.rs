@@ -1,4 +1,5 @@
-//! Runs the decisions of the controller, and carries out their plans.
+//! Runs the controller's *decisions*, and carries out their plans. A decision is a pure function that reads the caches
+//! for one object, and records the writes that it wants in a [`Plan`].
 //!
 //! An object is reconciled when it changes, and when anything changes that the last decision about it has read. Writes
 //! may destroy data, so they are made only after the API server has confirmed what the decision read from the caches.
@@ -83,7 +84,8 @@ impl Executor {
         let informer = informer.trim(T::trim).index(T::index_keys).start();
         let dependencies = Arc::clone(&self.reconciler.dependencies);
         let is_reconciled = self.reconciler.decisions.contains_key(&T::RESOURCE);
-        // The workers wait for no cache, since some resources may never be served. A plan checks the caches it reads.
+        // The workers do not wait for the caches to sync, since some resources may never be served. Instead, a plan is
+        // discarded if it has read a cache that is not synced.
         self.controller = self.controller.watches_optional(&informer, move |change| {
             if change.old().is_some_and(|old| !change.object().is_relevant_update(old)) {
                 return Vec::new();
@@ -126,8 +128,8 @@ impl Reconciler {
         if let Some(decide) = self.decisions.get(&key.resource) {
             decide(&mut plan, &key);
         }
-        // The controller handles changes in this same task. As nothing is awaited between the decision and this line,
-        // no change can be handled before its dependents are known.
+        // No change can be missed between the decision and this line: changes are handled in this same task, and
+        // nothing is awaited in between.
         self.dependencies.lock().replace(&key, &plan.dependencies);
         match plan.incomplete.take() {
             Some(Incomplete::NotSynced) => return Err(Error::StaleCache),

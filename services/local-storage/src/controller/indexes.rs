@@ -1,13 +1,14 @@
 //! The indexes of the controller's caches, which keep the work for one object independent of the size of the cluster.
 //!
-//! The first functions build the key that a decision looks up. The `keys_of_*` functions list the keys of one object.
+//! Each public function at the top builds the index key for one kind of lookup. The `keys_of_*` functions list the keys
+//! under which an object is indexed.
 
 use api_types::{Meta as _, Object as _};
 use storage_api::{Kind, LocalData, Source};
 
 use super::kinds::{Claim, VolumeSnapshot};
 
-/// Finds the LocalVolumes or LocalSnapshots that count against the budget of a namespace on a node.
+/// Finds the LocalVolumes or LocalSnapshots of a namespace on a node, whose number is limited (the *budget*).
 pub fn budget(node: &str, namespace: &str) -> String {
     format!("budget/{node}/{namespace}")
 }

@@ -1,5 +1,6 @@
-//! Decides about LocalVolumes and LocalSnapshots that exist: it enables scheduled backups, warns a claim whose data is
-//! lost or unreachable, and tells the node to erase the data of a deleted object. All functions are pure.
+//! Reconciles existing LocalVolumes and LocalSnapshots. It enables scheduled backups, warns a claim whose data is lost
+//! or unreachable, and tells the node to erase the data of a deleted object. All functions are pure: they record writes
+//! in a [`Plan`], whose methods return true if they have added a write.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,8 +13,8 @@ use super::kinds::{Claim, Node, PersistentVolume};
 use super::plan::Plan;
 use super::{indexes, persistent_volumes, provision, replace};
 
-/// The time for which a deleted object is kept if its Node is gone, so that the node still erases the data if it
-/// returns.
+/// How long a deleted object is kept after its Node has gone. If the node returns within this time, it still erases the
+/// data.
 const ERASE_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 
 pub fn reconcile_volume(plan: &mut Plan<'_>, local: &LocalVolume) {
@@ -49,7 +50,7 @@ fn reconcile_provisioned_volume(plan: &mut Plan<'_>, local: &LocalVolume) {
         plan.warn(local.identity(), "VolumeInUse", message);
     }
     let wants_backups = bound_claim.as_ref().is_some_and(|claim| claim.metadata.label(BACKUP_LABEL) == Some("true"));
-    // Pods may use the volume again once its replacement has been aborted.
+    // A volume is sealed against new pods while it is being replaced. Unseal it if the replacement has been aborted.
     let stays_sealed = spec.sealed && !replace::successors(plan, local.name()).is_empty();
     plan.patch(local, json!({"spec": {"scheduledBackups": wants_backups, "sealed": stays_sealed}}));
     if let Some(claim) = bound_claim {

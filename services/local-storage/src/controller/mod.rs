@@ -3,7 +3,7 @@
 //!
 //! [`run`] lists the kinds that are cached, and the function that decides about the objects of each. Such a function is
 //! pure: it reads the caches through a [`Plan`], and adds the writes that it wants to that plan. The [`executor`]
-//! carries the plan out, and calls the function again whenever something changes that it has read.
+//! carries the plan out, and calls the function again whenever an object that the function has read changes.
 
 mod caches;
 mod capacity;
@@ -89,6 +89,7 @@ fn named<T: Object>(client: &Client, name: &str) -> InformerBuilder<T> {
 }
 
 fn reconcile_claim(plan: &mut Plan<'_>, claim: &Claim) {
+    // If a snapshot's finalizer is being removed from the claim, that write triggers another reconciliation.
     if snapshots::release_source_claim(plan, claim) || claim.metadata.is_terminating() {
         return;
     }

@@ -22,9 +22,11 @@ use super::plan::{Plan, Write};
 use super::request::{self, ProvisionError, invalid};
 
 const MOUNT_POINTS: &str = "/run/local-storage";
-/// With these mount options, a call fails after half a minute instead of waiting for a dead server forever.
+/// With these mount options, a call to a dead server fails after about half a minute instead of hanging. `timeo` is in
+/// tenths of a second.
 const SOFT_MOUNT_OPTIONS: &str = "soft,timeo=100,retrans=2";
-/// The time for which a worker waits. The removal of a large directory continues, and a retry removes what is left.
+/// How long a worker waits for an operation. The removal of a large directory continues in the background after that,
+/// and a retry removes what is left.
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// Limits the threads that talk to NFS servers. The limit is below the number of the controller's workers, so that a
 /// dead server does not hold up other claims.
@@ -122,17 +124,18 @@ impl NfsDirectory {
     }
 
     /// Mounts the share, opens it, and detaches the mount at once. The mount then lives only as long as the returned
-    /// descriptor, so that even a crash leaves nothing behind. Blocks.
+    /// descriptor, so that even a crash leaves nothing behind. This function blocks the thread.
     #[expect(clippy::disallowed_methods, reason = "runs on a thread of its own")]
     fn open_share(&self) -> Result<PathFd, Failure> {
         let target = PathBuf::from(MOUNT_POINTS).join(&self.name);
         fs::create_dir_all(&target)?;
         let opened = self.share.mount(&target).map_err(Failure::from).and_then(|()| {
             let share = PathFd::open(&target);
-            linux::mount::unmount(&target, true)?;
+            let detach = true;
+            linux::mount::unmount(&target, detach)?;
             Ok(share?)
         });
-        // The mount point is busy if an earlier process was killed between mounting and detaching.
+        // Ignore a failure: the mount point stays busy if an earlier process was killed between mounting and detaching.
         let _ = fs::remove_dir(&target);
         opened
     }

@@ -1,4 +1,5 @@
-//! Builds the PersistentVolumes of the local and NFS classes, and applies their reclaim policy. All functions are pure.
+//! Builds the PersistentVolumes of the local and NFS classes, and applies their reclaim policy. All functions are pure:
+//! they record writes in a [`Plan`], whose methods return true if they have added a write.
 
 use api_types::{Meta as _, Object as _};
 use apimachinery::meta;
@@ -38,8 +39,8 @@ pub fn build(claim: &Claim, class: &StorageClass, bytes: u64) -> Value {
     })
 }
 
-/// Makes a LocalVolume the source of a PersistentVolume, and pins that to the node. The node affinity uses a label,
-/// because Kubernetes ignores `matchFields` in the affinity of a volume.
+/// Makes a LocalVolume the source of a PersistentVolume, and pins the PersistentVolume to the node. The node affinity
+/// uses a label, because Kubernetes ignores `matchFields` in the affinity of a volume.
 pub fn set_local_source(volume: &mut Value, local_volume: &str, node: &str) {
     let term = json!({"matchExpressions": [{"key": TOPOLOGY_KEY, "operator": "In", "values": [node]}]});
     volume["spec"]["csi"] = json!({"driver": DRIVER, "volumeHandle": local_volume});
@@ -68,6 +69,7 @@ pub fn reconcile(plan: &mut Plan<'_>, volume: &PersistentVolume) {
     if !volume.is_unclaimed() {
         return;
     }
+    // A volume that never had a claim is merely available, so it is reclaimed only if somebody deletes it.
     let had_claim = volume.spec.claim_ref.is_some();
     let is_provisioned = volume.metadata.annotation(PROVISIONED_BY).is_some();
     if is_provisioned && volume.has_delete_policy() && (had_claim || volume.metadata.is_terminating()) {
@@ -101,7 +103,7 @@ fn delete_with_data(plan: &mut Plan<'_>, volume: &PersistentVolume, local: Optio
 }
 
 /// Records in a LocalVolume which PersistentVolume and claim it serves. An administrator or a volume populator may bind
-/// it to others later. Returns true if a write is planned.
+/// the data to another volume or claim later. Returns true if a write is planned.
 fn record_binding(plan: &mut Plan<'_>, volume: &PersistentVolume, local: &LocalVolume) -> bool {
     let is_bound = |volume: &PersistentVolume| volume.status.phase == "Bound" && volume.is_backed_by(local.name());
     let mut spec = json!({"persistentVolumeName": volume.name()});

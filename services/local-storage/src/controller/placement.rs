@@ -16,12 +16,13 @@ use super::kinds::{Namespace, Node, StorageClass, format_bytes};
 use super::plan::Plan;
 use super::request::{ProvisionError, SIZE_FIELD};
 
-/// The number of volumes and snapshots that one namespace may have on one node.
+/// The number of volumes and snapshots that one namespace may have on one node. A label on the Namespace can multiply
+/// it.
 const BUDGET: usize = 500;
 /// The interval at which a claim that fits on no node is tried again.
 const NO_SPACE_RETRY: Duration = Duration::from_secs(30);
 
-/// A disk of a usable node, with the name that a class asks for.
+/// A schedulable node, with its disk of the name that the StorageClass asks for.
 struct Candidate {
     node: String,
     disk: Disk,
@@ -33,7 +34,8 @@ impl Candidate {
     }
 }
 
-/// Iterates over the candidates lazily. The reads are untracked, because free space changes all the time.
+/// Iterates over the candidates lazily. The reads are untracked, which means that a change does not trigger a new
+/// reconciliation, because free space changes all the time.
 fn candidates<'a, 'c: 'a>(
     plan: &mut Plan<'c>,
     spec: &'a Spec,

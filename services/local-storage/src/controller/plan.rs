@@ -45,6 +45,7 @@ pub enum Write {
         object: ObjectKey,
         uid: String,
     },
+    /// Saves the PersistentVolume that will replace the current one when a volume is moved or restored.
     SaveSuccessor(Successor),
     CreateNfsDirectory(NfsDirectory),
     RemoveNfsDirectory(NfsDirectory),
@@ -116,7 +117,7 @@ impl<'a> Plan<'a> {
         object
     }
 
-    /// Reads the objects that have an index key, sorted by name. `namespace` is the one that they are all in.
+    /// Reads the objects that have an index key, sorted by name. All such objects must be in `namespace`.
     ///
     /// The API server confirms the objects that were found, but it cannot confirm that there are no others.
     pub fn by_index<T: Cached>(&mut self, namespace: &str, key: &str) -> Vec<Arc<T>> {
@@ -262,7 +263,7 @@ impl Plan<'_> {
     }
 
     /// Returns true if `duration` has passed since `start`, or if there is no start. Otherwise asks for another
-    /// decision at the time when it has.
+    /// decision when the duration ends.
     pub fn has_elapsed(&mut self, duration: Duration, start: Option<Timestamp>) -> bool {
         let Some(start) = start else { return true };
         let elapsed = Duration::try_from(self.now.duration_since(start)).unwrap_or_default();

@@ -18,8 +18,8 @@ use super::{capacity, nfs, persistent_volumes, placement};
 
 /// The reason of Events about a claim that gets no volume.
 pub const PROVISIONING_FAILED: &str = "ProvisioningFailed";
-/// The time for which a claim stays on a node that has no space. Without it, a scheduler that chooses the same node
-/// again and again would cause a busy loop.
+/// How long a claim stays assigned to a node that has no space. Without this delay, a scheduler that keeps choosing the
+/// same node would cause a busy loop.
 const RESCHEDULE_DELAY: Duration = Duration::from_secs(1);
 
 pub fn reconcile_unbound_claim(plan: &mut Plan<'_>, claim: &Claim) {
@@ -36,7 +36,8 @@ pub fn reconcile_unbound_claim(plan: &mut Plan<'_>, claim: &Claim) {
     }
 }
 
-/// The claim is validated even while it waits for a pod or for the volume binder, so that users see mistakes early.
+/// Takes the next step towards a claim's LocalVolume. The claim is validated even while it waits for a pod or for the
+/// volume binder, so that users see mistakes early.
 fn provision_local_volume(plan: &mut Plan<'_>, claim: &Claim, class: &StorageClass) -> Result<(), ProvisionError> {
     let selected = claim.selected_node().unwrap_or_default();
     if !selected.is_empty() {
@@ -66,6 +67,7 @@ fn provision_local_volume(plan: &mut Plan<'_>, claim: &Claim, class: &StorageCla
     } else if waits_for_scheduler && placement::fits_anywhere(plan, &spec, class) {
         return Ok(());
     } else {
+        // Either the class binds immediately, or the volume fits nowhere and this call returns the explanation.
         spec.node_name = placement::node_with_most_space(plan, &spec, class)?;
     }
     if waits_for_scheduler || !request::is_provisioning_requested(claim, class) {
@@ -84,12 +86,13 @@ fn provision_local_volume(plan: &mut Plan<'_>, claim: &Claim, class: &StorageCla
     Ok(())
 }
 
-/// The name depends on the node, so that a LocalVolume on a dead node does not block a second attempt elsewhere.
+/// Returns the name of a claim's LocalVolume. It includes a hash of the node's name, so that a LocalVolume on a dead
+/// node does not block a second attempt elsewhere.
 fn local_volume_name(claim: &Claim, node: &str) -> String {
     format!("{}-{}", persistent_volumes::name_for(claim.uid()), &capacity::digest(&[node])[..8])
 }
 
-/// `None` removes the annotation, which makes the scheduler choose again.
+/// Sets the claim's `selected-node` annotation. `None` removes it, which makes the scheduler choose again.
 fn set_selected_node(plan: &mut Plan<'_>, claim: &Claim, node: Option<&str>) {
     plan.patch(claim, json!({"metadata": {"annotations": {SELECTED_NODE: node}}}));
 }
@@ -99,6 +102,7 @@ fn set_selected_node(plan: &mut Plan<'_>, claim: &Claim, node: Option<&str>) {
 pub fn reconcile_new_volume(plan: &mut Plan<'_>, local: &LocalVolume) {
     let spec = &local.spec;
     if let Some(volume) = plan.get::<PersistentVolume>("", &persistent_volumes::name_for(&spec.claim_ref.uid)) {
+        // If an attempt on another node has won, this LocalVolume is not needed.
         if !volume.is_backed_by(local.name()) {
             plan.delete(local);
         }

@@ -9,8 +9,9 @@
 //! 4. The PersistentVolume is deleted, and created again from that annotation under the same name. This is necessary
 //!    because neither a claim's volume name nor a PersistentVolume's source can change. The claim is Lost for a moment.
 //!
-//! The replacement can be aborted before step 3. After it, the annotation lets any leader finish. All functions are
-//! pure.
+//! The replacement can be aborted before step 3. After that step, any leader can finish it from the annotation.
+//!
+//! All functions are pure: they record writes in a [`Plan`], whose methods return true if they have added a write.
 
 use std::sync::Arc;
 
@@ -44,6 +45,7 @@ pub fn reconcile(plan: &mut Plan<'_>, new: &LocalVolume, old_name: &str) {
     let has_source = new.spec.source.is_some();
     // If the old volume was unsealed after its final backup, pods may have written data that the backup lacks.
     let is_backup_outdated = has_source && is_move(&old, new) && !old.spec.sealed;
+    // A move cannot start while another replacement of the same volume has already sealed it.
     let is_preceded_by_another =
         successors(plan, old_name).len() > 1 && !has_source && old.spec.sealed && !is_move(&old, new);
     if new.metadata.is_terminating() || is_backup_outdated || is_preceded_by_another {

@@ -36,7 +36,7 @@ pub fn is_provisioning_requested(claim: &Claim, class: &StorageClass) -> bool {
     claim.metadata.annotation(STORAGE_PROVISIONER) == Some(class.provisioner.as_str())
 }
 
-/// Returns the PersistentVolume of a claim, if each is bound to the other. The claim's word alone is not enough,
+/// Returns the PersistentVolume of a claim, if each is bound to the other. Checking only the claim is not enough,
 /// because a tenant can write any name into `spec.volumeName`.
 pub fn bound_volume(plan: &mut Plan<'_>, claim: &Claim) -> Option<Arc<PersistentVolume>> {
     let volume = plan.get::<PersistentVolume>("", &claim.spec.volume_name)?;
@@ -134,7 +134,8 @@ fn inherit_from_source<T: LocalData + Cached>(
     Ok(source.status().bytes)
 }
 
-/// A tenant writes the annotation, so a backup of another namespace is rejected.
+/// Parses the restore annotation of a claim in `namespace`. Tenants write that annotation, so a backup of another
+/// namespace is rejected.
 fn parse_backup_id(text: &str, namespace: &str) -> Result<BackupId, ProvisionError> {
     let field = format!("metadata.annotations[{RESTORE_ANNOTATION}]");
     match text.parse::<BackupId>() {

@@ -14,6 +14,7 @@ use super::kinds::{Claim, format_bytes};
 use super::plan::Plan;
 use super::request::{self, ProvisionError, SIZE_FIELD};
 
+/// A state in the claim's `allocatedResourceStatuses`. The next three constants are condition types.
 const IN_PROGRESS: &str = "ControllerResizeInProgress";
 const RESIZING: &str = "Resizing";
 const NODE_RESIZE_PENDING: &str = "FileSystemResizePending";
@@ -80,6 +81,7 @@ fn expand_on_node(plan: &mut Plan<'_>, claim: &Claim, local: &LocalVolume, wante
             return None;
         }
     };
+    // Ask the node only once the claim's allocated size covers the new size. Until then, `set_state` below raises it.
     let is_counted_by_quota = size <= claim.status.allocated_resources.bytes();
     if is_counted_by_quota && plan.patch(local, json!({"spec": {"bytes": size}})) {
         return None;
@@ -124,7 +126,8 @@ fn set_state(plan: &mut Plan<'_>, claim: &Claim, allocated_bytes: u64, state: &s
     plan.patch_status(claim, status);
 }
 
-/// Returns the claim's conditions, with [`OWN_CONDITIONS`] replaced by `wanted`. An unchanged one keeps its time.
+/// Returns the claim's conditions, with [`OWN_CONDITIONS`] replaced by `wanted`. An unchanged condition keeps its
+/// transition time.
 fn merge_conditions(plan: &Plan<'_>, claim: &Claim, wanted: &[(&str, &str)]) -> Vec<Value> {
     let existing = &claim.status.conditions;
     let foreign = existing.iter().filter(|condition| !OWN_CONDITIONS.contains(&condition.kind.as_str()));

@@ -58,8 +58,8 @@ fn parse_definition(resource: Resource<'_>, yaml: &str) -> Option<Value> {
     Some(definition)
 }
 
-/// Creates the CSIDriver and the StorageClasses. Every decision needs an object to be about, and this one uses the
-/// Namespace kube-system because every cluster has it. This function is pure.
+/// Creates the CSIDriver and the StorageClasses. The controller runs such a function only for an existing object, so
+/// this one is attached to the Namespace kube-system, which every cluster has. This function is pure.
 pub fn reconcile_namespace(plan: &mut Plan<'_>, namespace: &Namespace) {
     if namespace.name() != NAMESPACE {
         return;
@@ -82,7 +82,8 @@ pub fn reconcile_namespace(plan: &mut Plan<'_>, namespace: &Namespace) {
 
 /// Builds a StorageClass of the local driver, unless it exists already.
 fn missing_class(plan: &mut Plan<'_>, name: &str, parameters: Value) -> Option<Value> {
-    // Before Corten had its own storage, its guide told administrators to create a class with the same name.
+    // Before Corten had its own storage, its guide told administrators to create a class with the same name. If that
+    // class exists, use a prefixed name.
     let is_name_taken = plan.get::<StorageClass>("", name).is_some_and(|class| class.provisioner != DRIVER);
     let name = if is_name_taken { format!("corten-{name}") } else { name.to_owned() };
     if plan.get::<StorageClass>("", &name).is_some() {
@@ -146,7 +147,7 @@ pub async fn clean_up(client: &Client) -> Result<(), client::Error> {
         ignore_not_found(client.delete_collection(resource, Some(NAMESPACE), &selector, &params).await)?;
     }
     ignore_not_found(client.delete(Lease::RESOURCE, Some(NAMESPACE), NAME, &params).await)?;
-    // StorageNodes describe no data, so they do not keep their group installed.
+    // StorageNodes describe no data, so they alone are no reason to keep the CRDs.
     if !has_objects(client, &[LocalVolume::RESOURCE, LocalSnapshot::RESOURCE]).await? {
         delete_definitions(client, &[LocalVolume::RESOURCE, LocalSnapshot::RESOURCE, StorageNode::RESOURCE]).await?;
     }

@@ -1,7 +1,7 @@
-//! The objects that the controller reads. Each type has only the fields that some decision needs.
+//! The objects that the controller reads. Each type has only the fields that the controller uses.
 //!
-//! The types implement `Serialize` only so that a plan can tell whether a patch would change anything. They are never
-//! sent to the API server. Corten's own kinds are defined in the crate `storage-api`.
+//! The types implement `Serialize` only so that the controller can tell whether a patch would change anything. They are
+//! never sent to the API server. Corten's own kinds are defined in the crate `storage-api`.
 
 mod cluster;
 mod snapshots;

@@ -28,7 +28,7 @@ pub struct SnapshotSpec {
     pub volume_snapshot_class_name: Option<String>,
 }
 
-/// Names either a claim to take a snapshot of, or a content that exists already.
+/// Names either a claim to take a snapshot of, or a VolumeSnapshotContent that exists already.
 #[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct SnapshotSource {

@@ -1,6 +1,7 @@
-//! Gives each VolumeSnapshotContent of the local driver a LocalSnapshot on the node of its volume, and reports the
-//! state of that in the content's status. The csi-snapshotter sidecar does this for other drivers. All functions are
-//! pure.
+//! Creates a LocalSnapshot for each VolumeSnapshotContent (*content*) of the local driver, on the node of the source
+//! volume, and copies the LocalSnapshot's state into the content's status. The csi-snapshotter sidecar does this for
+//! other drivers. All functions are pure: they record writes in a [`Plan`], whose methods return true if they have
+//! added a write.
 
 use api_types::{Meta as _, Object as _};
 use jiff::Timestamp;
@@ -69,6 +70,7 @@ fn report_status(plan: &mut Plan<'_>, content: &VolumeSnapshotContent, local: &L
 
 fn create_local_snapshot(plan: &mut Plan<'_>, content: &VolumeSnapshotContent, name: &str) {
     if let Some(class) = plan.get::<VolumeSnapshotClass>("", &content.spec.volume_snapshot_class_name)
+        // The local driver takes no parameters, so any parameter is an error.
         && let Some(parameter) = class.parameters.keys().next()
     {
         let message = format!("VolumeSnapshotClass {}: parameters[{parameter}]: is unknown; remove it", class.name());

@@ -1,6 +1,6 @@
 //! Binds VolumeSnapshots to VolumeSnapshotContents for every CSI driver, with the same names, finalizers and
 //! annotations as upstream's snapshot-controller. [`content`] then takes the snapshots of the local driver. All
-//! functions are pure.
+//! functions are pure: they record writes in a [`Plan`], whose methods return true if they have added a write.
 
 pub mod content;
 
@@ -46,7 +46,8 @@ fn is_responsible(plan: &mut Plan<'_>) -> bool {
     if plan.snapshot_controller == SnapshotController::Disabled {
         return false;
     }
-    // The read is untracked, because each renewal would otherwise reconcile all snapshots.
+    // The read is untracked (a change triggers no reconciliation), because each renewal of the Lease would otherwise
+    // reconcile all snapshots.
     match plan.untracked::<Lease>().iter().flat_map(Informer::iter).next() {
         Some(lease) => plan.has_elapsed(UPSTREAM_LEASE_TIMEOUT, lease.spec.renew_time.parse().ok()),
         None => true,
@@ -81,7 +82,8 @@ pub fn reconcile(plan: &mut Plan<'_>, snapshot: &VolumeSnapshot) {
     }
 }
 
-/// Writes an error into the status of a snapshot or content. If the `current` error is the same, it keeps its time.
+/// Writes an error into the status of a snapshot or content. If `current` has the same message, nothing is written, so
+/// the error keeps its time.
 fn set_error(plan: &mut Plan<'_>, object: &(impl Object + Serialize), current: Option<&SnapshotError>, message: &str) {
     if current.and_then(|error| error.message.as_deref()) != Some(message) {
         let error = json!({"message": message, "time": time::rfc3339(plan.now)});

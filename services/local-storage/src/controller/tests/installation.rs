@@ -1,4 +1,6 @@
-//! The installation of the CRDs and classes: in a new cluster, after an upgrade, and when they are removed again.
+//! Tests the installation of the CRDs and classes: in a new cluster, after an upgrade, and when they are removed again.
+//!
+//! `simulate` runs a test against a simulated API server that injects faults, once for each random seed in its range.
 
 use std::time::Duration;
 
@@ -16,7 +18,12 @@ use crate::NAME;
 use crate::controller::kinds::{StorageClass, VolumeSnapshot, VolumeSnapshotClass};
 use crate::controller::{SnapshotController, clean_up, install, run};
 
-/// Runs the controller under faults, and then without them until it has nothing left to do.
+/// The number of CRDs for Corten's own kinds.
+const OWN_CRDS: usize = 3;
+/// The number of CRDs including the three for snapshots.
+const ALL_CRDS: usize = 6;
+
+/// Runs the controller under faults for 20 simulated seconds, and then without them until it has nothing left to do.
 async fn run_until_quiet(cluster: &Cluster, snapshot_controller: SnapshotController) {
     let waiting = async {
         tokio::time::sleep(Duration::from_secs(20)).await;
@@ -49,11 +56,12 @@ fn a_cluster_gets_its_definitions_and_one_default_class() {
     simulate(0..2, async |cluster| {
         create_basic_objects(cluster, "Delete");
         cluster.start_replicas(2, |client| run(client, SnapshotController::Enabled));
-        let is_installed = || count_definitions(cluster) == 6 && cluster.list::<VolumeSnapshotClass>().len() == 1;
+        let is_installed =
+            || count_definitions(cluster) == ALL_CRDS && cluster.list::<VolumeSnapshotClass>().len() == 1;
         cluster.wait_until("everything is installed", is_installed).await;
         cluster.delete(CUSTOMRESOURCEDEFINITIONS, "", &definition_name(LocalVolume::RESOURCE));
         World::new(cluster).settle().await;
-        assert_eq!(count_definitions(cluster), 6);
+        assert_eq!(count_definitions(cluster), ALL_CRDS);
         let classes = cluster.list::<StorageClass>();
         let defaults: Vec<&str> = classes.iter().filter(|class| class.is_default()).map(|class| class.name()).collect();
         assert_eq!(defaults, ["local"]);
@@ -89,7 +97,7 @@ fn the_administrators_snapshot_definitions_are_never_changed() {
     simulate(0..1, async |cluster| {
         create_basic_objects(cluster, "Delete");
         let mut theirs = Vec::new();
-        for mut definition in install::definitions(SnapshotController::Enabled).split_off(3) {
+        for mut definition in install::definitions(SnapshotController::Enabled).split_off(OWN_CRDS) {
             definition["spec"]["names"]["shortNames"] = json!([]);
             theirs.push(cluster.create(CUSTOMRESOURCEDEFINITIONS, definition));
         }
@@ -111,10 +119,10 @@ fn without_the_snapshot_controller_its_definitions_are_removed_once_they_are_unu
         run_until_quiet(cluster, SnapshotController::Enabled).await;
         create_snapshot(cluster);
         run_until_quiet(cluster, SnapshotController::Disabled).await;
-        assert_eq!(count_definitions(cluster), 6);
+        assert_eq!(count_definitions(cluster), ALL_CRDS);
         cluster.delete(VolumeSnapshot::RESOURCE, SHOP, "kept");
         run_until_quiet(cluster, SnapshotController::Disabled).await;
-        assert_eq!(count_definitions(cluster), 3);
+        assert_eq!(count_definitions(cluster), OWN_CRDS);
     });
 }
 
@@ -127,10 +135,12 @@ fn cleaning_up_keeps_only_the_definitions_that_describe_data() {
         create_retained_volume(cluster, "kept");
         create_snapshot(cluster);
         clean_up(&cluster.client()).await.unwrap();
-        assert_eq!((count_definitions(cluster), cluster.list::<StorageClass>().len()), (6, 1));
+        assert_eq!(count_definitions(cluster), ALL_CRDS);
+        // Only the class that the test has created remains.
+        assert_eq!(cluster.list::<StorageClass>().len(), 1);
         cluster.delete(VolumeSnapshot::RESOURCE, SHOP, "kept");
         clean_up(&cluster.client()).await.unwrap();
-        assert_eq!(count_definitions(cluster), 3);
+        assert_eq!(count_definitions(cluster), OWN_CRDS);
         cluster.patch(LocalVolume::RESOURCE, "", "kept", &json!({"metadata": {"finalizers": null}}));
         cluster.delete(LocalVolume::RESOURCE, "", "kept");
         clean_up(&cluster.client()).await.unwrap();
