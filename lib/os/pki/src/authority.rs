@@ -18,9 +18,9 @@ use crate::{Error, key, pem_text};
 
 const DAY: i64 = 24 * 3600;
 const CA_DAYS: i64 = 3650;
-/// The end of the year 9999, which stands for no expiry (RFC 5280, 4.1.2.5).
+/// The end of the year 9999 in Unix seconds, which stands for no expiry (RFC 5280, 4.1.2.5).
 const NEVER: i64 = 253_402_300_799;
-/// The PKCS#8 encoding of an Ed25519 key up to its seed (RFC 8410, 7).
+/// The PKCS#8 encoding of an Ed25519 key is this prefix followed by the 32-byte seed (RFC 8410, 7).
 pub(crate) const ED25519_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
 
 /// The extended key usage of a certificate.
@@ -92,8 +92,8 @@ impl Ca {
         Self::root(common_name, &rcgen::KeyPair::generate()?, serial(), validity)
     }
 
-    /// Derives a CA that never expires from another private key, which it does not reveal. The same arguments always
-    /// give the same certificate, because Ed25519 signs deterministically.
+    /// Derives a CA that never expires from a parent key, which cannot be recovered from the CA. The same arguments
+    /// always give the same certificate, because Ed25519 signs deterministically.
     ///
     /// # Errors
     /// The parent key cannot be read, as for [`KeyPair::from_pem`](crate::KeyPair::from_pem).
@@ -124,8 +124,9 @@ impl Ca {
     /// Loads a CA.
     ///
     /// # Errors
-    /// [`Error::Certificate`] or [`Error::Key`] if one is malformed, [`Error::NotAnAuthority`] if the certificate may
-    /// not sign others, [`Error::Mismatch`] if the key is not its own. An expired CA is not an error.
+    /// [`Error::Certificate`] or [`Error::Key`] if that input is malformed, [`Error::NotAnAuthority`] if the
+    /// certificate may not sign others, [`Error::Mismatch`] if the key does not belong to the certificate. An expired
+    /// CA is not an error.
     pub fn from_pem(cert_pem: &str, key_pem: &str) -> Result<Self, Error> {
         let info = CertInfo::from_pem(cert_pem)?;
         let der = crate::certificates_from_pem(cert_pem)?.swap_remove(0);
@@ -138,6 +139,7 @@ impl Ca {
             return Err(Error::Mismatch(info.common_name));
         }
         let mut params = CertificateParams::default();
+        // Issued certificates must name the CA by the key identifier that its certificate already has.
         for extension in certificate.x509.extensions() {
             if let ParsedExtension::SubjectKeyIdentifier(id) = extension.parsed_extension() {
                 params.key_identifier_method = KeyIdMethod::PreSpecified(id.0.to_vec());
@@ -157,7 +159,8 @@ impl Ca {
         &self.key_pem
     }
 
-    /// Issues a PEM certificate for a SubjectPublicKeyInfo, with `subject` in DER or else that of `params`.
+    /// Issues a PEM certificate for `key`, a SubjectPublicKeyInfo. `subject` is a name in DER. If it is `None`, the
+    /// subject in `params` is used.
     ///
     /// rcgen writes only one attribute of each type into a name, but a user can have several groups, and a company's CA
     /// can have a name such as `DC=com, DC=example`. So rcgen's certificate is only a draft: its issuer and subject are
@@ -175,15 +178,16 @@ impl Ca {
 
     /// Signs the "to be signed" part of a certificate, and returns the complete certificate as PEM.
     fn sign_tbs_certificate(&self, unsigned: &[u8], algorithm: &[u8]) -> Result<String, Error> {
+        // A BIT STRING starts with the number of unused bits, which is 0.
         let signature = element(BIT_STRING, &[&[0], &self.issuer.key().sign(unsigned)?]);
         Ok(pem_text::encode("CERTIFICATE", &element(SEQUENCE, &[unsigned, algorithm, &signature])))
     }
 
     /// Signs the CA's own certificate again, with `until` (Unix seconds) as its expiry. The name, key and extensions
-    /// stay the same, so the certificates that the CA has issued are also valid under the new one.
+    /// stay the same, so the certificates that the CA has issued are also valid under the renewed certificate.
     ///
     /// # Errors
-    /// Another CA has issued the certificate.
+    /// [`Error::NotSelfSigned`] if another CA has issued the certificate.
     pub fn renewed(&self, until: i64) -> Result<String, Error> {
         let info = CertInfo::from_pem(&self.cert_pem)?;
         let own = crate::certificates_from_pem(&self.cert_pem)?.swap_remove(0);
@@ -194,6 +198,7 @@ impl Ca {
         let mut fields = tbs_certificate_fields(&own);
         // Find the serial number, which is the first INTEGER. Only certificates after version 1 have a field before it.
         let start = fields.iter().position(|field| field.first() == Some(&der::INTEGER)).unwrap_or_default();
+        // Keep the old certificate's fields, but take the serial number, the algorithm and the validity from the draft.
         match (&fields[start..], &tbs_certificate_fields(draft.der())[..]) {
             (&[_, _, issuer, _, subject, ..], &[_, serial, algorithm, _, validity, ..]) if issuer == subject => {
                 fields[start..start + 4].copy_from_slice(&[serial, algorithm, issuer, validity]);
@@ -215,7 +220,8 @@ impl Ca {
     }
 }
 
-/// Splits the TBSCertificate of a certificate in DER (RFC 5280, 4.1).
+/// Splits the "to be signed" part of a DER certificate into its fields (RFC 5280, 4.1): version, serial number,
+/// signature algorithm, issuer, validity, subject, public key and extensions.
 fn tbs_certificate_fields(certificate: &[u8]) -> Vec<&[u8]> {
     let fields = der::sequence(certificate).and_then(|parts| der::sequence(parts.first()?.raw));
     fields.iter().flatten().map(|field| field.raw).collect()
@@ -279,7 +285,7 @@ pub(crate) fn set_validity(params: &mut CertificateParams, from: i64, until: i64
 pub(crate) fn serial() -> SerialNumber {
     let mut bytes = [0u8; 16];
     rand::rng().fill_bytes(&mut bytes);
-    // Keep the serial number positive and of fixed length.
+    // Clear the top bit to keep the number positive, and set the next bit to keep its encoded length fixed.
     bytes[0] = (bytes[0] & 0x7f) | 0x40;
     SerialNumber::from_slice(&bytes)
 }

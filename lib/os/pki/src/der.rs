@@ -28,7 +28,7 @@ pub fn elements(mut bytes: &[u8]) -> Option<Vec<Element<'_>>> {
     Some(found)
 }
 
-/// Returns the members of exactly one sequence.
+/// Returns the members of a SEQUENCE, or `None` unless `bytes` is exactly one SEQUENCE.
 pub fn sequence(bytes: &[u8]) -> Option<Vec<Element<'_>>> {
     let [Element { tag: SEQUENCE, content, .. }] = elements(bytes)?[..] else { return None };
     elements(content)
@@ -56,6 +56,8 @@ mod tests {
 
     #[test]
     fn der_lengths_are_minimal() {
+        // Each row has the size of the content, and the expected header: the tag 4 (OCTET STRING) and the encoded
+        // length.
         for (size, head) in [
             (0, &[4, 0][..]),
             (127, &[4, 127]),

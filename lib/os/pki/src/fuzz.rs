@@ -1,4 +1,5 @@
-//! Fuzz targets for certificates and signing requests. Ed25519 with fixed keys makes the same seeds in every run.
+//! Fuzz targets for certificates and signing requests. Ed25519 signs deterministically and the keys are fixed, so the
+//! seeds are the same in every run.
 
 use rcgen::{BasicConstraints, CertificateParams, DnType, GeneralSubtree, IsCa, Issuer, KeyPair, NameConstraints};
 use rustls_pki_types::ServerName;
@@ -6,6 +7,7 @@ use rustls_pki_types::ServerName;
 use crate::authority::ED25519_PREFIX;
 use crate::{CertInfo, Purpose, Requested, Roots, pem_text};
 
+/// A fixed time in January 2027, in Unix seconds.
 const NOW: i64 = 1_800_000_000;
 const HOST: &str = "a.example.org";
 

@@ -1,4 +1,4 @@
-//! Certificate parsing.
+//! Extracts names, validity and keys from certificates. Nothing here decides whether a certificate is trusted.
 
 use std::net::IpAddr;
 
@@ -36,7 +36,8 @@ pub struct CertInfo {
     pub not_before: i64,
     /// Unix time in seconds.
     pub not_after: i64,
-    /// The CA flag of the basic constraints. Version 1 has none, and counts as a CA if it is its own issuer.
+    /// The CA flag of the basic constraints. A version 1 certificate has no such flag, and counts as a CA if it is its
+    /// own issuer.
     pub is_ca: bool,
     /// The SubjectPublicKeyInfo in DER.
     pub public_key_info: Vec<u8>,
@@ -46,7 +47,7 @@ impl CertInfo {
     /// Parses the first certificate of a PEM bundle.
     ///
     /// # Errors
-    /// [`Error::Certificate`] if there is none or it is malformed. Signature and validity are not checked.
+    /// [`Error::Certificate`] if there is no certificate or it is malformed. Signature and validity are not checked.
     pub fn from_pem(pem: &str) -> Result<Self, Error> {
         let der = CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|e| Error::Certificate(e.to_string()))?;
         Self::from_der(&der)
@@ -81,10 +82,10 @@ impl CertInfo {
         pem_text::encode("PUBLIC KEY", &self.public_key_info)
     }
 
-    /// Estimates the Unix time at which a node's certificate was signed. `not_before` does not tell, as it is
+    /// Estimates the Unix time at which a node's certificate was signed. `not_before` is too early, because it is
     /// backdated.
     ///
-    /// Certificates from machined expire exactly one year after signing. Those issued for a CertificateSigningRequest
+    /// Certificates from machined expire exactly one year after signing. Certificates for a CertificateSigningRequest
     /// last at most a year, and are backdated by five minutes. In both cases the later of the two estimates is right.
     #[must_use]
     pub fn issued_at(&self) -> i64 {
@@ -101,7 +102,7 @@ impl CertInfo {
 /// Extracts the subject of a certificate that is already verified.
 ///
 /// # Errors
-/// [`Error::Certificate`] if it is malformed. A missing common name is not an error, and gives an empty one.
+/// [`Error::Certificate`] if it is malformed. A missing common name is not an error, and gives an empty string.
 pub fn peer_identity(der: &[u8]) -> Result<PeerIdentity, Error> {
     Ok(identity_of(&parse(der)?))
 }
@@ -109,7 +110,8 @@ pub fn peer_identity(der: &[u8]) -> Result<PeerIdentity, Error> {
 /// Converts a PEM bundle to DER certificates.
 ///
 /// # Errors
-/// [`Error::Certificate`] if it contains none, or a block is not valid PEM. The DER inside is not parsed.
+/// [`Error::Certificate`] if the bundle contains no certificate, or a block is not valid PEM. The DER inside is not
+/// parsed.
 pub fn certificates_from_pem(pem: &str) -> Result<Vec<Vec<u8>>, Error> {
     let all: Result<Vec<_>, _> =
         CertificateDer::pem_slice_iter(pem.as_bytes()).map(|c| c.map(|c| c.to_vec())).collect();
@@ -120,8 +122,8 @@ pub fn certificates_from_pem(pem: &str) -> Result<Vec<Vec<u8>>, Error> {
     }
 }
 
-/// Returns true if a CA of the PEM `bundle` has signed the first certificate of `pem`. Names do not tell, because a
-/// rotated CA keeps its name.
+/// Returns true if a CA of the PEM `bundle` has signed the first certificate of `pem`. Comparing names is not enough,
+/// because a rotated CA keeps its name.
 #[must_use]
 pub fn is_issued_by(pem: &str, bundle: &str) -> bool {
     let Ok(der) = CertificateDer::from_pem_slice(pem.as_bytes()) else { return false };

@@ -24,7 +24,7 @@ impl KeyPair {
     /// Reads a private key (PKCS#8, SEC1 or PKCS#1).
     ///
     /// # Errors
-    /// [`Error::Key`] if the text has no key, or one that has a passphrase or is of an unsupported type or size.
+    /// [`Error::Key`] if the text has no key, or if the key has a passphrase or is of an unsupported type or size.
     pub fn from_pem(pem: &str) -> Result<Self, Error> {
         Ok(Self::wrap(&parse(pem)?))
     }
@@ -32,7 +32,7 @@ impl KeyPair {
     /// Like [`Self::from_pem`], but only for the types of key that sign service account tokens.
     ///
     /// # Errors
-    /// Those of [`Self::from_pem`], and [`Error::Key`] unless it is RSA, or ECDSA on P-256 or P-384.
+    /// Fails like [`Self::from_pem`], and with [`Error::Key`] unless the key is RSA, or ECDSA on P-256 or P-384.
     pub fn for_tokens(pem: &str) -> Result<Self, Error> {
         let key = parse(pem)?;
         let usable = [&rcgen::PKCS_RSA_SHA256, &rcgen::PKCS_ECDSA_P256_SHA256, &rcgen::PKCS_ECDSA_P384_SHA384];
@@ -68,7 +68,7 @@ pub fn service_account_key() -> Result<KeyPair, Error> {
     Ok(KeyPair::wrap(&rcgen::KeyPair::generate_for(&rcgen::PKCS_RSA_SHA256)?))
 }
 
-/// Creates a CSR (RFC 2986) whose subject is only a hint: the signer sets the real one.
+/// Creates a CSR (RFC 2986) whose subject is only a hint: the signer sets the real subject.
 ///
 /// # Errors
 /// [`Error::Crypto`] if the crypto library cannot sign. Any name is accepted.
@@ -102,7 +102,8 @@ pub(crate) fn parse(pem: &str) -> Result<rcgen::KeyPair, Error> {
     rcgen::KeyPair::try_from(&pem_text::private_key(pem.as_bytes())?).map_err(|_| Error::unsupported_key())
 }
 
-/// Encodes a key as PKCS#8 (RFC 5208, 5). rcgen returns it in the format in which it was read.
+/// Encodes a key as PKCS#8 (RFC 5208, 5). rcgen keeps a key in its original format, so a PKCS#1 or SEC1 key has to be
+/// wrapped in a sequence of the version 0, the algorithm and the key.
 fn pkcs8(key: &rcgen::KeyPair) -> Vec<u8> {
     let private = key.serialized_der();
     let public = key.subject_public_key_info();

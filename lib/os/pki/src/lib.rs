@@ -1,7 +1,8 @@
-//! Certificates and keys: creates CAs, issues certificates, and verifies those of peers.
+//! Certificates and keys: creates CAs, issues certificates, and verifies the certificates of peers.
 //!
-//! Owns the choice of algorithms (ECDSA P-256 for certificates, RSA 2048 for service account tokens), validity periods
-//! and PEM encoding. Must never do I/O beyond the clock and the random source, or make authorization decisions.
+//! This crate chooses the algorithms (ECDSA P-256 for certificates, RSA 2048 for service account tokens), validity
+//! periods and PEM encoding. It must never do I/O beyond the clock and the random source, or make authorization
+//! decisions.
 //!
 //! Start reading at [`Ca`] and [`Roots`]. [`unverified_client`] is for servers that cannot be verified.
 

@@ -24,7 +24,7 @@ pub fn text(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
     }
 }
 
-/// Returns the last common name, as Go does, or an empty one.
+/// Returns the last common name, as Go does, or an empty string if there is none.
 pub fn common_name(name: &X509Name<'_>) -> String {
     name.iter_common_name().last().and_then(text).unwrap_or_default()
 }
@@ -32,6 +32,7 @@ pub fn common_name(name: &X509Name<'_>) -> String {
 /// Encodes a subject in DER.
 pub fn subject(common_name: &str, organizations: &[String]) -> Vec<u8> {
     let attribute = |kind: u8, text: &str| {
+        // 0x55 encodes the first two components of the OID, 2.5.
         let oid = element(OID, &[&[0x55, 4, kind]]);
         element(SET, &[&element(SEQUENCE, &[&oid, &element(UTF8_STRING, &[text.as_bytes()])])])
     };

@@ -6,7 +6,7 @@ use rustls_pki_types::pem::PemObject;
 
 use crate::Error;
 
-/// Returns the blocks of one type. As in Go, a damaged block does not hide those after it.
+/// Returns the blocks of one type. As in Go, a damaged block is skipped, and the following blocks are still read.
 pub fn sections<T: PemObject>(text: &[u8]) -> impl Iterator<Item = T> {
     split(text).filter_map(|section| T::from_pem_slice(section).ok())
 }
@@ -29,7 +29,7 @@ fn split(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     (1..starts.len()).map(move |next| &text[starts[next - 1]..starts[next]])
 }
 
-/// Returns the first private key. Its content tells the format, since labels are often wrong.
+/// Returns the first private key. The format is detected from the content, because PEM labels are often wrong.
 pub fn private_key(text: &[u8]) -> Result<PrivateKeyDer<'static>, Error> {
     let reason = match sections::<PrivateKeyDer<'static>>(text).next() {
         Some(key) => return Ok(PrivateKeyDer::try_from(key.secret_der().to_vec()).unwrap_or(key)),

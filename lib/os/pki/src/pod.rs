@@ -5,7 +5,7 @@ use rcgen::{CertificateParams, DistinguishedName, RsaKeySize};
 use crate::authority::ED25519_PREFIX;
 use crate::{Error, pem_text};
 
-/// A new private key, and the proof that its holder has it.
+/// A new private key, and a signing request that proves possession of the key.
 pub struct PodKey {
     /// A "PRIVATE KEY" PEM block.
     pub private_pem: String,
@@ -14,10 +14,10 @@ pub struct PodKey {
 }
 
 impl PodKey {
-    /// The values of a projection's `keyType`.
+    /// The valid values of `keyType` in a `podCertificate` projected volume.
     pub const TYPES: [&str; 6] = ["RSA3072", "RSA4096", "ECDSAP256", "ECDSAP384", "ECDSAP521", "ED25519"];
 
-    /// Generates a key of one of [`Self::TYPES`]. One for RSA can take seconds.
+    /// Generates a key of one of [`Self::TYPES`]. Generating an RSA key can take seconds.
     ///
     /// # Errors
     /// [`Error::Key`] for any other type, [`Error::Crypto`] if the crypto library cannot generate the key or sign.
@@ -28,7 +28,7 @@ impl PodKey {
             "ECDSAP256" => rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256),
             "ECDSAP384" => rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384),
             "ECDSAP521" => rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P521_SHA512),
-            // The library would write version 2 of PKCS#8, which not every program reads.
+            // Build the key from a random seed. rcgen would write PKCS#8 version 2, which some programs cannot read.
             "ED25519" => rcgen::KeyPair::try_from([ED25519_PREFIX, &rand::random::<[u8; 32]>()].concat()),
             _ => return Err(Error::Key(format!("unknown key type {key_type:?}"))),
         }?;

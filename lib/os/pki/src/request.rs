@@ -1,7 +1,7 @@
 //! Parses and signs untrusted certificate signing requests.
 //!
 //! [`Requested`] is the only CSR parser for validation, admission, approval and signing. Certificates are built from
-//! it, never copied from the CSR, so they contain nothing that the caller could not check.
+//! its fields, never copied from the CSR, so they contain nothing that the caller could not check.
 
 use std::net::IpAddr;
 
@@ -18,7 +18,7 @@ use crate::name::{self, address};
 use crate::verify::signature;
 use crate::{CertInfo, Error, VerifyError};
 
-/// The contents of a signing request that can get into a certificate. Like Go's crypto/x509, it ignores the rest.
+/// The contents of a signing request that can end up in a certificate. As in Go's crypto/x509, the rest is ignored.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Requested {
     /// Subject CN, the last if there are several; empty if there is none.
@@ -51,10 +51,10 @@ impl Requested {
         Self::from_der(&block.contents)
     }
 
-    /// Like [`Self::from_pem`], for the content of the block.
+    /// Like [`Self::from_pem`], for a CSR in DER.
     ///
     /// # Errors
-    /// Those of [`Self::from_pem`].
+    /// The same as for [`Self::from_pem`].
     pub fn from_der(der: &[u8]) -> Result<Self, Error> {
         let bad = |e: &dyn std::fmt::Display| Error::Request(e.to_string());
         let (_, request) = X509CertificationRequest::from_der(der).map_err(|e| bad(&e))?;
@@ -127,7 +127,7 @@ fn check_signature(request: &X509CertificationRequest<'_>) -> Result<(), VerifyE
 
 impl Ca {
     /// Issues the requested certificate, which the caller has approved. It expires at `until`, in seconds since 1970,
-    /// but not later than the authority.
+    /// or when the CA expires if that is earlier.
     ///
     /// # Errors
     /// A name cannot be encoded, or the key type is unsupported.
@@ -139,7 +139,7 @@ impl Ca {
     /// Like [`Self::grant`], for a certificate that is valid `from` a given time.
     ///
     /// # Errors
-    /// Those of [`Self::grant`].
+    /// The same as for [`Self::grant`].
     pub fn grant_between(&self, requested: &Requested, uses: Uses, from: i64, until: i64) -> Result<String, Error> {
         let mut params = CertificateParams::default();
         params.distinguished_name = DistinguishedName::new();
@@ -191,7 +191,7 @@ mod tests {
 
     const CLIENT: Uses =
         Uses { digital_signature: true, key_encipherment: false, client_auth: true, server_auth: false };
-    /// The OID of CN, used to add a second one: rcgen writes each attribute type once.
+    /// The OID of CN, used to add a second common name: rcgen writes each attribute type once.
     const ANOTHER_COMMON_NAME: [u64; 4] = [2, 5, 4, 3];
 
     fn request(change: impl FnOnce(&mut CertificateParams)) -> String {
@@ -227,6 +227,7 @@ mod tests {
     fn several_organizations_are_several_groups() {
         let ca = Ca::generate("authority").unwrap();
         let csr = request(|params| {
+            // 2.5.4.10 is the OID of O. Giving it as a custom type makes rcgen write a second organization.
             params.distinguished_name.push(DnType::CustomDnType(vec![2, 5, 4, 10]), "ops");
         });
         let requested = Requested::from_pem(&csr).unwrap();
@@ -243,6 +244,7 @@ mod tests {
     #[test]
     fn unparsed_csr_content_is_never_signed() {
         let ca = Ca::generate("authority").unwrap();
+        // The OID that Kubernetes uses for a user's UID.
         let uid = [1, 3, 6, 1, 4, 1, 57683, 2];
         let csr = request(|params| {
             params.distinguished_name.push(DnType::CustomDnType(ANOTHER_COMMON_NAME.to_vec()), "system:node:b");
@@ -267,18 +269,20 @@ mod tests {
 
     #[test]
     fn ambiguous_csrs_are_rejected() {
+        // The OID of subjectAltName. The CSR gets a second such extension, with the DNS name `b`.
         let alternative = [2, 5, 29, 17];
         let twice = request(|params| {
             params
                 .custom_extensions
                 .push(CustomExtension::from_oid_content(&alternative, vec![0x30, 3, 0x82, 1, b'b']));
         });
+        // An organization in a string type that the parser cannot decode.
         let wide = request(|params| {
             let masters = DnValue::UniversalString("system:masters".try_into().unwrap());
             params.distinguished_name.push(DnType::OrganizationName, masters);
         });
         let own = request(|_| {});
-        // Another name under the same signature.
+        // Change the name to `system:node:b` without signing the CSR again.
         let (_, block) = x509_parser::pem::parse_x509_pem(own.as_bytes()).unwrap();
         let mut forged = block.contents;
         let at = forged.windows(13).position(|part| part == b"system:node:a").unwrap();

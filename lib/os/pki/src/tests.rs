@@ -93,6 +93,7 @@ fn the_search_for_an_issuer_is_bounded() {
     let ca = Ca::generate("ca").unwrap();
     let namesake = Ca::generate("ca").unwrap();
     let leaf = chain(&ca.issue(request()).unwrap().cert_pem);
+    // Each root with the issuer's name costs one signature check. The limit is 100 checks, and the real CA comes last.
     for (namesakes, error) in [(99, None), (100, Some(VerifyError::Limit("signature check attempts")))] {
         let roots = Roots::from_pem((namesake.cert_pem().repeat(namesakes) + ca.cert_pem()).as_bytes()).unwrap();
         assert_eq!(roots.verify(&leaf, Purpose::Client, crate::now()).err(), error);
@@ -102,6 +103,7 @@ fn the_search_for_an_issuer_is_bounded() {
 #[test]
 fn a_path_is_valid_between_its_own_dates() {
     let ca = Ca::generate("ca").unwrap();
+    // The bundle also has a damaged block, a key and CRLF line endings, none of which may matter.
     let bundle = format!("-----BEGIN CERTIFICATE-----\ndamaged\n{}{}", ca.key_pem(), ca.cert_pem());
     let roots = Roots::from_pem(bundle.replace('\n', "\r\n").as_bytes()).unwrap();
     let leaf = ca.issue(request()).unwrap().cert_pem;
@@ -144,6 +146,9 @@ fn only_owners_outlast_the_signer_until_it_is_renewed() {
     let renewed = Ca::from_pem(&expired, signer.key_pem()).unwrap().renewed(now() + 3600).unwrap();
     assert!(is_renewal(&expired, &renewed) && !is_renewal(&renewed, &expired) && !is_renewal(&accepted, &renewed));
     let roots = |pem: &str| Roots::from_pem(pem.as_bytes()).unwrap();
+    // Each row has the signer's certificate as the server knows it, the CA that issues the client's certificate, the
+    // client's group, the lifetime of its certificate in days, and whether the client is accepted. The server also
+    // trusts the expired certificate of `other`, which gets no exception.
     for (current, ca, group, valid_for_days, is_good) in [
         (&expired, &signer, "owners", 1, true),
         (&expired, &signer, "owners", 0, false),
@@ -151,8 +156,8 @@ fn only_owners_outlast_the_signer_until_it_is_renewed() {
         (&expired, &other, "owners", 1, false),
         (&renewed, &signer, "readers", 1, true),
     ] {
-        let verifier =
-            roots(&format!("{current}{accepted}")).client_verifier_with_recovery(true, &roots(current), "owners");
+        let (trusted, is_mandatory) = (roots(&format!("{current}{accepted}")), true);
+        let verifier = trusted.client_verifier_with_recovery(is_mandatory, &roots(current), "owners");
         let request = IssueRequest { organizations: vec![group.to_owned()], valid_for_days, ..IssueRequest::default() };
         let leaf = certificates_from_pem(&ca.issue(request).unwrap().cert_pem).unwrap().remove(0);
         let verdict = verifier.verify_client_cert(&leaf.into(), &[], rustls_pki_types::UnixTime::now());

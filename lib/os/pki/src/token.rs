@@ -3,10 +3,11 @@
 use rand::Rng as _;
 
 const CHARACTERS: &[u8] = b"abcdefghijklmnopqrstuvwxyz0123456789";
+/// The number of letters at the start of [`CHARACTERS`].
 const LETTERS: usize = 26;
 
-/// Generates a token like `abcdef.0123456789abcdef`: a public ID and an 82-bit secret. It starts with a letter, so that
-/// YAML never parses it as a number.
+/// Generates a token like `abcdef.0123456789abcdef`: a public ID and an 82-bit secret. The token starts with a letter,
+/// so that YAML never parses it as a number.
 #[must_use]
 pub fn bootstrap_token() -> String {
     let mut random = rand::rng();

@@ -30,7 +30,7 @@ impl Roots {
     }
 
     /// Like [`Self::client_verifier`], but clients in the organization `owners` are still accepted after the CA
-    /// `signer` has expired, because they need access to replace it. Their own certificates must not have expired.
+    /// `signer` has expired, because they need access to replace that CA. Their own certificates must not have expired.
     #[must_use]
     pub fn client_verifier_with_recovery(
         &self,
@@ -44,7 +44,8 @@ impl Roots {
 }
 
 /// Builds a verifier that asks for a certificate from the `wanted` roots, but accepts any certificate whose key the
-/// client holds, like Go's `RequestClientCert`. The caller must check it with [`Roots::verify`] before trusting it.
+/// client holds, like Go's `RequestClientCert`. The caller must check the certificate with [`Roots::verify`] before
+/// trusting it.
 pub fn possession_verifier<'a>(wanted: impl IntoIterator<Item = &'a Roots>) -> Arc<dyn ClientCertVerifier> {
     Arc::new(ClientVerifier { roots: None, is_mandatory: false, recovery: None, hints: hints(wanted) })
 }
@@ -87,6 +88,7 @@ impl ClientCertVerifier for ClientVerifier {
         let presented = [std::slice::from_ref(leaf), others].concat();
         let verify = |roots: &Roots| roots.verify(&presented, Purpose::Client, now.as_secs().cast_signed());
         let Err(error) = verify(roots) else { return Ok(ClientCertVerified::assertion()) };
+        // Accept a member of the recovery group if only the CA has expired, so that the CA can still be replaced.
         if matches!(error, VerifyError::Expired { .. })
             && let Some((signer, owners)) = &self.recovery
             && crate::peer_identity(leaf).is_ok_and(|peer| peer.organizations.iter().any(|group| group == owners))

@@ -1,5 +1,5 @@
 //! Connects this crate's certificate verifier and key loading to rustls. The defaults of rustls reject many
-//! certificates that Go accepts, and that users therefore bring along.
+//! certificates that Go accepts, and that Kubernetes users therefore already have.
 
 mod clients;
 mod pinned;
@@ -19,10 +19,10 @@ pub use unverified::unverified_client;
 
 use crate::{CertInfo, Error, VerifyError, pem_text};
 
-/// Pairs a PEM chain, leaf first, with its PEM key, as Go's `tls.X509KeyPair`. Both may be the same text.
+/// Pairs a PEM chain, leaf first, with its PEM key, like Go's `tls.X509KeyPair`. Both may be the same text.
 ///
 /// # Errors
-/// Either is missing or malformed, the key is of an unsupported type, or they do not match.
+/// The chain or the key is missing or malformed, the key is of an unsupported type, or they do not match.
 pub fn certified_key(chain: &[u8], key: &[u8]) -> Result<CertifiedKey, Error> {
     let chain: Vec<CertificateDer<'static>> = pem_text::sections(chain).collect();
     let leaf = CertInfo::from_der(chain.first().ok_or_else(Error::no_certificate)?)?;
@@ -47,7 +47,7 @@ impl VerifyError {
         if let Some(Other(inner) | InvalidCertificate(CertificateError::Other(inner))) = error.downcast_ref() {
             return inner.0.downcast_ref();
         }
-        // `io::Error::source` skips the error that it wraps, so that one has to be taken out with `get_ref`.
+        // `io::Error::source` skips the error that it wraps, so the wrapped error has to be taken out with `get_ref`.
         match error.downcast_ref::<std::io::Error>() {
             Some(error) => Self::find_in(error.get_ref()?),
             None => Self::find_in(error.source()?),

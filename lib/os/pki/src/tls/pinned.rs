@@ -10,13 +10,13 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use super::possession;
 use crate::verify::signature::ALGORITHMS;
 
-/// Shortens a certificate's fingerprint to 128 bits, which a person can copy from a screen.
+/// Shortens a certificate's fingerprint to 32 hex digits (128 bits), which a person can copy from a screen.
 #[must_use]
 pub fn pin(der: &[u8]) -> String {
     crate::fingerprint(der)[..32].to_owned()
 }
 
-/// Builds a client that accepts only the certificate with this [`pin`], and presents none.
+/// Builds a client that accepts only the certificate with this [`pin`], and presents no client certificate.
 pub fn pinned_client(pin: &str) -> ClientConfig {
     let expected = pin.to_ascii_lowercase();
     pinned_client_with(move |certificate| {

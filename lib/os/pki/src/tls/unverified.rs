@@ -7,14 +7,14 @@ use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
-/// Builds a client that accepts any server certificate and presents none. The connection is open to interception, so
-/// send no secrets and don't trust responses.
+/// Builds a client that accepts any server certificate and presents no client certificate. The connection is open to
+/// interception, so send no secrets and don't trust responses.
 pub fn unverified_client() -> ClientConfig {
     ClientConfig::builder().dangerous().with_custom_certificate_verifier(Arc::new(NoVerifier)).with_no_client_auth()
 }
 
-/// Also skips handshake signatures: an interceptor could sign with its own certificate anyway, and a pod's certificate
-/// may have a format too old for the library.
+/// Accepts any certificate, and also any handshake signature: an interceptor could sign with its own certificate
+/// anyway, and a pod's certificate may have a format too old for rustls.
 #[derive(Debug)]
 struct NoVerifier;
 

@@ -20,7 +20,7 @@ const POLICY_CONSTRAINTS: u8 = 36;
 const EXTENDED_KEY_USAGE: u8 = 37;
 const INHIBIT_ANY_POLICY: u8 = 54;
 
-/// Encoded OIDs of extended key usages.
+/// The DER-encoded OIDs of extended key usages: 2.5.29.37.0, 1.3.6.1.5.5.7.3.1 and 1.3.6.1.5.5.7.3.2.
 const ANY_USAGE: &[u8] = &[0x55, 29, 37, 0];
 const SERVER_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 1];
 const CLIENT_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 2];
@@ -75,7 +75,7 @@ impl<'a> Certificate<'a> {
     }
 
     /// Returns true if the certificate may sign others. Versions before 3 have no extensions that could say so, and are
-    /// given the benefit of the doubt; the path search accepts them only as roots.
+    /// allowed to sign. The path search accepts such certificates only as roots.
     pub fn can_sign(&self) -> bool {
         (self.extensions.is_ca || self.x509.version != X509Version::V3) && !self.extensions.forbids_signing
     }
@@ -88,7 +88,7 @@ impl<'a> Certificate<'a> {
         signature::check(parent.x509.public_key(), signature_algorithm, tbs_certificate.as_ref(), signature_value)
     }
 
-    /// Checks what holds for every certificate of a path, the root included.
+    /// Checks the validity period and the critical extensions. Every certificate of a path must pass, even the root.
     pub(super) fn check_usable(&self, now: i64) -> Result<(), VerifyError> {
         let from = self.x509.validity().not_before.timestamp();
         let until = self.not_after();
@@ -117,7 +117,8 @@ impl<'a> Certificate<'a> {
 }
 
 /// Encodes a certificate again from its signed part and its signature. The parser tolerates variations in the bytes
-/// around these two, which anybody can change. Comparing with this encoding gives each certificate only one valid form.
+/// around these two parts, and anybody can change those bytes without breaking the signature. Comparing with this
+/// encoding gives each certificate only one valid form.
 fn canonical(x509: &X509Certificate<'_>) -> Option<Vec<u8>> {
     let signed = x509.tbs_certificate.as_ref();
     let algorithm = der::sequence(signed)?.into_iter().find(|field| field.tag == der::SEQUENCE)?;
@@ -128,6 +129,7 @@ fn canonical(x509: &X509Certificate<'_>) -> Option<Vec<u8>> {
 impl<'a> Extensions<'a> {
     /// Records an extension. Returns whether it was understood, or `None` if it is malformed.
     fn read(&mut self, extension: &X509Extension<'a>) -> Option<bool> {
+        // 0x55, 29 is the encoding of the OID prefix 2.5.29.
         let &[0x55, 29, number] = extension.oid.as_bytes() else { return Some(false) };
         match (number, extension.parsed_extension()) {
             (_, ParsedExtension::KeyUsage(usage)) => self.forbids_signing = usage.flags != 0 && !usage.key_cert_sign(),
@@ -138,8 +140,10 @@ impl<'a> Extensions<'a> {
             (_, ParsedExtension::PolicyConstraints(policy)) => {
                 self.requires_policy = policy.require_explicit_policy.is_some();
             }
+            // These extensions get here only if the parser could not read them.
             (KEY_USAGE | BASIC_CONSTRAINTS | POLICY_CONSTRAINTS, _) => return None,
-            // The parser's lists can end silently at an entry that it does not understand, so these are read here.
+            // The parser's lists can end silently at an entry that it does not understand, so the next three extensions
+            // are parsed here.
             (EXTENDED_KEY_USAGE, _) => {
                 let oid = |usage: der::Element<'a>| (usage.tag == der::OID).then_some(usage.content);
                 self.usages = der::sequence(extension.value)?.into_iter().map(oid).collect::<Option<_>>()?;
@@ -152,7 +156,7 @@ impl<'a> Extensions<'a> {
                 self.name_constraints = NameConstraints::parse(extension.value)?;
                 return Some(self.name_constraints.are_understood());
             }
-            // Revocation is not checked, and policies decide nothing unless one is required.
+            // Revocation is not checked, and policies have no effect unless a CA requires an explicit policy.
             (CRL_DISTRIBUTION_POINTS | POLICIES | POLICY_MAPPINGS | INHIBIT_ANY_POLICY, _) => {}
             _ => return Some(false),
         }

@@ -1,12 +1,12 @@
 //! Builds a certification path from a leaf certificate to a trusted root.
 //!
-//! The search is depth first. The peer chooses the intermediate certificates, so the work that they can cause is
-//! bounded.
+//! The search is depth first. The peer chooses the intermediate certificates, so the search limits the work that
+//! those certificates can cause.
 
 use super::{Certificate, Purpose, Root, VerifyError};
 use crate::name;
 
-/// Go's limits, which here hold for the whole search.
+/// The same limits as in Go. Here, both apply to the search as a whole.
 const MAX_SIGNATURE_CHECKS: usize = 100;
 const MAX_NAME_COMPARISONS: usize = 250_000;
 /// Bounds the recursion. Real paths have up to five certificates.
@@ -30,6 +30,7 @@ pub(super) fn build(
     now: i64,
 ) -> Result<i64, VerifyError> {
     let mut search = Search { roots, intermediates, purpose, now, signature_checks: 0, name_comparisons: 0 };
+    // A leaf that is itself a trusted root needs no issuer.
     if roots.iter().any(|root| *root.der == *leaf.der) {
         search.check_complete_path(&[leaf])
     } else {
@@ -78,11 +79,13 @@ impl Search<'_> {
         is_root: bool,
     ) -> Result<i64, VerifyError> {
         let ignores_expiry = is_root && self.roots.iter().any(|root| !root.expires && *root.der == *parent.der);
+        // To ignore the expiry, check the root at the last second of its validity.
         parent.check_usable(if ignores_expiry { self.now.min(parent.not_after() - 1) } else { self.now })?;
-        // Otherwise every user with a certificate of version 1 could issue others.
+        // An intermediate must be marked as a CA. Otherwise, any user with a version 1 certificate could issue others.
         if !is_root && !parent.extensions.is_ca {
             return Err(VerifyError::NotAuthorizedToSign);
         }
+        // The path length counts the intermediates below `parent`, without the leaf.
         if parent.extensions.max_path_length.is_some_and(|max| path.len() - 1 > max as usize) {
             return Err(VerifyError::PathLength);
         }
@@ -103,6 +106,7 @@ impl Search<'_> {
                 constraints.check(*name)?;
             }
         }
+        // Explicit policies are not supported. As in Go, the root's own policy constraints are ignored.
         if path.iter().rev().skip(1).any(|certificate| certificate.extensions.requires_policy) {
             return Err(VerifyError::Policies);
         }

@@ -25,7 +25,8 @@ impl<'a> Name<'a> {
         der::sequence(value)?.iter().map(|name| Self::parse(name, [4, 16])).collect()
     }
 
-    /// Parses a GeneralName by its context-specific tag. `address_lengths` has the valid lengths for IPv4 and IPv6.
+    /// Parses a GeneralName by its context-specific tag. `address_lengths` has the valid lengths in bytes for IPv4 and
+    /// IPv6, which are doubled in a constraint because of the mask.
     fn parse(element: &Element<'a>, address_lengths: [usize; 2]) -> Option<Self> {
         let text = str::from_utf8(element.content).ok().filter(|text| text.is_ascii());
         match element.tag {
@@ -37,7 +38,7 @@ impl<'a> Name<'a> {
         }
     }
 
-    /// Returns `None` if the name has no form that can be compared.
+    /// Returns whether this name lies within `subtree`, or `None` if the two are too malformed to be compared.
     fn is_within(self, subtree: Name<'_>) -> Option<bool> {
         match (self, subtree) {
             (Self::Dns(name), Name::Dns(domain)) => is_in_domain(name, domain),
@@ -50,7 +51,7 @@ impl<'a> Name<'a> {
                 }
             }
             (Self::Ip(address), Name::Ip(range)) => {
-                // A mapped address is good for its IPv4 host, so it must meet that host's constraints.
+                // An IPv4-mapped IPv6 address is accepted for the IPv4 host, so it must meet the IPv4 constraints.
                 let address = address.strip_prefix(b"\0\0\0\0\0\0\0\0\0\0\xff\xff").unwrap_or(address);
                 let (network, mask) = range.split_at(range.len() / 2);
                 let agrees = |at: usize| (address[at] ^ network[at]) & mask[at] == 0;
@@ -90,6 +91,7 @@ impl<'a> NameConstraints<'a> {
     pub fn parse(value: &'a [u8]) -> Option<Self> {
         let mut constraints = Self::default();
         for subtrees in der::sequence(value)? {
+            // The context-specific tags [0] and [1] are permittedSubtrees and excludedSubtrees.
             let list = match subtrees.tag {
                 0xa0 => &mut constraints.permitted,
                 0xa1 => &mut constraints.excluded,
@@ -110,7 +112,7 @@ impl<'a> NameConstraints<'a> {
         !self.permitted.contains(&Name::Other) && !self.excluded.contains(&Name::Other)
     }
 
-    /// Compares a name with the constraints of its type. One that cannot be compared is refused.
+    /// Compares a name with the constraints of its type. A name that cannot be compared is rejected.
     pub fn check(&self, name: Name<'a>) -> Result<(), VerifyError> {
         let applies = |subtree: &Name<'a>| name != Name::Other && discriminant(subtree) == discriminant(&name);
         let mut excluded = self.excluded.iter().copied().filter(applies);
@@ -140,7 +142,7 @@ fn is_in_domain(name: &str, constraint: &str) -> Option<bool> {
     Some(end.eq_ignore_ascii_case(domain) && (front.ends_with('.') || (front.is_empty() && domain == constraint)))
 }
 
-/// Returns the host of a URI, unless it is an address or has escapes.
+/// Returns the host of a URI, or `None` if the host is an IP address or has percent escapes.
 fn host_of(uri: &str) -> Option<&str> {
     let authority = uri.split_once(':')?.1.strip_prefix("//")?.split(['/', '?', '#']).next()?;
     let host = authority.rsplit('@').next()?.split(':').next()?;
@@ -154,7 +156,9 @@ mod tests {
 
     #[test]
     fn a_name_passes_a_permitted_or_an_excluded_subtree() {
+        // 10.0.0.0/8, as an address followed by its mask.
         let network = Ip(&[10, 0, 0, 0, 255, 0, 0, 0]);
+        // `passes` says whether the name is accepted if the subtree is permitted, and if the subtree is excluded.
         for (name, subtree, passes) in [
             (Dns("A.example"), Dns("a.example"), [true, false]),
             (Dns("b.a.example"), Dns(".a.example"), [true, false]),

@@ -1,4 +1,5 @@
-//! The reasons why a certificate is rejected. The messages are Go's where Go has one, because users search for them.
+//! The reasons why a certificate is rejected. Where Go has the same error, the message is Go's, because users search
+//! for these messages.
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum VerifyError {
@@ -14,7 +15,7 @@ pub enum VerifyError {
     Hostname(String),
     #[error("x509: certificate signed by unknown authority")]
     UnknownAuthority,
-    /// A certificate has the issuer's name, but is not the issuer or may not be one.
+    /// A certificate has the issuer's name, but has not signed the certificate or is not allowed to sign.
     #[error(
         "x509: certificate signed by unknown authority (possibly because of \"{reason}\" while trying to verify \
          candidate authority certificate {name:?})"

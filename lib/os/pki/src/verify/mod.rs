@@ -27,7 +27,7 @@ pub enum Purpose<'a> {
     Server(&'a ServerName<'a>),
 }
 
-/// Trusted certificates, which clones share. The default trusts nobody.
+/// A set of trusted certificates, which is cheap to clone. The default is empty and trusts nobody.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Roots(Arc<[Root]>);
 
@@ -40,10 +40,10 @@ struct Root {
 }
 
 impl Roots {
-    /// Reads a bundle. As Go's `AppendCertsFromPEM`, it skips whatever is not a well-formed certificate.
+    /// Reads a bundle. Like Go's `AppendCertsFromPEM`, it skips whatever is not a well-formed certificate.
     ///
     /// # Errors
-    /// No certificate is left.
+    /// The bundle contains no well-formed certificate.
     pub fn from_pem(bundle: &[u8]) -> Result<Self, Error> {
         let root = |der: CertificateDer<'static>| {
             let subject = Certificate::parse(&der).ok()?.subject().to_vec();
@@ -60,8 +60,8 @@ impl Roots {
         Self(self.0.iter().map(|root| Root { expires: false, ..root.clone() }).collect())
     }
 
-    /// Verifies a peer's certificates, its own first and the others in any order, and returns the time at which the
-    /// path to the root expires. Times are seconds since 1970. The caller must know that the peer holds the key.
+    /// Verifies a peer's certificates, with the leaf first and the others in any order, and returns the time at which
+    /// the path to the root expires. Times are seconds since 1970. The caller must check that the peer holds the key.
     ///
     /// # Errors
     /// No path to a root is valid for the purpose.

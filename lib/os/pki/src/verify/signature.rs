@@ -33,7 +33,8 @@ pub fn check(
     if signature.unused_bits != 0 {
         return Err(VerifyError::Signature);
     }
-    // Tools encode the parameters in several ways. Only PSS has any that matter, and its three hashes are all tried.
+    // Match the algorithm by its OID only, because tools encode its parameters in several ways. The parameters matter
+    // only for RSA-PSS, where they select the hash, so all three PSS hashes are tried.
     let oid = der::element(der::OID, &[algorithm.algorithm.as_bytes()]);
     let named = ALGORITHMS.all.iter().copied().filter(|known| known.signature_alg_id().starts_with(&oid));
     check_with(key, named, message, &signature.data)
