@@ -23,6 +23,7 @@ use crate::response::{error_field, parse_page};
 const MAX_RESPONSE_BYTES: usize = 2 << 20;
 /// The timeout for the start of a response, and for each chunk of its body.
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// The timeout for a whole upload from a stream.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(3600);
 /// An upload that is slower than this counts as stuck.
 const MIN_BYTES_PER_SECOND: u64 = 64 << 10;
@@ -86,7 +87,8 @@ impl Client {
         }
     }
 
-    /// Uploads an object. Never reuse a name: rclone deletes the old object if the new upload is interrupted.
+    /// Uploads an object. Never reuse a name: rclone's S3 server deletes the old object if the new upload is
+    /// interrupted.
     ///
     /// # Errors
     /// The server is unreachable or returns an error. The object may have been stored nevertheless.
@@ -101,7 +103,7 @@ impl Client {
     /// nothing.
     ///
     /// # Errors
-    /// Those of [`Self::put`] and of `body`.
+    /// Fails like [`Self::put`], and if `body` yields an error.
     pub async fn put_stream(&self, name: &str, bytes: u64, body: Body) -> Result<(), Error> {
         self.upload(Operation::Put { name, md5: None }, bytes, body, STREAM_TIMEOUT).await
     }
@@ -178,7 +180,7 @@ impl Client {
         }
         let body = collect(&method, response.into_body(), MAX_RESPONSE_BYTES).await?;
         let body = redact_signature(&String::from_utf8_lossy(&body), &uri);
-        // Only these two fields are kept, because the others may repeat the access key.
+        // Only these two fields are kept, because other fields may contain the access key.
         let code = error_field(&body, "Code").to_owned();
         let message = error_field(&body, "Message").to_owned();
         Err(Error::Status { method, status, code, message })
@@ -220,6 +222,7 @@ mod tests {
         let server = async {
             let mut stream = BufReader::new(listener.accept().await.unwrap().0);
             let mut head = String::new();
+            // Read up to the empty line that ends the request's headers.
             while stream.read_line(&mut head).await.unwrap() > "\r\n".len() {}
             let url = head.split(' ').nth(1).unwrap();
             stream.write_all(response.replace("URL", url).as_bytes()).await.unwrap();
@@ -232,6 +235,7 @@ mod tests {
 
     #[tokio::test]
     async fn no_error_reveals_the_signature() {
+        // Each row has the server's raw response, and a text that the error must contain.
         for (response, expected) in [
             ("HTTP/1.1 403 No\r\n\r\n<Error><Code>Denied</Code><Message>not URL</Message></Error>", "Denied: not /"),
             ("HTTP/1.1 502 No\r\n\r\n<html>URL</html>", "502"),

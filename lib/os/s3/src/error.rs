@@ -1,4 +1,4 @@
-//! The errors of S3 calls. None of them contains the request's URL, because that includes its signature.
+//! The errors of S3 calls. None of them contains the request's URL, because the URL includes the signature.
 
 use daemon::web;
 use http::{Method, StatusCode};
@@ -17,7 +17,8 @@ pub enum Error {
     Body(hyper::Error),
     #[error("{0} timed out")]
     Timeout(Method),
-    /// The server responded with an error. `code` and `message` are from the body, and empty if it has none.
+    /// The server responded with an error. `code` and `message` are from the body, and are empty if the body lacks
+    /// them.
     #[error("the server answered {method} with {status} {}", reason(.code, .message))]
     Status { method: Method, status: StatusCode, code: String, message: String },
     #[error("the answer is larger than {0} bytes")]
@@ -42,6 +43,7 @@ impl Error {
         match self {
             Error::Connection(web::Error::Exchange(_)) | Error::Body(_) | Error::Timeout(_) => true,
             Error::Status { status, code, .. } => {
+                // Timeouts, throttling, server errors other than 501 (Not Implemented), and uploads damaged in transit.
                 matches!(status.as_u16(), 408 | 429 | 500 | 502..=504)
                     || ["BadDigest", "IncompleteBody", "RequestTimeout"].contains(&code.as_str())
             }

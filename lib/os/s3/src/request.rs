@@ -1,7 +1,7 @@
 //! Builds the requests to S3, and signs them with rusty-s3.
 //!
 //! The signature is part of the URL's query (a "presigned URL"). Whoever knows such a URL can repeat the request until
-//! it expires, so it must never be logged or put into an error.
+//! the signature expires, so the URL must never be logged or put into an error.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use rusty_s3::{BucketError, Credentials, S3Action as _, UrlStyle};
 use storage_api::Bucket;
 
 /// How long a signature is valid. Servers check it only when a request begins, and each attempt is signed anew, so this
-/// only has to cover the difference between the clocks. S3 allows the same for signatures in headers.
+/// only has to cover the difference between the clocks. S3 allows the same clock skew for signatures in headers.
 const SIGNATURE_LIFETIME: Duration = Duration::from_secs(15 * 60);
 
 /// The content of an object with its MD5 digest, by which the server detects a damaged upload.

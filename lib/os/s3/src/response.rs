@@ -20,7 +20,7 @@ pub(crate) struct Object {
 
 /// Parses a page of a listing. Returns `None` unless `xml` is a complete page whose entries could all be read.
 ///
-/// Callers decide what to delete from the listing, so a page must never come out shorter than it is.
+/// Callers use the listing to decide what to delete, so entries must never be dropped silently.
 pub(crate) fn parse_page(xml: &str) -> Option<Page> {
     // The parser knows only Amazon's XML namespace, but some servers declare another one or none. So the root
     // element's start tag is replaced.
@@ -63,6 +63,8 @@ mod tests {
     fn only_a_whole_page_is_read() {
         let entries = "<KeyCount>2</KeyCount><Contents><Key>a/x</Key><Size>3</Size></Contents>\n\
                        <Contents><Size>0</Size><Key>a/y</Key></Contents>";
+        // Each row has the end of the XML. `None` means an invalid page, and `Some` holds the page's continuation
+        // token.
         for (end, expected) in [
             ("</ListBucketResult>", Some(None)),
             ("<NextContinuationToken></NextContinuationToken></ListBucketResult>", Some(None)),
