@@ -1,4 +1,5 @@
-//! The blocks of the database, and their retention. A block is a sequence of frames, stored in one file.
+//! The blocks of the database, and their retention. A block is a file with a sequence of frames, and a frame is a
+//! checksummed record with about a minute of samples.
 //!
 //! New frames are appended to the open block. Frames that cannot be written, because the disk fails or there is none,
 //! stay in memory up to a limit.
@@ -21,7 +22,7 @@ use crate::section::Summary;
 
 /// The retention of frames that are only in memory.
 const MEMORY: Retention = Retention { seconds: 3600, bytes: 2 << 20 };
-/// The bounds on the time that a block covers. Every block repeats the labels of its series, so short ones waste space.
+/// The bounds on a block's duration. Every block repeats the labels of its series, so short blocks waste space.
 const MIN_BLOCK_DURATION: i64 = 5 * MINUTE;
 const MAX_BLOCK_DURATION: i64 = 60 * MINUTE;
 /// The file extension. It must change whenever the format does.
@@ -56,6 +57,7 @@ impl Block {
         self.unwritten.iter().map(|frame| frame.bytes.len() as u64).sum()
     }
 
+    /// Returns the space that the block takes. A file occupies whole file system blocks of 4 KiB.
     fn bytes(&self) -> u64 {
         self.written.next_multiple_of(4096) + self.unwritten_bytes()
     }
@@ -135,7 +137,7 @@ impl Unsynced {
     }
 }
 
-/// All blocks: the closed ones, and the open one that receives new frames.
+/// All blocks: the closed blocks, and the open block that receives new frames.
 pub struct Blocks {
     pub directory: Option<PathBuf>,
     pub disk_errors: u64,
@@ -189,6 +191,7 @@ impl Blocks {
             }
             Err(error) => {
                 self.report(&with_path(&path)(error));
+                // Keep an unreadable file as an empty block, so that the retention deletes it later.
                 block = Block::new(number);
             }
         }
@@ -200,11 +203,14 @@ impl Blocks {
         i64::try_from(self.retention.seconds.saturating_mul(1000)).unwrap_or(i64::MAX)
     }
 
+    /// Returns how long a block stays open. Whole blocks are deleted, so a block covers about a quarter of the
+    /// retention at most.
     fn block_duration(&self) -> i64 {
         (self.retention_millis() / 4).clamp(MIN_BLOCK_DURATION, MAX_BLOCK_DURATION)
     }
 
-    /// Returns the size that blocks may have if the size limit is to hold the whole retention time, or 24 blocks.
+    /// Returns the size budget of one block: the size limit divided by the number of blocks that cover the retention
+    /// time. At most 24 blocks are counted, so that a long retention does not make the budget tiny.
     pub fn block_bytes(&self) -> u64 {
         self.retention.bytes / (self.retention_millis() / self.block_duration()).clamp(1, 24) as u64
     }
@@ -262,9 +268,11 @@ impl Blocks {
         }
     }
 
-    /// Begins a new block if the open one is old or large enough. Returns true if it did.
+    /// Begins a new block if the open block is old or large enough. Returns true if it did.
     pub fn rotate(&mut self) -> bool {
         let Block { number, summary: Summary { duration, .. }, .. } = self.open;
+        // Only closed blocks can be deleted or dropped from memory, so the open block must stay a small part of both
+        // limits.
         let is_large = self.open.bytes() > self.retention.bytes / 8 || self.open.unwritten_bytes() > MEMORY.bytes / 4;
         let min_duration = if is_large { MIN_BLOCK_DURATION } else { self.block_duration() };
         let is_due = duration >= min_duration;

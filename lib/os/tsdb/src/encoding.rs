@@ -1,11 +1,11 @@
 //! The low-level encoding: varints, and the cells that hold the values of one scrape.
 //!
-//! A row has a value for each series of a target, encoded relative to the row before. A cell is a varint whose low
-//! three bits are a tag. The tag says what the other bits are:
+//! A row is one scrape of a metrics page. It has the value of each series, encoded relative to the previous row. A cell
+//! is a varint whose low three bits are a tag. The tag says what the other bits are:
 //!
 //! - [`RUN`]: the number of consecutive series that are unchanged.
 //! - 1 to 6: the difference from the previous value, after multiplying both with one of the [`SCALES`].
-//! - [`SPECIAL`]: the series is [`ABSENT`] from the scrape, or its value follows [`VERBATIM`].
+//! - [`SPECIAL`]: 0 if the series is [`ABSENT`] from the scrape, or 1 if its value follows [`VERBATIM`].
 //!
 //! In memory, NaN represents an absent series.
 
@@ -17,7 +17,7 @@ const SPECIAL: u64 = 7;
 const ABSENT: u64 = SPECIAL;
 /// The eight bytes of the value follow.
 const VERBATIM: u64 = 1 << 3 | SPECIAL;
-/// An `f64` represents every integer up to this one exactly.
+/// An `f64` represents every integer up to this value exactly.
 const EXACT: f64 = (1_u64 << 53) as f64;
 
 /// Appends an unsigned varint, as in protobuf.
@@ -74,6 +74,7 @@ fn scaled(value: f64, scale: f64) -> i64 {
     (value * scale).round().clamp(-EXACT, EXACT) as i64
 }
 
+/// Maps 0, -1, 1, -2, ... to 0, 1, 2, 3, ..., as protobuf does, so that small negative numbers make short varints.
 fn zigzag(number: i64) -> u64 {
     (number << 1 ^ number >> 63) as u64
 }
@@ -162,6 +163,7 @@ mod tests {
 
     #[test]
     fn usual_changes_take_few_bytes() {
+        // Each row has the previous value, the new value, and the size of the encoded cell.
         for (before, now, bytes) in [
             (7.0, 8.0, 1),
             (1e9 * 4096.0, (1e9 - 100.0) * 4096.0, 2),
@@ -172,6 +174,7 @@ mod tests {
         ] {
             assert_eq!(row(&[(before, now)]).len(), bytes, "{before} to {now}");
         }
+        // A thousand unchanged series are a single run.
         assert_eq!(row(&[(1.5, 1.5); 1000]).len(), 2);
     }
 

@@ -14,6 +14,7 @@ const HEADER: usize = 8;
 pub fn encode(parts: &[&[u8]]) -> Vec<u8> {
     let length: usize = parts.iter().map(|part| part.len()).sum();
     let mut frame = Vec::with_capacity(HEADER + length);
+    // Writing the length as a `u64` leaves the upper four bytes free for the checksum.
     frame.extend((length as u64).to_le_bytes());
     for part in parts {
         frame.extend_from_slice(part);

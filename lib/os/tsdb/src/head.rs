@@ -1,4 +1,7 @@
 //! The head: the targets in memory, with the rows that they have recorded since the last frame was written.
+//!
+//! A target is a scraped metrics page, and a row is one scrape of a target. Rows are written in batches, called frames,
+//! to the open block, which is a file. Times are in milliseconds.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +16,7 @@ use crate::target::Target;
 pub const MINUTE: i64 = 60_000;
 /// How long a sample counts as the current value of its series, as in Prometheus.
 pub const LOOKBACK: i64 = 5 * MINUTE;
-/// A frame is written after this time or this many bytes. The time is how much history a power cut can lose.
+/// A frame is written after this time or this many bytes. A power cut loses at most this much history.
 const FRAME_DURATION: i64 = MINUTE;
 const FRAME_BYTES: usize = 256 << 10;
 
@@ -95,12 +98,14 @@ impl Head {
                 }
                 let stored = deflater.deflate(&target.rows);
                 Section::put(&mut payload, number, is_new.then_some(labels), target.rows.len(), &stored);
-                // The rows of the next frame will have about the same size, unless these also defined the series.
+                // The rows of the next frame will have about the same size, except that a target's first rows are
+                // larger, because they also define its series.
                 let capacity = if is_new { 0 } else { 2 * target.rows.len() };
                 target.rows.clear();
                 target.rows.shrink_to(capacity);
             }
-            // Both ends of the frame count, since the clock may have jumped within it.
+            // A target is no longer scraped if its last scrape is far from both ends of the frame. Both ends are
+            // checked, because the clock may have jumped within the frame.
             let is_far = |time: i64| (time - target.times.last).abs() > LOOKBACK;
             let is_gone =
                 target.has_ended() || (summary.duration > 0 && is_far(summary.earliest) && is_far(summary.latest));
@@ -117,6 +122,7 @@ impl Head {
         let mut payload = Vec::new();
         self.pending.put(&mut payload);
         let targets = self.targets.iter().filter(|(labels, _)| wanted(labels));
+        // A target without a number gets a temporary number that no other target has.
         for ((labels, target), unused) in targets.zip(self.numbered_targets..) {
             let new = target.number.is_none().then_some(labels);
             Section::put(&mut payload, target.number.unwrap_or(unused), new, target.rows.len(), &target.rows);
@@ -137,7 +143,8 @@ impl Head {
 /// Advances `clock` to the `time` of a scrape. Returns the new clock and the time that has elapsed.
 ///
 /// The age of data is the sum of these elapsed times, each of which is capped, so a jump of the wall clock does not
-/// expire the history. A small step back is ignored, because slow scrapes arrive slightly out of order.
+/// expire the history. A step back of up to half a minute is ignored, because slow scrapes arrive slightly out of
+/// order.
 fn advance(clock: i64, time: i64) -> (i64, i64) {
     match time - clock {
         passed @ 0.. => (time, passed.min(LOOKBACK)),

@@ -41,7 +41,8 @@ use crate::query::Scan;
 /// The database. All methods may block on the disk. Times are in Unix milliseconds.
 pub struct Db {
     state: Mutex<State>,
-    /// Lets one range query run at a time, which bounds their memory. They read blocks without holding `state`.
+    /// Lets one range query run at a time, which bounds the memory for queries. A range query reads blocks without
+    /// holding `state`.
     scanning: Mutex<()>,
 }
 
@@ -51,13 +52,14 @@ struct State {
 }
 
 impl Db {
-    /// Opens the database in a directory, with a retention. Without a directory, it keeps up to an hour in memory. It
-    /// does the same while the disk fails, and logs a warning.
+    /// Opens the database in a directory, with a retention. Without a directory, or while the disk fails, the database
+    /// keeps up to an hour in memory. A disk failure is logged as a warning.
     ///
-    /// The age of data is the time for which the database has been recording since. So neither a jump of the clock nor
+    /// Data ages only while the database is recording, so neither a jump of the clock nor
     /// a time without power causes data to expire.
     pub fn open(disk: Option<(&Path, Retention)>) -> Db {
         let blocks = Blocks::open(disk);
+        // One namespace may fill at most half of a block.
         let head = Head::new((blocks.block_bytes() / 2) as usize);
         Db { state: Mutex::new(State { head, blocks }), scanning: Mutex::new(()) }
     }

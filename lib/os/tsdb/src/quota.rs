@@ -1,13 +1,13 @@
 //! Limits what one namespace may add to a block, so that it can neither exhaust the memory nor displace the history of
-//! other namespaces. All usage is reset when a new block begins.
+//! other namespaces. A block is a file with up to an hour of history. All usage is reset when a new block begins.
 
 use std::collections::BTreeMap;
 
 use telemetry_api::exposition;
 use telemetry_api::series::Labels;
 
-/// The memory for the series of one namespace: about 30,000 with typical labels. A series that has ended still counts
-/// until its target or the block ends.
+/// The memory for the series of one namespace: enough for about 30,000 series with typical labels. A series that has
+/// ended still counts until its target or the block ends.
 pub const SERIES_BYTES: usize = 4 << 20;
 
 #[derive(Default)]
@@ -47,11 +47,12 @@ impl Limit {
 }
 
 pub struct Quota {
-    /// Series from the pages of pods.
+    /// Series from the metrics pages that a namespace's pods serve.
     own_series: Limit,
     /// Series about a namespace on the machine's own pages, such as the kubelet's. The limit is separate, so that a pod
     /// that floods its own page does not lose its CPU and memory metrics.
     other_series: Limit,
+    /// The bytes that the scrapes of a namespace's pods take in the block.
     rows: Limit,
 }
 

@@ -1,5 +1,8 @@
 //! The payload of a frame: a [`Summary`], followed by a [`Section`] for each target that has new rows.
 //!
+//! A frame is one record in a block (a file of the database). A target is a scraped metrics page, and a row is one
+//! scrape of a target.
+//!
 //! Each section is compressed separately, so that a query can skip the targets that it does not need.
 
 use std::borrow::Cow;
@@ -9,15 +12,18 @@ use telemetry_api::series::Labels;
 
 use crate::encoding::{Reader, put, put_bytes, put_signed};
 
-/// Deflate gains nothing on fewer bytes.
+/// Rows that are shorter than this many bytes are not compressed, because deflate would gain nothing.
 const WORTH_DEFLATING: usize = 200;
+
+/// Sections are raw deflate streams. The frame's checksum makes zlib's header and checksum unnecessary.
+const HAS_ZLIB_HEADER: bool = false;
 
 /// The time range and the number of samples of a frame or a block. Times are in Unix milliseconds.
 #[derive(Debug, Clone, Copy)]
 pub struct Summary {
     pub earliest: i64,
     pub latest: i64,
-    /// The milliseconds of recording that it covers. Jumps of the clock are not counted.
+    /// The milliseconds of recording that the frame or block covers. Jumps of the clock are not counted.
     pub duration: i64,
     pub samples: u64,
 }
@@ -55,7 +61,7 @@ pub struct Section<'a> {
     pub target: u64,
     /// The labels of the target. Only its first section in a block has them.
     pub labels: Option<Labels>,
-    /// The uncompressed length of the rows. They are compressed if `stored` is shorter.
+    /// The uncompressed length of the rows. If `stored` is shorter than this, it is compressed.
     length: usize,
     stored: &'a [u8],
 }
@@ -70,7 +76,7 @@ impl Deflater {
         if rows.len() < WORTH_DEFLATING {
             return rows.into();
         }
-        let compress = self.0.get_or_insert_with(|| Compress::new(Compression::default(), false));
+        let compress = self.0.get_or_insert_with(|| Compress::new(Compression::default(), HAS_ZLIB_HEADER));
         let mut out = Vec::with_capacity(rows.len());
         let is_whole = matches!(compress.compress_vec(rows, &mut out, FlushCompress::Finish), Ok(Status::StreamEnd));
         compress.reset();
@@ -117,7 +123,7 @@ impl<'a> Section<'a> {
             return Some(self.stored.into());
         }
         let mut rows = Vec::with_capacity(self.length);
-        Decompress::new(false).decompress_vec(self.stored, &mut rows, FlushDecompress::Finish).ok()?;
+        Decompress::new(HAS_ZLIB_HEADER).decompress_vec(self.stored, &mut rows, FlushDecompress::Finish).ok()?;
         (rows.len() == self.length).then_some(rows.into())
     }
 }

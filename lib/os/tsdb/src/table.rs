@@ -1,4 +1,4 @@
-//! The table that assigns an index to each series of one target.
+//! The table that assigns an index to each series of one target, which is a scraped metrics page.
 //!
 //! A series consists of two interned strings, called symbols: its name, and its labels as the page wrote them.
 //! Interning saves memory because the dozens of series of a container all have the same labels.
@@ -12,6 +12,7 @@ use telemetry_api::exposition;
 #[derive(Default)]
 pub struct Symbols {
     text: String,
+    /// The offset in `text` at which each string ends.
     ends: Vec<u32>,
 }
 
@@ -42,6 +43,7 @@ pub struct Key {
 pub struct Table {
     pub symbols: Symbols,
     pub keys: Vec<Key>,
+    /// The hash tables store only indexes into `symbols` and `keys`, so that no text or key is stored twice.
     symbol_index: HashTable<u32>,
     key_index: HashTable<u32>,
     hasher: RandomState,

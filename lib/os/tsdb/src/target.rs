@@ -1,7 +1,8 @@
 //! One scrape target in memory: its series with their last two values, and its rows that are not in a frame yet.
 //!
 //! A row encodes one scrape. It holds the time since the previous row, the symbols and series that are new, and the
-//! values as cells. The first row of a target in a block defines everything anew, so each block can be read by itself.
+//! encoded values. A symbol is an interned name or label text. Rows are written in batches, called frames, to files,
+//! called blocks. The first row of a target in a block defines everything anew, so each block can be read by itself.
 
 use telemetry_api::exposition::Sample;
 use telemetry_api::series::Labels;
@@ -37,7 +38,8 @@ pub struct Target {
     pub bytes: usize,
     /// How many symbols and series its rows in the open block have defined. `None` before its first row there.
     defined: Option<(u32, usize)>,
-    /// True once a row has been dropped. Each row depends on the one before, so no more can be added to this block.
+    /// True once a row has been dropped. Each row depends on the previous row, so no more rows can be added to this
+    /// block.
     is_over_quota: bool,
 }
 
@@ -101,7 +103,7 @@ impl Target {
             put_bytes(out, table.symbols.get(symbol).as_bytes());
         }
         put(out, (table.keys.len() - known_series) as u64);
-        // Keys are written as differences. Those repeat within a page, and so compress well.
+        // Keys are written as differences. The differences repeat within a page, so they compress well.
         let mut previous = Key::default();
         for key in &table.keys[known_series..] {
             put_signed(out, i64::from(key.name) - i64::from(previous.name));

@@ -8,6 +8,7 @@ use telemetry_api::series::Function;
 
 use super::*;
 
+/// An arbitrary time in January 2027, in Unix milliseconds.
 const START: i64 = 1_800_000_000_000;
 const MINUTE: i64 = 60_000;
 const HOUR: i64 = 60 * MINUTE;
@@ -29,7 +30,8 @@ fn scrape(db: &Db, target: &Labels, time: i64, page: &str) {
     db.append(target, time, &exposition::samples(page).collect::<Result<Vec<_>, _>>().unwrap());
 }
 
-/// Scrapes the node from `start` on. Its series `clock` has the time as its value, and `noise` series never compress.
+/// Scrapes the node twice a minute from `start` on. The series `clock` has the time as its value. `noise` is the number
+/// of additional series, whose values do not compress.
 fn record(db: &Db, start: i64, duration: i64, noise: usize) {
     let names: Vec<_> = (0..noise).map(|number| format!("noise{{n=\"{number}\"}}")).collect();
     for time in (start..start + duration).step_by(INTERVAL as usize) {
@@ -57,6 +59,7 @@ fn values(db: &Db, query: &Query, now: i64) -> Vec<Vec<f64>> {
 fn minutes_kept(db: &Db, start: i64, duration: i64) -> i64 {
     let series = db.query(&over("clock", start, start + duration - 1, INTERVAL), start).unwrap();
     let points = series.iter().flat_map(|series| &series.points);
+    // Count only real samples, not values that are carried forward. There are two samples a minute.
     points.filter(|(time, value)| *time as f64 == *value).count() as i64 / 2
 }
 
@@ -88,6 +91,7 @@ fn latest_points_are_selected_summed_and_go_stale() {
     scrape(&db, &pod("a", "1"), now, "n{c=\"y\"} 20\nn{c=\"new\"} 4\nn{c=\"x\"} 20\nn{c=\"nan\"} NaN\nn +Inf");
     scrape(&db, &pod("b", "2"), now, "n{namespace=\"a\"} 7");
     let in_a = Query { labels: [("namespace".into(), vec!["a".into()])].into(), ..named("n") };
+    // The series `new`, `x` and `y` remain. Pod 2 cannot claim the namespace `a` with a label on its page.
     assert_eq!(values(&db, &in_a, now), [[4.0], [20.0], [20.0]]);
     let rate = Query { function: Function::Rate, ..in_a.clone() };
     assert_eq!(values(&db, &rate, now), [[1.0], [2.0]], "the second counter was reset");
@@ -102,6 +106,7 @@ fn latest_points_are_selected_summed_and_go_stale() {
 #[test]
 fn ranges_follow_series_that_come_and_go() {
     let (_directory, db) = on_disk();
+    // The first two pages have the same series with its labels in different orders. The empty page ends all series.
     let pages = ["n{a=\"1\",b=\"2\"} 1", "n{c=\"3\"} 10\nn{b=\"2\",a=\"1\"} 2", "", "n{c=\"3\"} 30", "m 1"];
     for (minute, page) in (0..).zip(pages) {
         scrape(&db, &pod("a", "1"), START + minute * MINUTE, page);
@@ -155,10 +160,12 @@ fn history_and_rates_span_blocks_and_restarts() {
     let (directory, db) = on_disk();
     record(&db, START, 2 * HOUR + MINUTE, 3);
     let rate = Query { function: Function::Rate, ..named("clock") };
+    // The clock advances by 1000 milliseconds per second.
     assert_eq!(values(&db, &rate, START + 2 * HOUR), [[1000.0]]);
     db.close();
     let db = Db::open(Some((directory.path(), Retention::HISTORY)));
     record(&db, START + 2 * HOUR + MINUTE, 59 * MINUTE, 3);
+    // There is one file for each of the three hours, and another because a restart begins a new block.
     assert_eq!((minutes_kept(&db, START, 3 * HOUR), files(directory.path()).len()), (180, 4));
     let range = Some(Range { start: START + HOUR, end: START + 3 * HOUR, step: HOUR });
     assert_eq!(values(&db, &Query { range, ..rate }, START), [[1000.0; 3]]);
@@ -171,6 +178,7 @@ fn a_power_cut_costs_a_minute_and_a_torn_end_is_cut_off() {
     drop(db);
     let path = files(directory.path()).remove(0);
     let whole = fs::read(&path).unwrap();
+    // Returns the minutes of history and the number of torn files, after a restart with this content in the file.
     let reopened = |content: &[u8]| {
         fs::write(&path, content).unwrap();
         let db = Db::open(Some((directory.path(), Retention::HISTORY)));
@@ -179,6 +187,7 @@ fn a_power_cut_costs_a_minute_and_a_torn_end_is_cut_off() {
     assert_eq!(reopened(&whole), (9, 0.0));
     assert_eq!(reopened(&[&whole[..], &[0; 4096]].concat()), (9, 1.0));
     assert_eq!(fs::read(&path).unwrap(), whole);
+    // Cutting the file at a byte and flipping a bit in that byte both keep exactly the frames before it.
     let mut kept = 0;
     for at in 0..whole.len() {
         let (minutes, _) = reopened(&whole[..at]);
@@ -196,6 +205,7 @@ fn the_oldest_blocks_go_by_age_and_by_size() {
     let directory = tempfile::tempdir().unwrap();
     let db = Db::open(Some((directory.path(), Retention { seconds: 4 * 3600, bytes: 1 << 20 })));
     record(&db, START, 10 * HOUR, 0);
+    // Four hours are kept, plus up to one block of an hour.
     assert!((240..=300).contains(&minutes_kept(&db, START, 10 * HOUR)));
     for hour in 10..13 {
         record(&db, START + hour * HOUR, HOUR, 1000);
@@ -210,6 +220,7 @@ fn the_oldest_blocks_go_by_age_and_by_size() {
 fn without_a_disk_an_hour_is_kept() {
     let db = Db::open(None);
     record(&db, START, 3 * HOUR, 10);
+    // An hour is kept, plus up to one block of about 15 minutes.
     assert!((60..=76).contains(&minutes_kept(&db, START, 3 * HOUR)));
 }
 
@@ -222,7 +233,7 @@ fn a_clock_that_jumps_neither_wipes_nor_blocks() {
         let last = start + 90 * MINUTE - INTERVAL;
         assert_eq!(values(&db, &named("clock"), last), [[last as f64]]);
     }
-    // The last sample before a jump stands for five minutes more, but has another time as its value.
+    // The last sample before a jump stays current for five more minutes, which `minutes_kept` does not count.
     assert_eq!(starts.map(|start| minutes_kept(&db, start, 90 * MINUTE)), [90; 5]);
 }
 
@@ -238,6 +249,7 @@ fn a_full_disk_loses_history_but_no_recent_samples() {
     assert!((20..60).contains(&kept), "{kept}");
     assert_eq!(minutes_kept(&db, START + 2 * HOUR - kept * MINUTE, HOUR), kept);
     assert!(metric(&db, "disk_errors_total") > 0.0);
+    // Each of the 240 scrapes has 3001 samples.
     let lost = metric(&db, "samples_dropped_total{reason=\"disk\"}") / 3001.0;
     assert_eq!((240 - lost as i64) / 2, kept);
     for link in &links {
@@ -262,6 +274,8 @@ fn churn_in_one_namespace_is_bounded_and_harms_no_other() {
         scrape(&db, &pod("quiet", "1"), time, &format!("q{{r=\"{round}\"}} 1"));
     }
     let now = START + 30 * MINUTE;
+    // `loud` fills two quotas with series of over 1000 bytes: one for its own page and one for the node's page. The
+    // other 120 series are the two that `quiet` gets in each round.
     assert!(metric(&db, "series") < (2 * quota::SERIES_BYTES / 1000 + 120) as f64);
     assert!(metric(&db, "samples_dropped_total{reason=\"namespace_series\"}") > 4000.0);
     assert_eq!(["steady", "m", "q", "n"].map(|name| values(&db, &named(name), now).len()), [1, 1, 1, 0]);
@@ -274,6 +288,7 @@ fn churn_in_one_namespace_is_bounded_and_harms_no_other() {
 #[test]
 fn pods_that_replace_others_get_their_quota() {
     let db = Db::open(None);
+    // Each pod has 1 MB of series, so ten pods would exceed the quota unless the pods that have ended are refunded.
     let page: String = (0..1000).map(|n| format!("n{{n=\"{n:01000}\"}} 1\n")).collect();
     for round in 0..10 {
         scrape(&db, &pod("a", &round.to_string()), START + round * MINUTE, &page);

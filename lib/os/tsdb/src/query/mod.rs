@@ -15,7 +15,7 @@ use crate::target::LastTwo;
 
 /// The exclusive upper bound on times, in milliseconds. It keeps sums of a few times from overflowing.
 pub const END_OF_TIME: i64 = 1 << 53;
-/// As in Prometheus.
+/// The limit on the steps of a range query, which is the same as in Prometheus.
 const MAX_STEPS: i64 = 11_000;
 const MAX_SERIES: usize = 5_000;
 const MAX_POINTS: usize = 250_000;
@@ -36,12 +36,13 @@ pub enum QueryError {
     Read(#[from] std::io::Error),
 }
 
-/// Returns false if no series of this target can match. A page cannot override the labels of its target.
+/// Returns false if no series of this target can match. A target is a scraped metrics page. The labels of its series
+/// cannot override the target's labels.
 pub fn wants_target(query: &Query, target: &Labels) -> bool {
     query.labels.iter().all(|(name, values)| target.get(name).is_none_or(|value| values.contains(value)))
 }
 
-/// Returns all labels of a series if they match the query. `own` is the text of the labels on its page. As in
+/// Returns all labels of a series if they match the query. `own` is the text of the series' labels on the page. As in
 /// Prometheus, the empty value matches a missing label.
 fn select(query: &Query, target: &Labels, own: &str) -> Option<Labels> {
     let all = labels_with_target(own, target);
@@ -85,6 +86,7 @@ pub fn latest(head: &Head, query: &Query, now: i64) -> Vec<Latest> {
         }
         let mut values = Vec::new();
         for (key, sampled) in target.table.keys.iter().zip(&target.values).filter(|(key, _)| key.name == name) {
+            // Times are in milliseconds, and rates are per second.
             let value = match query.function {
                 Function::Value => sampled.last,
                 Function::Rate => increase(sampled.previous, sampled.last) * 1000.0 / (time - previous_time) as f64,

@@ -1,6 +1,9 @@
 //! Evaluates a range query by decoding the frames of blocks in order.
 //!
-//! It holds only one frame in memory at a time, plus one value for each matching series and step.
+//! A block is a file of frames. A frame has a section with the rows of each target (a scraped metrics page), and a row
+//! is one scrape, with cells that encode the value of each series relative to the previous row.
+//!
+//! The scan holds only one frame in memory at a time, plus one value for each matching series and step.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -54,7 +57,7 @@ struct Column {
     slot: Slot,
 }
 
-/// Where the samples of a column go. It is looked up at the column's first sample within the range.
+/// Where the samples of a column go. The slot is looked up at the column's first sample within the range.
 #[derive(Clone, Copy)]
 enum Slot {
     Unresolved,
@@ -110,6 +113,7 @@ impl<'a> Scan<'a> {
     /// Applies `sum_by`, and returns the series that have at least one point.
     pub fn finish(self) -> Vec<Series> {
         let Matches { query, grid, slots, steps, .. } = self.matches;
+        // NaN marks a step without a value, and must not turn a sum into NaN.
         let mut values: Vec<_> = steps.into_iter().map(|steps| steps.finish(&grid)).collect();
         let mut sums = BTreeMap::<Labels, Vec<f64>>::new();
         for (labels, slot) in slots {
@@ -152,7 +156,7 @@ impl Matches<'_> {
 }
 
 impl Decoder {
-    /// Reads the start of a row: its time, and the symbols and series that it defines. Returns `None` if it is
+    /// Reads the start of a row: its time, and the symbols and series that it defines. Returns `None` if the row is
     /// malformed.
     fn definitions(&mut self, row: &mut Reader, name: &str) -> Option<()> {
         self.time = self.time.checked_add(row.signed()?)?;
@@ -185,13 +189,15 @@ impl Decoder {
     fn cells(&mut self, row: &mut Reader, matches: &mut Matches) -> Result<(), QueryError> {
         let is_in_range = matches.times.contains(&self.time);
         let mut columns = self.columns.iter_mut().peekable();
+        // `end` is the number of series that the cells so far cover. One cell can cover a run of unchanged series.
         let mut end = 0;
         while end < self.series {
             let cell = row.cell().ok_or_else(malformed)?;
             end += cell.width();
             while let Some(column) = columns.next_if(|column| column.index < end) {
                 let value = cell.apply(column.value.unwrap_or(f64::NAN));
-                // A NaN in the first row counts as an end too, because the previous block may have had the series.
+                // NaN marks the end of a series, and only the first of consecutive NaNs is passed on. That includes a
+                // NaN in the first row of a block, because the previous block may have had the series.
                 let had_ended = column.value.is_some_and(f64::is_nan);
                 column.value = Some(value);
                 if !is_in_range || (had_ended && value.is_nan()) {

@@ -35,13 +35,13 @@ impl Grid {
         self.start - LOOKBACK - rate_window
     }
 
-    /// Returns the index of the first instant that is not before `time`. It can lie outside the range.
+    /// Returns the index of the first instant that is not before `time`. The index can lie outside the grid.
     fn index(&self, time: i64) -> i64 {
         (time - self.start + self.step - 1).div_euclid(self.step)
     }
 }
 
-/// The most recent sample, with what rates need to know about earlier ones.
+/// The most recent sample, with the data about earlier samples that rates need. Times are in milliseconds.
 #[derive(Clone, Copy)]
 struct LastSample {
     time: i64,
@@ -68,18 +68,20 @@ impl Steps {
     }
 
     /// Adds the next sample. NaN marks the end of the series. If the clock has been set back, the new values overwrite
-    /// the earlier ones.
+    /// the earlier values.
     pub fn push(&mut self, grid: &Grid, time: i64, value: f64) {
         let mut next =
             LastSample { time, value, stale_at: time + LOOKBACK, rate: f64::NAN, anchor: time, increase: 0.0 };
         match &mut self.last {
             // A page has listed the same series twice, with its labels in different orders.
             Some(last) if last.time == time => return,
+            // The series has ended, so its last sample goes stale now.
             Some(last) if value.is_nan() => {
                 last.stale_at = last.stale_at.min(time.max(last.time + 1));
                 return;
             }
             None if value.is_nan() => return,
+            // The previous sample is recent enough to compute a rate from it.
             Some(last) if (1..=LOOKBACK).contains(&(time - last.time)) => {
                 last.stale_at = last.stale_at.min(time);
                 next.increase = increase(last.value, value);
@@ -127,7 +129,8 @@ mod tests {
     #[test]
     fn samples_become_steps() {
         use Function::{Rate, Value};
-        // Times are in seconds; the range has four instants from 1000 on.
+        // A case has a name, the function, the step, the samples as (time, value), and the expected values at the four
+        // instants from 1000 on. Times are in seconds. `NONE` ends a series, or means that a step has no value.
         type Case = (&'static str, Function, i64, &'static [(i64, f64)], [f64; 4]);
         let cases: &[Case] = &[
             (
