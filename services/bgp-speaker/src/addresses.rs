@@ -1,7 +1,8 @@
 //! Stores the addresses that LoadBalancer Services have from BGP pools.
 //!
 //! Every node holds the addresses of the whole cluster, so they are packed into sorted arrays instead of one map entry
-//! for each Service. Each array has a limited length, so that the cost of an update does not grow with the cluster.
+//! for each Service. Each array, called a [`Block`], has a limited length, so that the cost of an update does not grow
+//! with the cluster.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -48,7 +49,8 @@ impl Block {
         self.names[row.name_offset as usize..].split('/').next().unwrap_or_default()
     }
 
-    /// Returns the indexes of a Service's rows. If it has none, the range is empty and lies where they would be.
+    /// Returns the indexes of a Service's rows. If the Service has no rows, the range is empty and marks where to
+    /// insert them.
     fn rows_of(&self, name: &str) -> Range<usize> {
         let start = self.rows.partition_point(|row| self.name_of(row) < name);
         let end = self.rows.partition_point(|row| self.name_of(row) <= name);
@@ -60,13 +62,14 @@ impl Block {
         self.rows.get(index).map_or(self.names.len() as u32, |row| row.name_offset)
     }
 
-    /// Replaces the addresses of a Service, and returns the old ones.
+    /// Replaces the addresses of a Service, and returns its old addresses.
     fn replace(&mut self, name: &str, new: &[Address]) -> Vec<Address> {
         let old_rows = self.rows_of(name);
         let name_offset = self.offset_at(old_rows.start);
         let name_end = self.offset_at(old_rows.end);
         let text = if new.is_empty() { String::new() } else { format!("{name}/") };
         self.names.replace_range(name_offset as usize..name_end as usize, &text);
+        // The names of the following Services have moved.
         for row in &mut self.rows[old_rows.end..] {
             row.name_offset = row.name_offset - (name_end - name_offset) + text.len() as u32;
         }
@@ -118,7 +121,7 @@ pub struct Addresses {
 }
 
 impl Addresses {
-    /// Records the addresses of a Service, which is `None` if it has been deleted. Returns true if they have changed.
+    /// Records the addresses of a Service. `service` is `None` after a deletion. Returns true if the addresses changed.
     pub fn set(&mut self, namespace: &str, name: &str, service: Option<&Service>) -> bool {
         let mut new = Vec::new();
         if let Some(service) = service {
@@ -209,13 +212,14 @@ mod tests {
 
     use super::*;
 
-    /// An update rewrites one block, so the length of the longest is the most addresses that it can touch.
+    /// An update rewrites one block, so short blocks bound the cost of an update.
     #[test]
     fn blocks_stay_short_and_sorted_among_many_services() {
         let mut addresses = Addresses::default();
         let mut model = BTreeMap::new();
         for step in 0..12_000_u32 {
-            // This visits 5,000 names out of order. Each gets 0 to 2 addresses, and another number in each round.
+            // 37 and 5,000 are coprime, so this visits all 5,000 names out of order. Each name gets 0 to 2 addresses,
+            // and a different number on each visit.
             let name = format!("s{}", step * 37 % 5000);
             let address = Address { ip: Ipv4Addr::from_bits(step).into(), is_local: false, community_list: 0 };
             let new = vec![address; step as usize % 3];

@@ -1,7 +1,7 @@
 //! bgp-speaker: announces load balancer addresses and this node's pod ranges to the site's routers.
 //!
-//! Owns the choice of routes, and decides whether the routers keep them when this process ends. The crate `bgp`
-//! implements the protocols. It must never install a route or write to the API. Start reading at [`routes`].
+//! This service chooses the routes, and decides whether the routers keep them when this process ends. The crate `bgp`
+//! implements the protocols. The service must never install a route or write to the API. Start reading at [`routes`].
 //!
 //! The BGP sessions are spawned tasks. All work whose cost a tenant can influence, such as decoding Services, stays in
 //! the main future. That future has a thread of its own, so it cannot delay the keepalives of the sessions.
@@ -75,13 +75,14 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
         outcome = follow_machine(flags.wait_for_proxy, &table) => outcome,
         () = run_controller(&speaker, &table) => Ok(()),
     };
-    // If this is only a restart of the service, the routers keep the routes until the next process has announced them.
+    // The stop is final if the machine is shutting down or BGP has been switched off. Otherwise the service is only
+    // restarting, and the routers keep the routes until the next process has announced them.
     let is_final = Path::new(init_api::ENDING).exists() || !Path::new(bgp_api::SETTINGS_FILE).exists();
     speaker.stop(if is_final { Stop::Shutdown } else { Stop::Restart }).await;
     outcome
 }
 
-/// Records an event, and wakes the readers of the table if it can affect the routes.
+/// Records an event, and wakes the readers of the table if the event can affect the routes.
 fn apply(table: &watch::Sender<Table>, event: Event) {
     table.send_if_modified(|table| table.apply(event));
 }
@@ -120,7 +121,7 @@ async fn reconcile(speaker: &Speaker, table: &watch::Sender<Table>) -> Result<Ac
 
 fn announce(speaker: &Speaker, table: &Table) {
     let routes = table.routes().filter(|entry| entry.withheld.is_none()).map(|entry| entry.route).collect();
-    // A router drops the previous process's routes once it is told that ours are complete.
+    // A router drops the previous process's routes once it is told that our routes are complete.
     let is_complete = table.waiting_for().is_none();
     speaker.announce(routes, is_complete);
 }

@@ -1,7 +1,8 @@
 //! Watches Services, Nodes and EndpointSlices, and records them in the [`Table`] from which routes are computed.
 //!
-//! The watches have the same selectors as those of the node's other services, so that the node's watch proxy can share
-//! them. No informer is used, because it would keep a second copy of each object on every node.
+//! The watches have the same selectors as those of the node's other services, so that the node's watch proxy can serve
+//! all services from one upstream watch. No informer is used, because it would keep a second copy of each object on
+//! every node.
 
 use std::sync::Arc;
 
@@ -74,6 +75,7 @@ pub async fn follow_all(client: &Client, table: &watch::Sender<Table>) {
     let services = Recorder { kind: Kind::Service, applied: Event::Service, table };
     let nodes = Recorder { kind: Kind::Node, applied: Event::Node, table };
     let slices = Recorder { kind: Kind::Slice, applied: Event::Slice, table };
+    // EndpointSlices only matter once a Service has `externalTrafficPolicy: Local`.
     let follow_slices_once_needed = async {
         if table.subscribe().wait_for(|table| table.needs_slices).await.is_ok() {
             slices.run(client.with_node_view(), "").await;

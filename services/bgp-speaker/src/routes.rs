@@ -41,9 +41,11 @@ impl Key {
 
 /// A change of something that the routes depend on.
 pub enum Event {
-    /// A Service has been added or changed. The next two variants say the same about their kinds.
+    /// A Service has been added or changed.
     Service(Box<Service>),
+    /// A Node has been added or changed.
     Node(Box<Node>),
+    /// An EndpointSlice has been added or changed.
     Slice(Box<EndpointSlice>),
     Deleted(Kind, Key),
     /// A list of all objects of a kind begins.
@@ -159,7 +161,8 @@ impl Table {
         }
     }
 
-    /// Returns true if the addresses of the Node have changed, or if it is our own and its routes have.
+    /// Returns true if the addresses of the Node have changed, or if it is this machine's Node and its pod ranges or
+    /// its exclusion from load balancers have changed.
     fn set_node(&mut self, name: &str, node: Option<&Node>) -> bool {
         let old_addresses = match node {
             Some(node) => self.node_addresses.insert(name.into(), node.internal_ips()),
@@ -177,7 +180,8 @@ impl Table {
         is_changed
     }
 
-    /// Returns true if a Service whose route depends on local endpoints has gained its first one or lost its last.
+    /// Returns true if a Service whose route depends on local endpoints has gained its first or lost its last endpoint
+    /// on this node.
     fn set_slice(&mut self, key: &Key, served: Option<ServiceFamily>) -> bool {
         let changed = self.endpoints.set(&key.namespace, &key.name, served);
         changed.iter().any(|service| {
@@ -246,7 +250,8 @@ impl Table {
         }
     }
 
-    /// The result is keyed by address, since a shared address is only announced if each of its Services can be served.
+    /// The result is keyed by address, because an address that several Services share is only announced if this node
+    /// can serve all of them.
     fn reasons_to_withhold_single_addresses(&self) -> BTreeMap<IpAddr, &'static str> {
         let mut reasons = BTreeMap::new();
         for (service, address) in self.addresses.iter() {

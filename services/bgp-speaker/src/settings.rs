@@ -16,7 +16,7 @@ use crate::apply;
 use crate::routes::{Event, Table};
 
 /// The time for which routers keep our routes during a graceful restart. If the machine dies in that time, the routers
-/// do not notice before it is over.
+/// keep sending it traffic until the time is over.
 const RESTART_TIME: Duration = Duration::from_secs(30);
 /// The slowest of the usual BFD settings that detects a failure within a second.
 const BFD: Bfd = Bfd { interval: Duration::from_millis(300), multiplier: 3 };
@@ -26,7 +26,7 @@ pub async fn follow(router_id: Ipv4Addr, speaker: &Speaker, table: &watch::Sende
     let watcher = Watcher::new(Path::new(directory), Events::Complete)?;
     loop {
         match std::fs::read(SETTINGS_FILE) {
-            // machined is about to switch the service off.
+            // machined removes the file just before it stops this service.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
             json => {
                 let settings: Settings = serde_json::from_slice(&json.map_err(with_path(Path::new(SETTINGS_FILE)))?)?;

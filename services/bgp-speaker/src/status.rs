@@ -1,4 +1,4 @@
-//! Serves the state of the BGP sessions and routes on a Unix socket, from which `machined` reads it for its API.
+//! Serves the state of the BGP sessions and routes on a Unix socket, which `machined` queries to answer its own API.
 //!
 //! The client sends one byte, which is nonzero if it wants the routes too. The reply is a [`Status`] in JSON.
 

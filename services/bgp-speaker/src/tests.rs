@@ -26,7 +26,8 @@ fn object(kind: Kind, key: &str, mut fields: Value) -> Event {
     }
 }
 
-/// Builds a Service with the addresses `ips`, separated by spaces, and with `message` in its BGP condition.
+/// Builds a Service with the addresses `ips`, separated by spaces. `message` is the message of its BGP condition, which
+/// lists the addresses to announce by BGP, optionally with their communities.
 fn service(key: &str, policy: &str, ips: &str, message: &str) -> Event {
     let conditions = json!([{"type": ASSIGNED_CONDITION, "status": "True"},
         {"type": BGP_CONDITION, "status": "True", "message": message}]);
@@ -36,16 +37,19 @@ fn service(key: &str, policy: &str, ips: &str, message: &str) -> Event {
     object(Kind::Service, key, json!({"spec": spec, "status": status}))
 }
 
+/// Builds an EndpointSlice of the Service `web`, with one endpoint on `node`. This machine's Node is named `own`.
 fn slice(key: &str, family: &str, node: &str, is_ready: bool) -> Event {
     let endpoints = json!([{"nodeName": node, "conditions": {"ready": is_ready}}]);
     let metadata = json!({"labels": {SERVICE_LABEL: "web"}});
     object(Kind::Slice, key, json!({"metadata": metadata, "addressType": family, "endpoints": endpoints}))
 }
 
+/// Builds this machine's Node, with one label and one pod range.
 fn node(label: &str, range: &str) -> Event {
     object(Kind::Node, "own", json!({"metadata": {"labels": {label: ""}}, "spec": {"podCIDRs": [range]}}))
 }
 
+/// Builds settings with one peer. `pod_ranges` says whether the node's pod ranges are announced.
 fn settings(peer: &str, pod_ranges: bool) -> Event {
     let remote = Remote::Address(peer.parse().unwrap());
     let peers = vec![Peer { remote, asn: 1, password: None, hold_time: Default::default(), bfd: false }];
@@ -57,6 +61,7 @@ fn start() -> Vec<Event> {
     vec![settings("10.0.0.1", false), Event::Synced(Kind::Service), Event::Synced(Kind::Node), Event::ProxySynced]
 }
 
+/// Builds a table with this machine's Node and the Service `n/web`, and then applies `events`.
 fn table(events: impl IntoIterator<Item = Event>) -> Table {
     let mut table = Table::new("own".into(), vec!["10.244.0.0/16".parse().unwrap()]);
     for event in [node("a", "10.244.1.0/24"), service("n/web", "Cluster", IP, IP)].into_iter().chain(events) {
@@ -65,7 +70,7 @@ fn table(events: impl IntoIterator<Item = Event>) -> Table {
     table
 }
 
-/// Lists the routes, and the reason in place of one that is withheld.
+/// Lists the routes with their communities. A withheld route is replaced by the reason why it is withheld.
 fn routes(table: &Table) -> String {
     let routes = table.routes().map(crate::status::route);
     let lines =
@@ -84,7 +89,9 @@ fn routes_follow_the_cluster() {
     let cases = [
         (vec![], "192.0.2.1/32"),
         (vec![with("192.0.2.1 with the communities no-export 1:2:3")], "192.0.2.1/32 65535:65281 1:2:3"),
+        // The BGP condition names no address.
         (vec![with("")], ""),
+        // The condition names an external IP, which is not a load balancer address.
         (vec![with("203.0.113.1")], ""),
         (vec![object(Kind::Service, "n/web", Value::Null)], ""),
         (vec![service("n/web", "Local", "fd00::1", "fd00::1"), slice("n/1", "IPv6", "own", true)], "fd00::1/128"),
@@ -94,7 +101,9 @@ fn routes_follow_the_cluster() {
         (vec![local(), here(), object(Kind::Slice, "n/1", Value::Null)], ELSEWHERE),
         (vec![local(), slice("n/1", "IPv6", "own", true)], ELSEWHERE),
         (vec![local(), slice("n/1", "IPv4", "other", true)], ELSEWHERE),
+        // The slice is in another namespace.
         (vec![local(), slice("tenant/1", "IPv4", "own", true)], ELSEWHERE),
+        // A shared address is withheld for both Services if one of them cannot be served.
         (vec![service("n/sharing", "Local", IP, IP)], "no ready endpoint on this node, no ready endpoint on this node"),
         (vec![object(Kind::Node, "other", other)], "the address of a Node"),
         (vec![settings(IP, false)], "the address of a peer"),
@@ -131,7 +140,8 @@ fn a_complete_list_deletes_what_it_lacks() {
 #[test]
 fn any_four_changes_leave_what_a_map_would_hold() {
     const KEYS: [&str; 4] = ["m/web", "n/we", "n/web", "n/web-2"];
-    // A change gives one of the Services up to two addresses.
+    // A change gives one of the four Services 0, 1 or 2 addresses, so there are 12 possible changes. The four base-12
+    // digits of `case` select the sequence of changes.
     for case in 0..12_usize.pow(4) {
         let (mut table, mut model) = (Table::default(), BTreeMap::new());
         for step in 0..4 {
@@ -165,6 +175,7 @@ fn routes_are_complete_only_when_all_is_known() {
         let mut events = start();
         events.remove(missing);
         let table = table(events);
+        // Event 0 is the settings, whose absence withholds no address.
         assert!(table.waiting_for().is_some() && (missing == 0 || !routes(&table).contains(IP)), "{missing}");
     }
     let mut table = table(start());
