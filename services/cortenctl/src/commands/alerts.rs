@@ -1,4 +1,4 @@
-//! `cortenctl alerts` lists the firing alerts with their remedies. It asks a control plane for those of the whole
+//! `cortenctl alerts` lists the firing alerts with their remedies. It asks a control plane for the alerts of the whole
 //! cluster, and falls back to asking each machine if that fails.
 
 use std::collections::BTreeMap;
@@ -73,6 +73,7 @@ fn table(alerts: Vec<Alert>) -> Rows {
         vec![node, severity, name, labels.join(","), since, description, remedy]
     };
     let mut rows: Rows = alerts.into_iter().map(row).collect();
+    // Columns 1 and 2 are the severity and the name. The whole row breaks ties.
     rows.sort_by(|a, b| (&a[1..3], a).cmp(&(&b[1..3], b)));
     rows
 }

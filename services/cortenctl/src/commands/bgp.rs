@@ -1,5 +1,5 @@
-//! `cortenctl bgp` lists each machine's BGP sessions with its routers, or with `--routes` the routes that it
-//! advertises.
+//! `cortenctl bgp` lists the BGP sessions between each machine and its routers. With `--routes`, it lists the routes
+//! that each machine advertises instead.
 
 use bgp_api::{Route, Session, Status};
 use machine_api::v1::BgpRequest;

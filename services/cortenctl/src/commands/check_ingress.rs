@@ -23,7 +23,8 @@ const CONFIG_MAPS: [&str; 6] = [
     "udp-services",
 ];
 
-/// The keys of those ConfigMaps that restrict access. Ignoring one would expose a service, so the command fails.
+/// The keys of those ConfigMaps that restrict access. The gateway ignores them, which would expose a service, so the
+/// command fails if one is set.
 const RESTRICTIONS: [&str; 7] = [
     "allowlist-source-range",
     "whitelist-source-range",
@@ -54,7 +55,7 @@ pub(crate) struct CheckIngress {
 struct Manifests {
     /// Each object with the name of its file.
     objects: Vec<(String, Value)>,
-    /// The errors of the documents that are not YAML, such as Helm's templates.
+    /// The errors of the documents that are not valid YAML, such as Helm's templates.
     unreadable: Vec<String>,
 }
 
@@ -63,6 +64,7 @@ pub(crate) fn run(args: &CheckIngress) -> anyhow::Result<()> {
     for path in &args.paths {
         manifests.read(path).with_context(|| path.display().to_string())?;
     }
+    // Sort by age, because the oldest Ingress wins a conflict.
     manifests
         .objects
         .sort_by_cached_key(|(_, object)| (meta::creation_timestamp(object).to_owned(), meta::key(object)));
@@ -139,6 +141,7 @@ impl Manifests {
         let objects = |kind| self.of_kind(kind).map(|(_, object)| object);
         let owners =
             if host_ownership { Owners::new(objects("Ingress"), objects("Namespace")) } else { Owners::default() };
+        // The gateway limits the size of each namespace's routing configuration. That limit is the namespace's budget.
         let budgets = Budgets::new(objects("Namespace"));
         let mut meter = Meter::new(&budgets);
         let mut patterns = Patterns::default();

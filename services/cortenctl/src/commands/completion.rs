@@ -12,7 +12,7 @@ pub(crate) struct Completion {
 }
 
 pub(crate) fn run(args: &Completion) -> anyhow::Result<()> {
-    // The generator panics if its writer fails, as a closed pipe does.
+    // Generate into a buffer, because the generator panics if a write fails, for example on a closed pipe.
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut Cli::command(), "cortenctl", &mut script);
     output::text(&String::from_utf8(script)?)

@@ -94,7 +94,8 @@ async fn create(args: Create, global: &Global) -> anyhow::Result<()> {
     };
     let response = connect::control_plane(global).await?.credentials_create(request).await?.into_inner();
     let text = context::for_another(global, &response.ca, &identity(&response, &key)?)?;
-    write_secret(&args.file, text.as_bytes(), false)?;
+    let overwrite = false;
+    write_secret(&args.file, text.as_bytes(), overwrite)?;
     output::text(&format!("{}\n", args.file.display()))
 }
 
@@ -107,6 +108,7 @@ async fn renew(global: &Global) -> anyhow::Result<()> {
     output::text(&format!("{}\n", path.display()))
 }
 
+/// Pairs the issued certificate with its key, and checks that they match.
 fn identity(response: &CredentialsResponse, key: &KeyPair) -> anyhow::Result<Issued> {
     let identity = Issued { cert_pem: response.certificate.clone(), key_pem: key.private_pem().to_owned() };
     identity.checked()?;
@@ -114,7 +116,7 @@ fn identity(response: &CredentialsResponse, key: &KeyPair) -> anyhow::Result<Iss
 }
 
 /// Sends the revocation to every machine directly, so that it does not depend on the connections between them. Machines
-/// that cannot be reached learn of it later, provided that a control plane has stored it.
+/// that cannot be reached learn of the revocation later, provided that a control plane has stored it.
 async fn revoke(user: &str, global: &Global) -> anyhow::Result<()> {
     let work = async |_: &str, mut client: Client| {
         let request = CredentialsRevokeRequest { user: user.to_owned() };
@@ -126,6 +128,7 @@ async fn revoke(user: &str, global: &Global) -> anyhow::Result<()> {
     for (node, _) in &informed {
         output::text(&format!("{node}: {user} revoked\n"))?;
     }
+    // `is_shared` is true for a control plane, which passes the revocation on to the other machines.
     if !informed.iter().any(|(_, is_shared)| *is_shared) {
         outcome?;
         anyhow::bail!("no control-plane machine was told, so the other machines will not learn of the revocation");
@@ -137,6 +140,7 @@ async fn revoke(user: &str, global: &Global) -> anyhow::Result<()> {
 }
 
 async fn revoked(mut client: Client) -> anyhow::Result<Rows> {
+    // The call streams the list whenever it changes. The first message is the current list.
     let first = client.revocations(RevocationsRequest {}).await?.into_inner().message().await?;
     Ok(first.context("the machine is stopping")?.users.into_iter().map(|user| vec![user]).collect())
 }

@@ -45,10 +45,10 @@ pub(crate) async fn run(Describe::Device { name, output }: Describe, global: &Gl
     outcome
 }
 
-/// Returns the named device, followed by its virtual functions or MIG instances.
+/// Returns the named device, followed by its virtual functions or MIG instances (partitions of an NVIDIA GPU).
 fn with_parts(mut all: Vec<DeviceStatus>, name: &str) -> Vec<DeviceStatus> {
     let by_name = all.iter().position(|status| status.device.name == name);
-    // A MIG instance has the address of its GPU, which sorts first.
+    // A MIG instance has the same address as its GPU. The GPU is listed first, so a search by address finds the GPU.
     let Some(index) = by_name.or_else(|| all.iter().position(|status| status.device.address == name)) else {
         return Vec::new();
     };
@@ -77,7 +77,8 @@ fn describe(node: &str, devices: &[DeviceStatus], knows_classes: bool) -> String
     for (heading, lines) in entries {
         let mut heading = format!("{heading}:");
         for line in lines {
-            // A USB device chooses its own names, and must not control the terminal with them.
+            // Only the first line gets the heading. Control characters are removed, because a USB device chooses its
+            // own names and must not be able to control the terminal.
             text += &format!("{:16}{}\n", std::mem::take(&mut heading), line.replace(char::is_control, " "));
         }
     }

@@ -1,5 +1,5 @@
 //! `cortenctl get devices` lists the PCI and USB devices of machines, with their health, the class under which pods can
-//! request them, and their users. `describe device` shares the functions that fetch them.
+//! request them, and their users. `describe device` shares the functions that fetch the devices.
 
 use anyhow::Context as _;
 use clap::builder::PossibleValuesParser;
@@ -59,8 +59,8 @@ impl Devices {
     }
 }
 
-/// Fetches the devices of all target machines, and passes each list through `choose`. Its second argument is true if
-/// the list comes from the service device-manager. Otherwise the list has no classes or allocations.
+/// Fetches the devices of all target machines, and passes each list through `choose`. The second argument of `choose`
+/// is true if the list comes from the service device-manager. Otherwise the list has no classes or allocations.
 pub(super) async fn of_machines(
     global: &Global,
     choose: impl Fn(Vec<DeviceStatus>, bool) -> anyhow::Result<Vec<DeviceStatus>>,
@@ -75,7 +75,7 @@ pub(super) async fn of_machines(
     Ok(Machines::find(global).await?.run_concurrently(ask).await)
 }
 
-/// Returns a machine's devices and, if they are not from device-manager, the reason.
+/// Returns a machine's devices and the reason why device-manager did not provide them. The reason is empty if it did.
 pub(super) async fn fetch(mut client: Client) -> anyhow::Result<(Vec<DeviceStatus>, String)> {
     let response = client.devices(DevicesRequest {}).await?.into_inner();
     Ok((serde_json::from_slice(&response.devices).context("the list of devices")?, response.unmanaged))
@@ -146,6 +146,7 @@ mod tests {
             (json!({"withheld": "in use", "usedByMachine": "eth0"}), "0000:0000|||(withheld)|healthy|the machine"),
             (json!({"unavailable": "it is divided"}), "0000:0000||||healthy|"),
         ] {
+            // Compare the columns PRODUCT, DRIVER, NUMA, CLASS, HEALTH and USED BY.
             assert_eq!(row(&status(fields))[2..].join("|"), expected);
         }
     }

@@ -38,6 +38,7 @@ mod tests {
             let cluster_settings = paths.iter().map(|path| (format!("cluster.{path}"), String::new())).collect();
             (name.to_owned(), ConfigStatusResponse { is_control_plane, cluster_settings, ..Default::default() })
         };
+        // The control planes `a` and `b` tie on `scheduler`, which workers do not use. The worker `w` lacks `dns`.
         let all = [machine("a", true, &["dns", "scheduler"]), machine("b", true, &["dns"]), machine("w", false, &[])];
         let found: Vec<String> = all.iter().map(|(_, own)| differences(own, &all).concat()).collect();
         let expected = ["scheduler differs from b", "scheduler differs from a", "dns differs from a"];

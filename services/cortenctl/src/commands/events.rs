@@ -41,7 +41,7 @@ pub(crate) async fn run(args: Events, global: &Global) -> anyhow::Result<()> {
         }
         Ok(())
     };
-    Machines::find(global).await?.stream(true, work).await
+    Machines::find(global).await?.stream(args.follow, work).await
 }
 
 pub(super) async fn rows(mut client: Client, tail: Option<u32>) -> anyhow::Result<Rows> {

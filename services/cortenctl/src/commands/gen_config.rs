@@ -1,8 +1,8 @@
 //! `cortenctl gen` generates files without contacting a machine: a cluster's secrets, its machine configurations, the
 //! administrator's credentials, and the configuration's JSON Schema.
 //!
-//! A file with secrets begins with a [`Label`], a comment that names its cluster and its age. Commands check it, so
-//! that the files of different clusters are not mixed up.
+//! A file with secrets begins with a [`Label`], a comment that names its cluster and its age. Commands check the label,
+//! so that the files of different clusters are not mixed up.
 
 use std::path::{Path, PathBuf};
 
@@ -123,7 +123,7 @@ pub(super) const CONTROLPLANE: &str = "controlplane.yaml";
 pub(super) const WORKER: &str = "worker.yaml";
 pub(super) const CREDENTIALS: &str = "cortenctl.yaml";
 
-/// Lifetime of the admin certificate, the same as upstream's.
+/// Lifetime of the admin certificate, the same as in kubeadm.
 const ADMIN_DAYS: u32 = 365;
 
 pub(crate) fn run(command: Gen, global: &Global) -> anyhow::Result<()> {
@@ -192,7 +192,8 @@ pub(super) fn credentials(
     Ok(context::render(cluster, endpoints, &machine_ca.cert, &admin))
 }
 
-/// Reads a file of secrets, and returns them with their creation time. Asks first if they belong to another cluster.
+/// Reads a file of secrets, and returns them with their creation time. If the secrets belong to another cluster, asks
+/// for confirmation first.
 fn read_secrets(file: &Path, cluster: &str, global: &Global) -> anyhow::Result<(Secrets, Timestamp)> {
     let text = documents::read(file)?;
     let label = labels::print_label(file, &text);
@@ -205,7 +206,7 @@ fn read_secrets(file: &Path, cluster: &str, global: &Global) -> anyhow::Result<(
     Ok((secrets, created))
 }
 
-/// Returns the creation time of secrets: from their file's label or, without one, from their CA certificate.
+/// Returns the creation time of secrets: from their file's label or, if there is no label, from their CA certificate.
 fn time_of(secrets: &Secrets, label: Option<Label>) -> anyhow::Result<Timestamp> {
     match label.and_then(|label| label.created.parse().ok()) {
         Some(time) => Ok(time),
@@ -219,7 +220,8 @@ pub(super) fn label(purpose: Purpose, cluster: &str, secrets: &Secrets) -> Label
     Label::new(purpose, identity, Timestamp::now())
 }
 
-/// Asks before overwriting files with another machine CA, since they may be the only credentials for their cluster.
+/// Asks before overwriting files that contain a different machine CA, since they may be the only credentials for their
+/// cluster.
 fn confirm_overwriting<'a>(
     files: impl IntoIterator<Item = &'a Path>,
     secrets: &Secrets,

@@ -1,7 +1,7 @@
 //! `cortenctl gen upgrade-key` and `cortenctl gen manifest` sign upgrades.
 //!
-//! A machine installs an OS image or a driver layer only with a manifest, which states the file's size and SHA-256 and
-//! is signed with a key that the machine's configuration trusts.
+//! A machine installs an OS image or a driver layer (an add-on image with kernel modules) only with a manifest, which
+//! states the file's size and SHA-256 and is signed with a key that the machine's configuration trusts.
 
 use std::path::{Path, PathBuf};
 
@@ -38,7 +38,8 @@ pub(crate) struct Manifest {
 pub(crate) fn key(args: &UpgradeKey) -> anyhow::Result<()> {
     if !args.key.exists() {
         let label = Label::new(Purpose::UpgradeKey, ClusterIdentity::default(), jiff::Timestamp::now());
-        write_secret(&args.key, label.prepend_to(&SigningKey::generate()?).as_bytes(), false)?;
+        let overwrite = false;
+        write_secret(&args.key, label.prepend_to(&SigningKey::generate()?).as_bytes(), overwrite)?;
         eprintln!("wrote {}; whoever has it can choose the system that your machines run", args.key.display());
     }
     let warning = "# This replaces the list of trusted keys. Add those that still sign your images or layers.";

@@ -15,7 +15,7 @@ use crate::{Global, listing};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const FAILED: &str = "Failed";
-/// Beyond this many machines, the table has a row for each check and status instead of each machine.
+/// Beyond this many machines, the table has a row for each check and status instead of rows for each machine.
 const MAX_DETAILED: usize = 20;
 
 #[derive(Debug, clap::Args)]
@@ -76,6 +76,7 @@ fn summary(answers: &[(String, Rows)]) -> Rows {
         for row in rows {
             let [check, status, reason] = row.as_slice() else { continue };
             let new_group = || Group { machines: 0, example: format!("{node}: {reason}") };
+            // `false` sorts before `true`, which puts the failures last.
             groups.entry((status == FAILED, status, check)).or_insert_with(new_group).machines += 1;
         }
     }
@@ -108,7 +109,8 @@ fn with_drift(Results(answers): Results<(Rows, Option<ConfigStatusResponse>)>) -
             all.push((node.clone(), status.clone()));
         }
     }
-    // Each comparison reads the settings of all machines. Most machines have the same, so the results are cached.
+    // Each comparison reads the settings of all machines. Most machines have the same settings, so the results are
+    // cached.
     let mut cache = BTreeMap::new();
     let mut add_warning = |(mut rows, status): (Rows, Option<ConfigStatusResponse>)| {
         let Some(status) = status else { return rows };
@@ -125,6 +127,7 @@ fn with_drift(Results(answers): Results<(Rows, Option<ConfigStatusResponse>)>) -
 fn require_no_failure(results: &Results<Rows>) -> anyhow::Result<()> {
     let mut failed = Vec::new();
     for (node, rows) in &results.0 {
+        // The columns are those of `HEADING`: 0 is the check, and 1 is its status.
         let rows = rows.iter().flatten().filter(|row| row[1] == FAILED);
         failed.extend(rows.map(|row| format!("{} on {node}", row[0])));
     }
@@ -150,6 +153,7 @@ mod tests {
 
     #[test]
     fn thousands_of_machines_take_a_row_for_each_status() {
+        // Of every thousand machines, the first fails and the second warns.
         let answer = |number: usize| {
             let status = [FAILED, "Warning"].get(number % 1000).copied().unwrap_or("OK");
             (format!("m{number}"), vec![["node", status, "why"].map(str::to_owned).to_vec()])

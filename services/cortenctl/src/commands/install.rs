@@ -100,6 +100,7 @@ pub(crate) async fn run(args: Install, global: &Global) -> anyhow::Result<()> {
     let (machine, mut client) = Machines::find(global).await?.identify_single().await?;
     // Without --wipe the disk must be blank, and nothing is lost.
     if installation.options.wipe {
+        // Older machines cannot tell in advance which disk they will select.
         let disk = match client.install_target(installation.options.clone()).await {
             Err(status) if status.code() == Code::Unimplemented => "the selected disk".to_owned(),
             answer => answer?.into_inner().disk,

@@ -12,7 +12,7 @@ use crate::Global;
 use crate::connect;
 
 const ADMIN_TTL: Duration = Duration::from_secs(365 * 24 * 3600);
-/// Short, because Kubernetes cannot revoke a certificate.
+/// The default lifetime with `--user`. It is short, because Kubernetes cannot revoke a certificate.
 const USER_TTL: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Debug, clap::Args)]

@@ -88,11 +88,13 @@ fn workload(text: &str) -> anyhow::Result<String> {
 }
 
 impl Logs {
-    /// Returns the service whose file each machine can send as it is, without Kubernetes or telemetry.
+    /// Returns the service's name if the request is for just one service's log file, which each machine can send
+    /// without Kubernetes or telemetry.
     fn plain_service(&self) -> Option<&str> {
         let is_query = self.merge || self.since.is_some() || self.until.is_some() || self.grep.is_some();
         match &self.services[..] {
-            // A direct request cannot express `--tail 0`: there, 0 means the whole file.
+            // A direct request cannot express `--tail 0`: there, 0 means the whole file. `kernel` and `*` (all
+            // services) have no log file of their own.
             [service] if !is_query && self.tail != Some(0) && !["kernel", "*"].contains(&service.as_str()) => {
                 Some(service)
             }
@@ -158,7 +160,7 @@ async fn node_names(global: &Global) -> anyhow::Result<Vec<String>> {
     outcome.map(|()| names.into_iter().map(|(_, name)| name).collect())
 }
 
-/// Formats the lines that end in `chunk`, and keeps the beginning of the next one in `partial`.
+/// Formats the lines that end in `chunk`, and keeps an incomplete last line in `partial`.
 fn render(partial: &mut Vec<u8>, chunk: &[u8]) -> anyhow::Result<String> {
     partial.extend(chunk);
     let end = partial.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1);
@@ -194,6 +196,7 @@ mod tests {
     #[test]
     fn one_service_without_a_search_needs_no_cluster() {
         for (words, is_plain) in [
+            // `None` means that the arguments are rejected.
             ("kubelet --tail 5 -f", Some(true)),
             ("kubelet store", Some(false)),
             ("kubelet --tail 0", Some(false)),

@@ -54,7 +54,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
 
-/// Writes a file with mode 0600. Overwrites an existing one only with `force`.
+/// Writes a file with mode 0600. Overwrites an existing file only with `force`.
 fn write_secret(path: &Path, content: &[u8], force: bool) -> anyhow::Result<()> {
     if path.exists() && !force {
         bail!("{} already exists (use --force to overwrite it)", path.display());
@@ -62,7 +62,7 @@ fn write_secret(path: &Path, content: &[u8], force: bool) -> anyhow::Result<()> 
     create_secret(path).and_then(|mut file| file.write_all(content)).with_context(|| path.display().to_string())
 }
 
-/// Replaces a file, or the one that it links to, atomically. Only its owner can read the new one.
+/// Atomically replaces a file, or the target if `path` is a symbolic link. Only the owner can read the new file.
 fn replace_secret(path: &Path, text: &str) -> io::Result<()> {
     let path = std::fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     if path.exists() && !path.is_file() {

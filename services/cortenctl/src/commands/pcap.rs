@@ -54,7 +54,7 @@ pub(crate) async fn run(args: Pcap, global: &Global) -> anyhow::Result<()> {
     let mut file = path.map(|path| create_new_secret(path)).transpose().with_context(name)?;
     let mut dropped = 0;
     while let Some(message) = stream.message().await? {
-        // Warn at the first drop too, since Ctrl-C usually ends a capture before the final message.
+        // Warn as soon as the first packet is dropped, because Ctrl-C usually ends a capture before the summary below.
         if dropped == 0 && message.dropped > 0 {
             eprintln!("cortenctl: the capture cannot keep up, so it lacks some packets");
         }

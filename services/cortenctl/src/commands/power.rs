@@ -1,5 +1,5 @@
 //! The commands that take machines out of service: `reboot`, `shutdown`, `reset`, which erases a machine, and
-//! `remove-worker`, which removes a worker that can no longer be reached from the cluster.
+//! `remove-worker`, which removes an unreachable worker from the cluster.
 
 use std::time::Duration;
 
@@ -63,8 +63,9 @@ pub(crate) async fn reset(args: &Reset, global: &Global) -> anyhow::Result<()> {
     let work = async |node: &str, mut client: Client| {
         let response = client.reset(ResetRequest { destroy_cluster: args.destroy_cluster, force: args.force }).await?;
         println!("{node}: rebooting with an empty disk");
+        // A worker cannot remove itself from the cluster, so it returns a request to pass on to the control plane.
         let Some(request) = response.into_inner().leave else { return Ok(()) };
-        // A kubelet that is still running would register its Node again.
+        // Wait for the machine to stop, because a kubelet that is still running would register its Node again.
         if tokio::time::timeout(STOP_TIMEOUT, wait_until_stopped(client)).await.is_err() {
             eprintln!("cortenctl: {node} is still shutting down, so its Node may come back");
         }
@@ -84,7 +85,7 @@ pub(crate) async fn remove_worker(name: String, global: &Global) -> anyhow::Resu
     if client.store_members(StoreRequest {}).await?.get_ref().members.iter().any(|member| member.name == name) {
         bail!("{name} is no worker: see cortenctl store remove-member");
     }
-    // A worker whose Node was deleted still has its certificates.
+    // A worker whose Node was deleted still has its certificates, so an unknown name is not an error.
     let is_known =
         client.machines(MachinesRequest {}).await?.get_ref().machines.iter().any(|machine| machine.name == name);
     let detail = if is_known { " and delete its Node" } else { ", although no machine is known by that name" };

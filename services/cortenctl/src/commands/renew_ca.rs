@@ -37,6 +37,7 @@ pub(crate) async fn run(global: &Global) -> anyhow::Result<()> {
     for address in &global.nodes {
         members.push(read(address, &credentials).await.with_context(|| address.clone())?);
     }
+    // Put the control planes first.
     members.sort_by_key(|member| member.config.role == Role::Worker);
     ensure!(members[0].config.role != Role::Worker, "only a control plane has the keys: add one to -n");
     let valid = valid_certificates(&members)?;
@@ -105,7 +106,7 @@ fn authorities(config: &Config) -> Vec<ConfiguredCa<'_>> {
     all
 }
 
-/// Returns a valid certificate for each CA: the one that a control plane has, or else a new one.
+/// Returns a valid certificate for each CA: an unexpired certificate from any control plane, or else a renewal.
 fn valid_certificates(members: &[Member<'_>]) -> Result<Vec<String>, pki::Error> {
     let all = members.iter().flat_map(|member| authorities(&member.config));
     let signers: Vec<_> = all.filter_map(|ca| Some((ca.certificate, ca.key?))).collect();
@@ -119,7 +120,8 @@ fn valid_certificates(members: &[Member<'_>]) -> Result<Vec<String>, pki::Error>
     Ok(valid)
 }
 
-/// Returns the JSON patch that replaces a machine's expired CAs by their renewals in `valid`, if it has any.
+/// Returns the JSON patch that replaces a machine's expired CAs by their renewals in `valid`, or `None` if there is
+/// nothing to replace.
 fn patch(config: &Config, valid: &[String]) -> Option<Value> {
     let mut operations = Vec::new();
     for ca in authorities(config) {

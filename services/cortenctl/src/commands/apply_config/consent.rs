@@ -9,7 +9,8 @@ use serde_json::Value;
 use crate::connect::Credentials;
 use crate::{Global, confirm};
 
-/// Asks if necessary. It first prints each machine's dry run, which names the disk or the check that is overridden.
+/// Asks for confirmation if the request may erase a disk or is forced. Before asking, prints the result of a dry run on
+/// each affected machine, which names the disk to erase or the check that is overridden.
 pub(super) async fn ask(
     global: &Global,
     request: &ApplyConfigRequest,
@@ -25,6 +26,8 @@ pub(super) async fn ask(
         let mut client = credentials.open(address).await?;
         let preview = client.apply_config(ApplyConfigRequest { dry_run: true, ..request.clone() }).await;
         let preview = preview.with_context(|| format!("no machine was changed: {address}"))?.into_inner();
+        // `wipe` only takes effect on a machine that gets its first configuration (`--insecure`), or whose volumes
+        // change.
         if request.force
             || global.insecure
             || preview.changes.iter().any(|change| change.starts_with("machine.volumes"))
@@ -56,6 +59,7 @@ fn sets_wipe(value: &Value) -> bool {
     let is_operation = value["path"].as_str().is_some_and(|path| path.ends_with("/wipe"));
     match value {
         Value::Object(fields) => {
+            // A JSON patch operation on the path `.../wipe` has the new setting in its field `value`.
             value[if is_operation { "value" } else { "wipe" }] == true || fields.values().any(sets_wipe)
         }
         Value::Array(items) => items.iter().any(sets_wipe),

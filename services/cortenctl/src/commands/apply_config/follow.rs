@@ -1,4 +1,4 @@
-//! Waits for a machine to come through a configuration change.
+//! Waits until a configuration change has taken effect on a machine.
 //!
 //! The change may give the machine another address or reboot it, so all its possible addresses are polled. A risky
 //! change is applied "on trial": the machine reverts it unless a client reaches the machine and confirms it in time.
@@ -22,7 +22,7 @@ const LOOKUP_DELAY: Duration = Duration::from_secs(3);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Extra time for a change that reboots, which includes a server's firmware.
 const REBOOT_TIMEOUT: Duration = Duration::from_secs(15 * 60);
-/// How many health checks in a row must pass. A crash-looping service can look healthy in a single one.
+/// How many health checks in a row must pass. A crash-looping service can look healthy in a single check.
 const HEALTHY_ROUNDS: u32 = 3;
 
 /// What to wait for.
@@ -32,8 +32,8 @@ pub(super) enum Goal {
     Reached,
     /// In addition, no health check fails that passed before the change, and the trial has been confirmed.
     Confirmed,
-    /// No health check fails. Earlier failures count too, or repeating a command would accept the machine that it
-    /// broke.
+    /// No health check fails. Checks that failed before the change count too. Otherwise, repeating a command would
+    /// accept a machine that the first run has broken.
     Healthy,
 }
 
@@ -52,10 +52,11 @@ pub(super) struct Follower<'a> {
 struct Reverted(String);
 
 impl Follower<'_> {
-    /// Tries all addresses that the machine may have, and returns the one at which it has met the goal.
+    /// Tries all addresses that the machine may have, and returns the address at which the goal was met.
     pub(super) async fn wait(&self, goal: Goal, limit: Duration) -> anyhow::Result<String> {
-        // `None` means to look up the address of the machine's Node, which is the only way to learn one from DHCP.
+        // `None` means to look up the address of the machine's Node, which is the only way to learn a new DHCP address.
         let mut addresses = vec![Some(self.address)];
+        // Behind a port forward, the machine's own addresses are not reachable.
         if !is_forwarded(self.address) {
             let others = self.transition.addresses.iter().map(String::as_str).filter(|other| *other != self.address);
             addresses.extend(others.map(Some).chain([None]));
@@ -118,6 +119,7 @@ impl Follower<'_> {
     }
 
     async fn require_in_effect(&self, client: &mut Client) -> anyhow::Result<()> {
+        // A machine that reports no revision for the change offers nothing to compare.
         if self.transition.revision == 0 {
             return Ok(());
         }

@@ -1,5 +1,5 @@
 //! `cortenctl apply-config` replaces the configuration of one machine, and `cortenctl patch` changes fields of the
-//! configurations of several. [`rollout`] does the work for both.
+//! configurations of several machines. [`rollout`] does the work for both.
 //!
 //! A file is validated locally first, so that errors are reported even if no machine is reachable.
 
@@ -45,7 +45,7 @@ pub(crate) struct ApplyConfig {
     revert: bool,
 }
 
-/// The flags that apply a configuration, and so conflict with those that end a trial.
+/// The flags that apply a configuration, and so conflict with `--confirm` and `--revert`.
 const APPLYING: [&str; 7] = ["file", "config_patch", "token", "mode", "timeout", "dry_run", "force"];
 
 #[derive(Debug, clap::Args)]
@@ -105,7 +105,7 @@ impl Options {
             Mode::Staged => ApplyMode::Staged,
             Mode::Try => ApplyMode::Try,
         };
-        // Older machines have no default for a trial.
+        // 0 lets the machine choose the timeout. Older machines have no default for a trial, so send one explicitly.
         let timeout_seconds = self.timeout.unwrap_or(if self.mode == Mode::Try { DEFAULT_TRIAL_SECONDS } else { 0 });
         ApplyConfigRequest {
             config: config.into(),
@@ -119,6 +119,7 @@ impl Options {
 }
 
 pub(crate) async fn run(args: ApplyConfig, global: &Global) -> anyhow::Result<()> {
+    // clap allows a missing file only with `--confirm` or `--revert`.
     let Some(file) = &args.file else { return end_trial(args.confirm, global).await };
     let mut patches = documents::patches(&args.config_patch)?;
     if let Some(token) = args.token {
@@ -131,19 +132,19 @@ pub(crate) async fn run(args: ApplyConfig, global: &Global) -> anyhow::Result<()
     Rollout { global, request, targets, health_timeout: Duration::ZERO }.run().await
 }
 
-/// Has each machine patch its own configuration, so that no secret leaves it and no concurrent change is lost.
+/// Has each machine patch its own configuration, so that no secret leaves the machine and no concurrent change is lost.
 pub(crate) async fn patch(args: Patch, global: &Global) -> anyhow::Result<()> {
     let request = args.options.request("", documents::patches(&args.patch)?);
     let targets = Machines::find(global).await?.require_explicit()?.targets();
-    // Warn now, since the change may restart the API servers that know of sleeping machines.
+    // Machines that are powered off miss the change. Warn about them now, because listing them needs the API servers,
+    // which the change may restart.
     if targets.len() > 1 || request.patches.iter().any(|patch| patch.text.contains("cluster")) {
         sleeping_machines::warn(global).await;
     }
     Rollout { global, request, targets, health_timeout: args.health_timeout }.run().await
 }
 
-/// Ends the trial of a configuration that was applied with `--mode try`: keeps it if `confirm`, and otherwise reverts
-/// it.
+/// Ends a trial that was started with `--mode try`. The configuration is kept if `confirm`, and otherwise reverted.
 async fn end_trial(confirm: bool, global: &Global) -> anyhow::Result<()> {
     let request = EndTrialRequest { confirm, revision: None };
     let call = async {

@@ -75,6 +75,8 @@ impl Rollout<'_> {
             return Ok(response.changes);
         }
         let follower = Follower { global: self.global, address, credentials, transition };
+        // In the mode `auto`, a machine applies a risky change on trial: it reverts the change unless the change is
+        // confirmed in time. This command confirms such a trial. With `--mode try`, the user has to confirm it.
         if mode == ApplyMode::Try && self.request.mode() == ApplyMode::Auto {
             let confirmed = follower.wait(Goal::Confirmed, limit).await;
             let at = confirmed.context("not confirmed, so the machine returns to its previous configuration")?;
@@ -90,7 +92,7 @@ impl Rollout<'_> {
     }
 }
 
-/// Sends the request on a connection of its own. A machine waits for that to close before it changes its network.
+/// Sends the request on a new connection. A machine waits for this connection to close before it changes its network.
 async fn send(
     address: &str,
     credentials: &Credentials,

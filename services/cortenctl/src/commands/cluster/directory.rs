@@ -88,7 +88,8 @@ impl ClusterDirectory {
 
     fn generate(args: &Common, settings: &Settings) -> anyhow::Result<Self> {
         let secrets = gen_config::new_secrets()?;
-        // The endpoint is the first control plane's address, which a patch may change. Generate a draft to find it out.
+        // The endpoint is the first control plane's address, which a patch may change. Generate a draft with a
+        // placeholder endpoint to learn that address.
         let draft = settings.generate(&args.name, &format!("https://localhost:{API_PORT}"), &secrets)?;
         let endpoints = target::endpoints(&args.machines.targets(&draft, &settings.patches)?);
         let first = machine_client::split(endpoints.first().context("a cluster needs --control-plane")?)?.0;
@@ -119,7 +120,7 @@ impl ClusterDirectory {
         Ok(Self { path, is_new: false, configs, endpoint, context, credentials })
     }
 
-    /// Writes new files. A directory that did not exist appears with all of them or not at all.
+    /// Writes the files if this run has generated them. A new directory is created atomically, with all files.
     pub(super) fn save(&self) -> anyhow::Result<()> {
         if self.is_new {
             self.write().with_context(|| self.path.display().to_string())?;
@@ -131,14 +132,14 @@ impl ClusterDirectory {
     fn write(&self) -> io::Result<()> {
         // Both branches fail if a concurrent run has filled the directory.
         if self.path.exists() {
-            // It may be the current directory, a link or a mount point, which cannot be replaced.
+            // Write in place, because the current directory, a link or a mount point cannot be replaced by a rename.
             self.write_files(&self.path)?;
         } else {
             let draft = tempfile::tempdir_in(create_parent(&self.path)?)?;
             self.write_files(draft.path())?;
             fs::rename(draft.path(), &self.path)?;
         }
-        // Windows cannot open a directory as a file.
+        // Sync the directory and its parent, except on Windows, which cannot open a directory as a file.
         if cfg!(unix) {
             fs::File::open(&self.path)?.sync_all()?;
             fs::File::open(self.path.join(".."))?.sync_all()?;

@@ -20,7 +20,7 @@ struct Kubeconfig {
     users: Vec<Value>,
 }
 
-/// Chooses the file as kubectl does, and checks that it is a valid kubeconfig or does not exist.
+/// Chooses the file as kubectl does, and fails if the file exists but is not a valid kubeconfig.
 pub(super) fn destination(flag: Option<&Path>) -> anyhow::Result<PathBuf> {
     let listed = || std::env::split_paths(&std::env::var_os("KUBECONFIG")?).find(|path| !path.as_os_str().is_empty());
     let default = || Some(std::env::home_dir()?.join(".kube").join("config"));
@@ -34,7 +34,7 @@ pub(super) fn merge_into(file: &Path, issued: &[u8]) -> anyhow::Result<String> {
     let name = || file.display().to_string();
     let mut config = read(file).with_context(name)?;
     let context = config.merge(&parse(str::from_utf8(issued)?)?).context("the machine's kubeconfig is incomplete")?;
-    // Scripts expect a certificate on the line of its key, where kubectl writes it.
+    // Keep each long value on the same line as its YAML key, as kubectl does, because scripts rely on that.
     let options = serde_saphyr::ser_options! { prefer_block_scalars: false };
     let text = serde_saphyr::to_string_with_options(&serde_json::to_value(config)?, options)?;
     replace_secret(file, &text).with_context(name)?;
@@ -57,9 +57,9 @@ fn parse(text: &str) -> anyhow::Result<Kubeconfig> {
 }
 
 impl Kubeconfig {
-    /// Adds the only context of `new`, makes it the current one, and returns its name. If the names are taken by a
-    /// cluster with another CA, the new entries get a numeric suffix, as with talosctl. The old entries may be the only
-    /// credentials for that cluster.
+    /// Adds the only context of `new`, makes it the current context, and returns its name. If the names are taken by a
+    /// cluster with another CA, the new entries get a numeric suffix, as with talosctl. The old entries are kept,
+    /// because they may be the only credentials for that cluster.
     fn merge(&mut self, new: &Self) -> Option<String> {
         let cluster = new.clusters.first()?;
         let user = new.users.first()?;
@@ -105,6 +105,7 @@ mod tests {
     #[test]
     fn a_namesake_is_kept_and_a_repetition_adds_nothing() {
         let mut config = parse("").unwrap();
+        // Each step has the CA of the issued kubeconfig, the expected context, and the entries in each list afterwards.
         for (ca, context, entries) in [("a", "u@c", 1), ("a", "u@c", 1), ("b", "u@c-1", 2), ("b", "u@c-1", 2)] {
             let cluster = json!({"name": "c", "cluster": {"certificate-authority-data": ca}});
             let issued = json!({"clusters": [cluster], "users": [{"name": "u@c", "user": {"token": ca}}]});

@@ -121,6 +121,7 @@ async fn check_and_plan<'a>(session: &Session<'_>, targets: &'a [Target], goal: 
     };
     let machines = try_join_all(targets.iter().map(&observe)).await?;
     let plan = plan::make(goal, &machines)?;
+    // Without a bootstrap step the cluster exists already, so new machines must match its keys and use unique names.
     if !plan.bootstraps() {
         let mut client = session.control_plane().await?;
         let running = client.get_config(GetConfigRequest {}).await?.into_inner().running;

@@ -15,6 +15,7 @@ use crate::connect::Client;
 pub(super) async fn state(session: &Session<'_>, target: &Target) -> anyhow::Result<State> {
     let answer = session.find(target).await?;
     let has_store = !answer.version.store_address.is_empty();
+    // A machine that has joined is not configured again, so find the fields in which it differs from the patches.
     let ignored = match answer.member {
         Some(mut client) if !target.patched.is_empty() => {
             let running = client.get_config(GetConfigRequest {}).await?.into_inner().running;
@@ -47,7 +48,7 @@ async fn in_maintenance(session: &Session<'_>, target: &Target) -> anyhow::Resul
     Ok(State::Unconfigured { dry_run: client.apply_config(request).await.context(hint)?.into_inner().message })
 }
 
-/// Lists the disks. A machine that is being installed answers only when it has finished writing.
+/// Lists the disks. A machine that is being installed answers only after the installation has finished.
 pub(super) async fn disks(client: &mut Client) -> anyhow::Result<Vec<Disk>> {
     Ok(client.disks(DisksRequest {}).await?.into_inner().disks)
 }
@@ -58,8 +59,12 @@ pub(super) async fn install_disk(
     disks: &[Disk],
     options: &InstallOptions,
 ) -> anyhow::Result<InstallDisk> {
+    // Force `wipe` for this query, so that the machine describes the disk even if it is not blank. Nothing is erased.
+    // The description starts with the device's path.
     let description = client.install_target(InstallOptions { wipe: true, ..options.clone() }).await?.into_inner().disk;
     let device = description.split(' ').next().unwrap_or_default();
+    // A leftover is a disk with Corten but without data, as after an interrupted installation. Erasing it loses
+    // nothing.
     let is_leftover = disks.iter().any(|disk| disk.device == device && disk.contents == WITHOUT_DATA);
     // Ask again without forcing `wipe`, so that a disk with data is rejected unless the user has passed --wipe.
     if !is_leftover {

@@ -2,7 +2,7 @@
 //! cluster` does not reconfigure such a machine, so it tells the user which fields are ignored.
 //!
 //! Applying the patches to the running configuration would not show this, because a JSON patch is not idempotent: it
-//! would append an item again, or fail to remove one again.
+//! would append an item a second time, or fail to remove an item that is already gone.
 
 use apimachinery::yaml;
 use serde_json::Value;
@@ -20,14 +20,15 @@ pub(super) fn fields(patch: &str) -> Vec<String> {
     documents.flat_map(fields_of).collect()
 }
 
-/// Lists the JSON pointers of all values in a tree that are not non-empty maps.
+/// Lists the JSON pointers of the leaves of a tree. Lists and empty maps count as leaves.
 fn leaves(pointer: &str, tree: &Value) -> Vec<String> {
     let Some(map) = tree.as_object().filter(|map| !map.is_empty()) else { return vec![pointer.to_owned()] };
+    // A JSON pointer escapes `~` as `~0` and `/` as `~1`.
     let below = |key: &str| format!("{pointer}/{}", key.replace('~', "~0").replace('/', "~1"));
     map.iter().flat_map(|(key, child)| leaves(&below(key), child)).collect()
 }
 
-/// Returns the dotted names of those `fields` in which the `running` configuration differs from the `patched` one.
+/// Returns the dotted names of those `fields` in which the `running` configuration differs from `patched`.
 pub(super) fn ignored(fields: &[String], patched: &Value, running: &Value) -> Vec<String> {
     // Each worker gets a token of its own, so that field and its parents always differ.
     let comparable = fields.iter().filter(|field| !"/machine/token".starts_with(field.as_str()));
@@ -50,6 +51,7 @@ mod tests {
         let base = Document::read("base", "{machine: {token: old}, list: [1], gone: 1, drifted: 1}").unwrap();
         let running = "{machine: {token: new}, list: [1, 2], drifted: 2, labels: {a/b: c}}";
         let running = Document::read("running", running).unwrap();
+        // Each row has a patch of `base`, and the fields that are reported because `running` differs from the result.
         for (patch, expected) in [
             ("{}", ""),
             ("machine: {token: other}", ""),

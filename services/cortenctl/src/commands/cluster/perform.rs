@@ -15,9 +15,9 @@ use super::target::{Role, Target};
 use crate::machines::Results;
 use crate::progress;
 
-/// The lifetime of a worker's bootstrap token. The worker uses it at once, and a repeated run creates a new one.
+/// The lifetime of a worker's bootstrap token. The worker uses it at once, and a repeated run creates a new token.
 const TOKEN_SECONDS: u64 = 3600;
-/// The health checks that must pass. Others, such as that of the clock, only cause a warning.
+/// The health checks that must pass. Other checks, such as the clock check, only cause a warning.
 const READINESS: [&str; 3] = ["membership", "kube-apiserver", "node"];
 
 /// Runs the stages one after the other, and the steps of each stage concurrently.
@@ -66,7 +66,8 @@ async fn install(
     if !is_written.get() {
         let mut installation = session.installation.clone().context("no disk is selected")?;
         let disk = observe::install_disk(&mut client, &disks, &installation.options).await?;
-        // Device names can change with a reboot.
+        // Device names can change with a reboot, so erase only the disk that the user has confirmed, or a disk that
+        // holds just an interrupted installation.
         ensure!(
             disk == *confirmed_disk || disk.is_leftover,
             Fatal(format!("the selected disk is now {}", disk.description))
@@ -80,6 +81,7 @@ async fn install(
         };
         installation.send(&target.address, &mut client, report).await?;
     }
+    // The machine is rebooting. Fail, so that the caller retries until the machine runs from its disk.
     bail!("it has yet to boot from its disk, which must be first in its boot order")
 }
 
@@ -89,7 +91,7 @@ async fn configure(session: &Session<'_>, target: &Target) -> anyhow::Result<()>
         return Ok(());
     }
     let mut config = target.config.clone();
-    // The token in worker.yaml is valid only on the cluster's first day.
+    // The token in worker.yaml is valid only on the cluster's first day, so create a new token.
     if target.role == Role::Worker {
         let request = TokenCreateRequest { ttl_seconds: TOKEN_SECONDS, description: format!("for {}", target.address) };
         let token = session.control_plane().await?.token_create(request).await?.into_inner().token;

@@ -1,7 +1,7 @@
 //! Plans `cortenctl cluster create` and `add`: from the state of each machine, decides which steps remain to make it a
 //! Ready node. This module does no I/O.
 //!
-//! Bootstrapping starts the store (Corten's etcd) on one control plane. The others join it by themselves.
+//! Bootstrapping starts the store (Corten's etcd) on one control plane. The other control planes join it automatically.
 
 use anyhow::{Context as _, bail, ensure};
 use machine_api::v1::ClusterMachine;
@@ -117,8 +117,8 @@ fn await_ready(state: &State) -> Step {
     Step::AwaitReady { ignored }
 }
 
-/// Returns the machine to bootstrap, if none has a store yet. Fails unless all known control planes were observed,
-/// because a second bootstrap would create two clusters with the same keys.
+/// Returns the machine to bootstrap, if no machine has a store yet. Fails unless all known control planes were
+/// observed, because a second bootstrap would create two clusters with the same keys.
 fn machine_to_bootstrap<'a>(goal: Goal<'_>, machines: &[(&'a Target, State)]) -> anyhow::Result<Option<&'a Target>> {
     let Goal::Create { endpoints } = goal else { return Ok(None) };
     if machines.iter().any(|(_, state)| matches!(state, State::Member { has_store: true, .. })) {
@@ -136,8 +136,8 @@ fn machine_to_bootstrap<'a>(goal: Goal<'_>, machines: &[(&'a Target, State)]) ->
     control_planes().next().context("a cluster needs --control-plane").map(Some)
 }
 
-/// Fails if a machine would get other keys than those in the `running` configuration of a control plane. That happens
-/// if the local files are older than a CA rotation.
+/// Fails if a machine would get keys that differ from those in the `running` configuration of a control plane. That
+/// happens if the local files are older than a CA rotation.
 pub(super) fn check_keys(target: &Target, running: &Value) -> anyhow::Result<()> {
     let mut fields = vec!["machine.ca.crt", "cluster.ca.crt"];
     if target.role == Role::ControlPlane {
@@ -154,7 +154,8 @@ pub(super) fn check_keys(target: &Target, running: &Value) -> anyhow::Result<()>
     Ok(())
 }
 
-/// Fails if a new machine would take the host name of another. Duplicate addresses are detected by the machine itself.
+/// Fails if a new machine would take another machine's host name. Duplicate addresses are detected by the machine
+/// itself.
 pub(super) fn check_unique(target: &Target, known: &[ClusterMachine]) -> anyhow::Result<()> {
     let present = machine_client::split(&target.address)?.0;
     for ClusterMachine { name, address, .. } in
@@ -217,7 +218,10 @@ mod tests {
         }
     }
 
-    /// Plans for the control planes `a` and `b` and the worker `w`, and returns each stage's verb and machines.
+    /// Plans for the control planes `a` and `b` and the worker `w`. `states` has one word for each machine, in this
+    /// order, and a machine without a word is left out. `store` is a control plane that runs the store, and `waiting`
+    /// is a configured control plane that does not yet. The result has a word for each stage: `apply:ab` means that `a`
+    /// and `b` are configured.
     fn stages(goal: Goal<'_>, states: &str) -> anyhow::Result<String> {
         let state = |word: &str| match word {
             "blank" => State::Uninstalled(InstallDisk { description: String::new(), is_leftover: false }),

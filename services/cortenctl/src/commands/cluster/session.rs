@@ -1,7 +1,7 @@
 //! Connects to machines during `cortenctl cluster`, and retries while they reboot.
 //!
-//! On the way, a machine changes its certificate, from a self-signed one in maintenance mode to one of the cluster's
-//! CA. It may also move from its DHCP address to a static one.
+//! A machine without a configuration is in maintenance mode, and has a self-signed certificate. Once configured, it
+//! gets a certificate from the cluster's CA, and may move from its DHCP address to a static address.
 
 use std::path::Path;
 use std::pin::pin;
@@ -24,7 +24,8 @@ use crate::progress::Progress;
 
 /// Polling is necessary, since nothing notifies a client when a machine boots or changes its mode.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// A step fails after this many rejections in a row. A single one may come from a machine that is changing its mode.
+/// A step fails after this many rejections in a row. A single rejection may come from a machine that is changing its
+/// mode.
 const MAX_REJECTIONS: u32 = 3;
 
 /// An error that is not worth retrying.
@@ -46,7 +47,7 @@ pub(super) struct Session<'a> {
 pub(super) struct Answer {
     pub(super) address: String,
     pub(super) version: VersionResponse,
-    /// The connection, if the machine has a certificate of this cluster. Otherwise nothing here is verified.
+    /// The connection, if the machine has a certificate of this cluster. Otherwise the answer is unverified.
     pub(super) member: Option<Client>,
 }
 
@@ -96,11 +97,11 @@ impl<'a> Session<'a> {
         outcome.ok().with_context(|| format!("timed out {activity}: {last_error}"))?
     }
 
-    /// Finds a machine at the address given or, failing that, at those of its configuration.
+    /// Finds a machine at the address from the command line, or else at a static address from its configuration.
     pub(super) async fn find(&self, target: &Target) -> anyhow::Result<Answer> {
         let ask_static_address = async |address: &String| {
-            // The given address gets a head start. It cannot be awaited first: if the machine has left it, it times out
-            // slowly.
+            // The given address gets a head start. Trying the addresses one after the other would be slow, because
+            // an address that the machine has left only fails after a timeout.
             tokio::time::sleep(POLL_INTERVAL).await;
             let answer = self.ask(address).await?;
             let has_name = target.hostname.as_ref().is_none_or(|name| *name == answer.version.hostname);
@@ -146,6 +147,7 @@ impl<'a> Session<'a> {
                                   shows or, on a network that you trust, --insecure";
         const MISMATCH: &str =
             "its certificate has another fingerprint; each boot makes a new one, which the console shows";
+        // `--fingerprint` sets `insecure` too.
         ensure!(self.global.insecure, Fatal(UNVERIFIED.to_owned()));
         let Some(pins) = &self.global.fingerprint else {
             return self.open_with(address, pki::unverified_client()).await;
@@ -159,7 +161,8 @@ impl<'a> Session<'a> {
         bail!(Fatal(MISMATCH.to_owned()))
     }
 
-    /// Connects with the administrator's client certificate. A machine that belongs to another cluster rejects that.
+    /// Connects with the administrator's client certificate. A machine that belongs to another cluster rejects this
+    /// certificate.
     async fn open_with(&self, address: &str, mut tls: ClientConfig) -> anyhow::Result<Client> {
         tls.client_auth_cert_resolver = self.credentials.tls.client_auth_cert_resolver.clone();
         match machine_client::open(address, tls).await.map_err(anyhow::Error::from) {

@@ -46,7 +46,7 @@ impl Role {
 
 #[derive(Debug)]
 pub(super) struct Target {
-    /// The address in maintenance mode, as it was given.
+    /// The address from the command line, which the machine has before it is configured.
     pub(super) address: String,
     /// The other addresses that its configuration gives the machine.
     pub(super) static_addresses: Vec<String>,
@@ -75,7 +75,8 @@ pub(super) fn endpoints(targets: &[Target]) -> Vec<String> {
 }
 
 impl MachineFlags {
-    /// Returns the machines in the order given, control planes first. `configs` have the `shared` patches already.
+    /// Returns the machines in the order given, control planes first. The `shared` patches must already have been
+    /// applied to `configs`.
     pub(super) fn targets(&self, configs: &Configs, shared: &Patches) -> anyhow::Result<Vec<Target>> {
         let control_planes = self
             .control_plane
@@ -103,7 +104,7 @@ impl MachineFlags {
     }
 
     fn target(&self, address: &str, role: Role, base: &Document, shared: &Patches) -> anyhow::Result<Target> {
-        // A machine's certificate has its addresses, but not every name that DNS may know it by.
+        // Require an IP address, because a machine's certificate lists its addresses but not all of its DNS names.
         let host = machine_client::split(address)?.0;
         let ip: IpAddr = host.parse().ok().with_context(|| format!("{address:?} is not an IP address"))?;
         let is_forwarded = ip.is_loopback() || connect::is_forwarded(address);
@@ -123,8 +124,10 @@ impl MachineFlags {
         let is_virtual = checked.cluster.virtual_ip.is_some_and(|shared| ip == IpAddr::V4(shared.address));
         ensure!(!is_virtual, "{address} cannot be both a machine's own address and the virtual IP");
         let network = checked.machine.network;
+        // The given address stays valid if it is configured statically, or if DHCP stays enabled.
         let keeps_address =
             network.static_addresses().any(|other| other == ip) || network.links().any(|link| link.dhcp.ipv4);
+        // Behind a port forward, the machine's other addresses are not reachable.
         let others = network.static_addresses().filter(|other| *other != ip && !is_forwarded);
         let static_addresses: Vec<String> = others.map(|other| other.to_string()).collect();
         let final_address = match static_addresses.first() {

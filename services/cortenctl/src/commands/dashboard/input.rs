@@ -3,8 +3,10 @@
 
 use machine_api::dashboard::Size;
 
-/// Longer than any sequence that matters here.
+/// The limit on the length of an escape sequence. All sequences that are decoded here are shorter.
 const MAX_SEQUENCE: usize = 16;
+const ESCAPE: u8 = 0x1b;
+const CTRL_C: u8 = 0x03;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Input {
@@ -19,10 +21,12 @@ pub(super) enum Input {
 pub(super) struct Decoder(Vec<u8>);
 
 impl Decoder {
+    /// Processes one byte. An escape sequence is `ESC [` or `ESC O`, then parameters of digits and `;`, then a final
+    /// byte.
     pub(super) fn push(&mut self, byte: u8) -> Option<Input> {
         match (self.0.as_slice(), byte) {
-            (_, 0x1b) => self.0 = vec![byte],
-            ([0x1b], b'[' | b'O') => self.0.push(byte),
+            (_, ESCAPE) => self.0 = vec![byte],
+            ([ESCAPE], b'[' | b'O') => self.0.push(byte),
             ([_, _, ..], b'0'..=b'9' | b';') if self.0.len() < MAX_SEQUENCE => self.0.push(byte),
             _ => return decode(std::mem::take(&mut self.0).get(2..), byte),
         }
@@ -30,11 +34,12 @@ impl Decoder {
     }
 }
 
-/// Interprets a key or, given its `parameters`, the last byte of a sequence.
+/// Interprets `byte` as a plain key if `parameters` is `None`, and otherwise as the final byte of an escape sequence.
+/// `A` and `B` end the arrow keys, and `R` ends a cursor position report.
 fn decode(parameters: Option<&[u8]>, byte: u8) -> Option<Input> {
     match (parameters, byte) {
         // Raw mode delivers Ctrl-C as a key.
-        (_, b'q' | 0x03) => Some(Input::Quit),
+        (_, b'q' | CTRL_C) => Some(Input::Quit),
         (Some(_), b'A') | (None, b'k') => Some(Input::Up),
         (Some(_), b'B') | (None, b'j') => Some(Input::Down),
         (Some(position), b'R') => {
@@ -58,6 +63,7 @@ mod tests {
             ("\x1b[A\x1bOBAB", &[Input::Up, Input::Down]),
             ("\x1b[50;132Rj", &[Input::Size(Size { columns: 132, rows: 50 }), Input::Down]),
             ("\x1bq", &[Input::Quit]),
+            // F3 with a modifier, a report without a position, Page Up, and a position that is out of range.
             ("\x1b[1;2R\x1b[R\x1b[5~\x1b[2;99999999R", &[]),
         ];
         for (text, expected) in table {

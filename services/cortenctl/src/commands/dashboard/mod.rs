@@ -30,10 +30,12 @@ pub(crate) async fn run(global: &Global) -> anyhow::Result<()> {
     }
     let calls = sources.into_iter().map(|mut source| tokio::spawn(async move { source.fetch().await }));
     let mut entries = Vec::new();
+    // Collecting first spawns all calls before any is awaited.
     for call in calls.collect::<Vec<_>>() {
         entries.push(call.await?);
     }
-    let lines = dashboard::cluster(&entries, 0, entries.len(), Size { rows: PAGE.rows + entries.len(), ..PAGE });
+    let (selected, list_rows) = (0, entries.len());
+    let lines = dashboard::cluster(&entries, selected, list_rows, Size { rows: PAGE.rows + entries.len(), ..PAGE });
     output::text(&(lines.join("\n") + "\n"))?;
     let failed = entries.iter().filter(|entry| entry.summary.is_none());
     let errors: Vec<String> = failed.map(|entry| format!("{}: {}", entry.address, entry.error)).collect();
@@ -50,6 +52,7 @@ struct Source {
 
 impl Source {
     async fn fetch(&mut self) -> Entry {
+        // Limit the number of connections that are being opened at once.
         let _permit = if self.client.is_none() { CONNECT_PERMITS.acquire().await.ok() } else { None };
         let call = async {
             let mut client = match self.client.take() {

@@ -13,13 +13,14 @@ use tokio::task::JoinSet;
 use super::Source;
 use super::input::{Decoder, Input};
 
-/// Time between samples. Load and memory change without any event.
+/// The time between two polls of a machine. Polling is needed, because no event reports changes of load and memory.
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Switches to the alternate screen and hides the cursor.
 const ENTER: &str = "\x1b[?1049h\x1b[?25l\x1b[2J";
 const LEAVE: &str = "\x1b[?25h\x1b[?1049l";
 const CLEAR: &str = "\x1b[2J";
-/// Moves the cursor as far as it goes and asks for its position, which also works over a serial line.
+/// Asks for the terminal's size, by moving the cursor to the bottom right corner and requesting its position. Unlike an
+/// ioctl, this also works over a serial line.
 const ASK_SIZE: &str = "\x1b[9999;9999H\x1b[6n";
 const HELP: &str = "up/down: select a machine   q: quit";
 
@@ -73,6 +74,7 @@ pub(super) async fn run(sources: Vec<Source>) -> anyhow::Result<()> {
     }
 }
 
+/// Renders the screen. The last row is the help text, and the list of machines gets a third of the other rows.
 fn frame(entries: &[Entry], selected: usize, size: Size) -> Vec<String> {
     let rows = size.rows.saturating_sub(1);
     let mut lines = dashboard::cluster(entries, selected, (rows / 3).max(1), Size { rows, ..size });
@@ -81,7 +83,8 @@ fn frame(entries: &[Entry], selected: usize, size: Size) -> Vec<String> {
     lines
 }
 
-/// Asks each machine in a task of its own, so that a silent one delays no other. The tasks end with the returned set.
+/// Asks each machine in a task of its own, so that an unresponsive machine does not delay the others. Dropping the
+/// returned set ends the tasks.
 fn poll(sources: Vec<Source>) -> (JoinSet<()>, mpsc::Receiver<(usize, Entry)>) {
     let mut tasks = JoinSet::new();
     let (sender, receiver) = mpsc::channel(sources.len().max(1));
@@ -117,7 +120,7 @@ fn write(text: &str) -> io::Result<()> {
     out.write_all(text.as_bytes()).and_then(|()| out.flush())
 }
 
-/// Restores the terminal's settings and screen when it is dropped, so also after an error or a panic.
+/// Restores the terminal's settings and screen when it is dropped, including after an error or a panic.
 struct RawMode(Termios);
 
 impl RawMode {

@@ -15,6 +15,7 @@ type Decoder = fn(&mut dyn BufRead, &mut File) -> io::Result<u64>;
 /// The compression formats that k3s and `docker load` accept, by their magic bytes. Each decoder handles concatenated
 /// streams, which parallel compressors write.
 const FORMATS: &[(&[u8], Decoder)] = &[
+    // gzip, bzip2, and xz, whose `true` allows concatenated streams.
     (b"\x1f\x8b", |from, to| io::copy(&mut flate2::bufread::MultiGzDecoder::new(from), to)),
     (b"BZh", |from, to| io::copy(&mut bzip2::bufread::MultiBzDecoder::new(from), to)),
     (b"\xfd7zXZ\0", |from, to| io::copy(&mut lzma_rust2::XzReader::new(from, true), to)),
@@ -28,7 +29,7 @@ const FORMATS: &[(&[u8], Decoder)] = &[
 
 fn decode_zstd(from: &mut dyn BufRead, to: &mut File) -> io::Result<u64> {
     let mut decoder = zstd::Decoder::with_buffer(from)?;
-    // The largest window of `zstd --long`.
+    // Allow windows of up to 2^31 bytes, the largest that `zstd --long` writes.
     decoder.window_log_max(31)?;
     io::copy(&mut decoder, to)
 }
@@ -51,6 +52,7 @@ impl Archive {
         let is_stdin = path == Path::new("-");
         let mut source: Box<dyn Read> = if is_stdin { Box::new(io::stdin()) } else { Box::new(File::open(path)?) };
         let mut start = Vec::new();
+        // Eight bytes cover the longest magic number.
         source.by_ref().take(8).read_to_end(&mut start)?;
         ensure!(!start.is_empty(), "it is empty");
         let decode: Decoder = match FORMATS.iter().find(|(magic, _)| start.starts_with(magic)) {
@@ -69,7 +71,7 @@ impl Archive {
         Ok(self.0.lock().await.metadata()?.len())
     }
 
-    /// Reads the chunk at an offset, which is empty at the end.
+    /// Reads the chunk that starts at `offset`. The chunk is empty at the end of the file.
     pub(super) async fn chunk(&self, offset: u64) -> io::Result<Vec<u8>> {
         let mut file = self.0.lock().await;
         let mut bytes = Vec::with_capacity(machine_api::CHUNK);

@@ -30,7 +30,7 @@ pub(super) struct Import {
 
 impl Import {
     pub(super) async fn run(&self, global: &Global) -> anyhow::Result<Results<Rows>> {
-        // Report a bad file once, not as a failure of each machine.
+        // Open the files first, so that a bad file is reported once instead of once for each machine.
         let open = |path: &PathBuf| Archive::open(path).with_context(|| path.display().to_string());
         let archives = self.files.iter().map(open).collect::<anyhow::Result<Vec<_>>>()?;
         let work = async |node: &str, mut client: Client| {

@@ -58,7 +58,7 @@ pub(crate) async fn run(args: Images, global: &Global) -> anyhow::Result<()> {
     }
 }
 
-/// Selects the machines for a change. Fails if discovery may have missed one, which would then be skipped silently.
+/// Selects the machines for a change. Fails if discovery may have missed a machine, which would be skipped silently.
 async fn targets(global: &Global) -> anyhow::Result<Machines> {
     let machines = Machines::find(global).await?;
     machines.require_complete()?;

@@ -1,7 +1,8 @@
 //! Checks that an existing file of new secrets belongs to this cluster's current CA rotation, before `cortenctl
 //! rotate-ca` continues with it. The wrong file could lock the administrator out. This module does no I/O.
 //!
-//! The file's label names its cluster and, for a rotation, the digests of the CAs and keys that it replaces.
+//! The file starts with a label, a comment that names its cluster. If `rotate-ca` wrote the file, the label also has
+//! the digests of the CAs and keys that the rotation replaces.
 
 use machine_config::{Document, Label, Purpose, RotationPhase, Secrets};
 
@@ -20,7 +21,7 @@ pub(super) enum SecretsFileError {
 }
 
 /// Checks the `new` secrets against the configurations of all machines. `force` accepts secrets that `rotate-ca` has
-/// not generated, but never those of another cluster or another rotation.
+/// not generated, but never the secrets of another cluster or another rotation.
 pub(super) fn check(
     new: &Secrets,
     label: Option<&Label>,
@@ -29,13 +30,14 @@ pub(super) fn check(
 ) -> Result<(), SecretsFileError> {
     let is_this_cluster = |name: &str| machines.iter().any(|machine| machine.tree()["cluster"]["name"] == name);
     let is_foreign = label.is_some_and(|label| !label.cluster.name.is_empty() && !is_this_cluster(&label.cluster.name));
+    // A machine trusts the new secrets if the phase `Trust` would change nothing on it.
     let trusts_new = |machine: &Document| machine.rotation_patch(new, RotationPhase::Trust).is_none();
     let replaced = label.filter(|label| label.purpose == Purpose::Rotation).map(|label| &label.replaces);
     let trusts_replaced = |machine: &Document| replaced.is_none_or(|replaced| machine.trusts(replaced));
 
     let rotating: Vec<&Document> = machines.iter().copied().filter(|machine| machine.is_rotating()).collect();
     if !rotating.is_empty() {
-        // One machine is not enough to go by, since a worker has only two of the four CAs and keys.
+        // Check all rotating machines, because a worker has only two of the four CAs and keys.
         if !rotating.iter().all(|machine| trusts_new(machine) && trusts_replaced(machine)) {
             return Err(if is_foreign { SecretsFileError::OtherCluster } else { SecretsFileError::OtherRotation });
         }
@@ -75,26 +77,33 @@ mod tests {
         let cluster = NewCluster { name: "demo".into(), endpoint, cert_sans: Vec::new(), install_disk: None };
         let texts = machine_config::generate(&cluster, &old).unwrap();
         let mut machines = [texts.controlplane, texts.worker].map(|text| Document::read("c", &text).unwrap());
+        // Makes the label of a rotation in the cluster `name` that replaces the secrets `start`.
         let from = |start: &Secrets, name| {
             Some(Label { replaces: start.signers().into(), ..label(Purpose::Rotation, name, &new) })
         };
-        let judge = |machines: &[Document; 2], secrets, label: Option<Label>, force| {
+        // Returns the error of `check`, if any. The last argument is `--force`.
+        let rejection = |machines: &[Document; 2], secrets, label: Option<Label>, force| {
             check(secrets, label.as_ref(), &machines.each_ref(), force).err()
         };
-        assert_eq!(judge(&machines, &new, from(&other, "demo"), true), Some(SecretsFileError::OtherAuthorities));
-        assert_eq!(judge(&machines, &new, from(&old, "other"), true), Some(SecretsFileError::OtherCluster));
-        assert_eq!(judge(&machines, &new, None, false), Some(SecretsFileError::Unknown));
-        assert_eq!(judge(&machines, &new, None, true), None);
+        assert_eq!(rejection(&machines, &new, from(&other, "demo"), true), Some(SecretsFileError::OtherAuthorities));
+        assert_eq!(rejection(&machines, &new, from(&old, "other"), true), Some(SecretsFileError::OtherCluster));
+        assert_eq!(rejection(&machines, &new, None, false), Some(SecretsFileError::Unknown));
+        assert_eq!(rejection(&machines, &new, None, true), None);
+        // Go through the rotation one machine at a time. Index 0 is the control plane, and 1 is the worker.
         for (phase, index) in [Trust, Issue, Drop].into_iter().flat_map(|phase| [(phase, 0), (phase, 1)]) {
-            assert_eq!(judge(&machines, &new, from(&old, "demo"), false), None, "{phase:?} {index}");
+            assert_eq!(rejection(&machines, &new, from(&old, "demo"), false), None, "{phase:?} {index}");
+            // Once the first machine is patched, the rotation is under way.
             if (phase, index) != (Trust, 0) {
-                assert_eq!(judge(&machines, &new, None, false), None);
-                assert_eq!(judge(&machines, &other, None, true), Some(SecretsFileError::OtherRotation));
-                assert_eq!(judge(&machines, &old, from(&other, "demo"), false), Some(SecretsFileError::OtherRotation));
+                assert_eq!(rejection(&machines, &new, None, false), None);
+                assert_eq!(rejection(&machines, &other, None, true), Some(SecretsFileError::OtherRotation));
+                assert_eq!(
+                    rejection(&machines, &old, from(&other, "demo"), false),
+                    Some(SecretsFileError::OtherRotation)
+                );
             }
             let patch = machines[index].rotation_patch(&new, phase).unwrap().to_string();
             machines[index] = machines[index].clone().patch("p", &patch).unwrap();
         }
-        assert_eq!(judge(&machines, &new, from(&old, "demo"), true), Some(SecretsFileError::AlreadyCompleted));
+        assert_eq!(rejection(&machines, &new, from(&old, "demo"), true), Some(SecretsFileError::AlreadyCompleted));
     }
 }

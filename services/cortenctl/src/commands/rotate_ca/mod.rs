@@ -1,8 +1,8 @@
 //! `cortenctl rotate-ca` replaces the cluster's CAs and its service account key, which are together called "signers".
 //!
-//! A rotation has three phases: all machines trust the new signers, then issue from them, then drop the old ones. Each
-//! phase patches one machine at a time and waits for it to be healthy. The only state is the file with the new secrets
-//! and the machines' configurations, so running the command again continues an interrupted rotation.
+//! A rotation has three phases: all machines trust the new signers, then issue from them, then drop the old signers.
+//! Each phase patches one machine at a time and waits for it to be healthy. The only state is the file with the new
+//! secrets and the machines' configurations, so running the command again continues an interrupted rotation.
 
 mod file;
 
@@ -119,6 +119,7 @@ pub(crate) async fn run(args: RotateCa, global: &Global) -> anyhow::Result<()> {
     let mut credentials = connect::credentials(&context::load(global)?)?;
     let exists = args.secrets.try_exists().with_context(|| args.secrets.display().to_string())?;
     let (new, label) = if exists { read_secrets(&args, &members, global)? } else { new_secrets(&args, &members)? };
+    // `Phase::Trust` selects the weakest health check, which tolerates certificates from the previous CA.
     for member in &members {
         wait_until_healthy(member, &credentials, Phase::Trust, args.timeout).await?;
     }
@@ -139,7 +140,7 @@ pub(crate) async fn run(args: RotateCa, global: &Global) -> anyhow::Result<()> {
             println!("  {}: {summary}", output::printable(&member.name));
             member.document = next;
             if !args.dry_run {
-                // Another member of the store may have failed meanwhile.
+                // Check again before each patch, because a member of the store (Corten's etcd) may have failed.
                 wait_until_healthy(member, &credentials, Phase::Trust, args.timeout).await?;
                 apply(member, &credentials, patch)
                     .await
@@ -195,13 +196,14 @@ fn read_secrets(args: &RotateCa, members: &[Member], global: &Global) -> anyhow:
     let machines: Vec<&Document> = members.iter().map(|member| &member.document).collect();
     let verdict = file::check(&new, label.as_ref(), &machines, args.force);
     if verdict == Err(file::SecretsFileError::AlreadyCompleted) && !args.dry_run {
-        // The last run may have been interrupted just before this step.
+        // The last run may have been interrupted after the final patch, but before it updated cortenctl.yaml.
         update_context(global, &new.machine_ca, Phase::Drop)?;
     }
     verdict.with_context(|| name.clone())?;
     let is_chosen = |all: Vec<Signer>| {
         Signer::value_variants().iter().all(|signer| all.contains(signer) == args.only.contains(signer))
     };
+    // `--only` must name exactly the signers that the file replaces. A forced file does not say which those are.
     let agrees = args.only.is_empty() || replaced(&new, label.as_ref()).map_or(!args.force, is_chosen);
     ensure!(agrees, "{name} was not made for these signers: leave out --only, or name a new file with --secrets");
     Ok((new, label))
@@ -261,7 +263,8 @@ fn new_secrets(args: &RotateCa, members: &[Member]) -> anyhow::Result<(Secrets, 
     Ok((new, Some(label)))
 }
 
-/// Applies a patch. Even an empty one is sent: the response shows that the patch of an interrupted run is in effect.
+/// Applies a patch. Even an empty patch is sent, because the response proves that the patch of an interrupted run has
+/// taken effect.
 async fn apply(member: &Member, credentials: &Credentials, patch: Option<String>) -> anyhow::Result<()> {
     let patches = vec![ConfigPatch { name: "rotate-ca".to_owned(), text: patch.unwrap_or_else(|| "{}".to_owned()) }];
     let request = ApplyConfigRequest { patches, mode: ApplyMode::NoReboot.into(), ..ApplyConfigRequest::default() };
