@@ -3,7 +3,7 @@
 //! A change is first a [`Proposal`], which the subsystems review, and is then committed. A trial (`--mode try`) puts a
 //! configuration into effect without storing it, and reverts it unless EndTrial confirms it in time.
 //!
-//! A commit and all that must follow it run in a task of their own, so that a client that disconnects cannot cancel
+//! A commit and its follow-up steps run in a separate task, so that a client that disconnects cannot cancel
 //! them halfway.
 
 use std::sync::Arc;
@@ -35,8 +35,8 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for a client to read its answer and hang up before the network changes.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Held from the making of a proposal until its commit, so that the proposal is reviewed against the very configuration
-/// that it replaces.
+/// This lock is held from creating a proposal until committing it, so that the configuration cannot change after the
+/// review.
 static CHANGING: Mutex<()> = Mutex::const_new(());
 
 pub(super) async fn call(
@@ -47,6 +47,7 @@ pub(super) async fn call(
     let text =
         str::from_utf8(&request.config).map_err(|_| Status::invalid_argument("the configuration is not UTF-8"))?;
     let request = apply::Request {
+        // An empty text with patches means that the stored configuration is to be patched.
         text: Some(text).filter(|text| !text.is_empty() || request.patches.is_empty()),
         patches: &request.patches,
         mode: ApplyMode::try_from(request.mode).map_err(|_| Status::invalid_argument("unknown mode"))?,
@@ -99,12 +100,13 @@ async fn apply_first(
         config::store_first(&machine, &checked)
             .await
             .map_err(|error| Status::failed_precondition(error.to_string()))?;
-        // A failure here does not stop the boot, which writes the kernel arguments again.
+        // A failure here does not stop the boot, because every boot tries to write the kernel arguments again.
         let note = kernel_args::sync(&machine).await;
         if reboots {
             // The machine has an owner now, so it rejects unauthenticated clients until it has rebooted.
             machine.phase.send_replace(Phase::Booting);
             if power::call(&machine, init_api::Request::Reboot).await.is_ok() {
+                // The note would only ask for a reboot, so it is dropped. An error is still reported.
                 return Ok(note.map(|_| None));
             }
         }
@@ -230,6 +232,9 @@ fn claims(proposal: &Proposal) -> Vec<String> {
 }
 
 /// Describes a change so that the client can reconnect and follow it. The caller fills in the revision.
+///
+/// For an automatic trial, the result lists the health checks that fail already, so that the client does not blame them
+/// on the change.
 async fn transition(
     machine: &Machine,
     running: &Running,
@@ -267,6 +272,7 @@ async fn take_effect(
     let mut notes = Vec::new();
     match proposal.action {
         Action::Stage | Action::Reboot => {}
+        // A network change may cut the connection, so it waits until the client has its answer.
         Action::Apply | Action::Try if plan::fields(&proposal.changes, Effect::Network).is_some() => {
             let applier = applier.clone();
             tokio::spawn(task::finite("configuration change", async move {
@@ -284,14 +290,16 @@ async fn take_effect(
     Ok(notes)
 }
 
-/// Writes the stored kernel arguments to the boot loader's addon, and only then reboots if that is requested.
+/// Writes the stored kernel arguments to the addon, the file from which the boot loader reads them. If `reboot` is set,
+/// the machine is rebooted afterwards.
 async fn write_addon(machine: Arc<Machine>, reboot: bool) -> Result<(), Status> {
     let failed = |error| format!("the configuration was accepted, but its kernel arguments were not written: {error}");
     kernel_args::sync(&machine).await.map_err(|error| Status::internal(failed(error)))?;
     if reboot { power::call(&machine, init_api::Request::Reboot).await } else { Ok(()) }
 }
 
-/// Tells the user that the machine will undo the change unless it is reached, if that is so.
+/// Returns a note for the user if the change has a fallback, which undoes a stored change unless a client or another
+/// machine reaches this machine in time.
 fn fallback_note(proposal: &Proposal, request: &apply::Request<'_>) -> Option<String> {
     if proposal.action == Action::Try {
         return None;
@@ -355,11 +363,11 @@ pub(super) async fn end_trial(
         return reverting.await;
     }
     let opened = peer.map_or_else(std::time::Instant::now, |peer| peer.since);
-    let has_passed_firewall = firewall::trial::has_passed(machine, &applier.current().config, opened);
-    if !applier.is_settled() || opened < applier.running().since || !has_passed_firewall {
+    let has_passed_new_firewall = firewall::trial::has_passed(machine, &applier.current().config, opened);
+    if !applier.is_settled() || opened < applier.running().since || !has_passed_new_firewall {
         // A connection from before the change does not prove that the machine is reachable after it.
         settled(applier).await?;
-        if !has_passed_firewall {
+        if !has_passed_new_firewall {
             applier.publisher().applied(SETTLE_TIMEOUT).await;
             if let Some(problem) = firewall::problem(machine) {
                 return Err(Status::failed_precondition(problem));
@@ -370,8 +378,9 @@ pub(super) async fn end_trial(
     let (machine, applier, revision) = (machine.clone(), applier.clone(), request.revision);
     uncancellable(async move {
         applier.confirm(revision).await.map_err(status)?;
-        // The confirmed configuration has replaced any that was staged.
-        write_addon(machine, false).await
+        // The confirmed configuration has replaced any staged one, so the kernel arguments may have changed.
+        let reboot = false;
+        write_addon(machine, reboot).await
     })
     .await
 }

@@ -7,6 +7,7 @@ use tonic::Status;
 use crate::machine::Machine;
 
 pub(super) async fn call(machine: &Machine, config: &Config, with_routes: bool) -> Result<BgpResponse, Status> {
+    // Without a BGP configuration the service does not run, so the status is empty.
     if config.machine.network.bgp.is_none() {
         return Ok(BgpResponse { status: b"{}".to_vec() });
     }

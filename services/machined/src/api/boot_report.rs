@@ -11,17 +11,17 @@ pub(super) async fn call(machine: &Machine) -> Result<BootReportResponse, Status
     let mut stages = match machine.init.call(Request::BootReport).await.map_err(init_status)? {
         Reply::Boot(stages) => stages
             .into_iter()
-            .map(|s| Stage {
+            .map(|stage| Stage {
                 component: "init".to_owned(),
-                name: s.name,
-                done_ms: s.done_ms,
-                detail: s.detail,
-                ok: s.ok,
+                name: stage.name,
+                done_ms: stage.done_ms,
+                detail: stage.detail,
+                ok: stage.ok,
             })
             .collect(),
         _ => Vec::new(),
     };
     stages.extend(machine.stages.list());
-    stages.sort_by_key(|s| s.done_ms);
+    stages.sort_by_key(|stage| stage.done_ms);
     Ok(BootReportResponse { stages })
 }

@@ -17,7 +17,7 @@ use crate::identity::credentials::MACHINE_CA;
 use crate::identity::revocations;
 use crate::machine::{Machine, RevocationSync};
 
-/// The organization that marks a certificate which its holder cannot renew.
+/// A certificate with this organization in its subject cannot be renewed.
 pub(super) const NO_RENEWAL: &str = "os:no-renewal";
 const MAX_TTL_SECONDS: i64 = 365 * 24 * 3600;
 /// The time by which [`Ca::grant`] backdates a certificate.
@@ -52,7 +52,7 @@ impl Grant {
         Ok(grant)
     }
 
-    /// Repeats the name, the roles and the lifetime of a certificate.
+    /// Builds a grant with the same name, roles and lifetime as the certificate `old`.
     fn renewed(old: &CertInfo) -> Result<Self, Status> {
         if old.organizations.iter().any(|group| group == NO_RENEWAL) {
             return Err(Status::failed_precondition("these credentials cannot be renewed: ask an administrator"));
@@ -62,7 +62,7 @@ impl Grant {
         Ok(Self { user: old.common_name.clone(), groups: roles.cloned().collect(), seconds })
     }
 
-    /// Issues the certificate for the key of a CSR, of which nothing else is used.
+    /// Issues the certificate for the public key in a CSR. All other fields of the CSR are ignored.
     pub(super) fn sign(&self, ca: &Ca, csr: &str) -> Result<String, pki::Error> {
         let requested = Requested {
             common_name: self.user.clone(),
@@ -132,12 +132,13 @@ pub(super) async fn revoke(api: &Api, caller: &CertInfo, user: &str) -> Result<C
     Ok(CredentialsRevokeResponse { is_shared })
 }
 
-/// Streams the whole set, at once and after each change.
+/// Streams the names of all revoked users, immediately and again after each change.
 pub(super) fn revoked(machine: &Arc<Machine>) -> Stream {
     let mut revocation_sync = machine.revocation_sync.subscribe();
-    // An open stream would delay the end of machined.
+    // The stream ends when machined stops, because an open stream would delay the shutdown.
     let stopped = async move { revocation_sync.wait_for(|state| *state == RevocationSync::Stopped).await.map(drop) };
-    // Read before the first set of names, so that an older set is never reported as current.
+    // `is_stale` says that this machine may have missed revocations. It is read before the names, so that an outdated
+    // set is never reported as current.
     let is_stale = machine.revocation_sync.borrow().is_stale();
     let sets = WatchStream::new(machine.revoked.subscribe());
     let response = move |names| Ok(RevocationsResponse { users: Vec::from_iter(names), is_stale });
@@ -162,7 +163,7 @@ mod tests {
 
     #[test]
     fn only_named_people_get_known_roles_for_up_to_a_year() {
-        for (wrong, part) in [
+        for (wrong, expected_error) in [
             (request("", &[READER], 60), "is not a name"),
             (request("jane\nadmin", &[READER], 60), "is not a name"),
             (request("jane", &[], 60), "roles"),
@@ -170,15 +171,16 @@ mod tests {
             (request("jane", &[READER], 0), "lifetime"),
             (request("jane", &[READER], 366 * 24 * 3600), "lifetime"),
         ] {
-            assert!(Grant::requested(&wrong).unwrap_err().message().contains(part), "{wrong:?}");
+            assert!(Grant::requested(&wrong).unwrap_err().message().contains(expected_error), "{wrong:?}");
         }
     }
 
     #[test]
-    fn renewal_gains_neither_roles_nor_length_of_life() {
+    fn renewal_keeps_the_roles_and_the_lifetime() {
         let first = Grant::requested(&request("jane", &[READER], 3600)).unwrap();
         let second = Grant::renewed(&signed(&first)).unwrap();
         assert_eq!((&second.user, &second.groups), (&first.user, &first.groups));
+        // The lifetime may come out a few seconds shorter, because the clock advances during the signing.
         assert!((3595..=3600).contains(&second.seconds), "{second:?}");
         let once = CredentialsCreateRequest { no_renewal: true, ..request("jane", &[READER], 3600) };
         assert!(Grant::renewed(&signed(&Grant::requested(&once).unwrap())).is_err());

@@ -14,7 +14,8 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tonic::transport::server::Connected;
 
-/// Makes the listener's connections notice a client that has vanished, which would otherwise hold a quiet stream open.
+/// Enables TCP keep-alive on the listener's connections. Otherwise, an idle stream would stay open forever after its
+/// client has vanished.
 pub(super) fn keep_alive(listener: &TcpListener) {
     let probes = TcpKeepalive::new().with_time(Duration::from_secs(30)).with_interval(Duration::from_secs(10));
     if let Err(error) = SockRef::from(listener).set_tcp_keepalive(&probes) {
@@ -27,8 +28,9 @@ pub(super) struct Peer {
     pub(super) address: SocketAddr,
     /// The subject of the verified client certificate, if one was presented.
     pub(super) identity: Option<CertInfo>,
-    /// The end of the handshake.
+    /// The time at which the TLS handshake was completed.
     pub(super) since: std::time::Instant,
+    /// The limits, such as a timeout, that apply until the client is authenticated.
     pub(super) pre_auth_limits: PreAuthLimits,
     connected: watch::Receiver<()>,
 }
@@ -48,7 +50,7 @@ pub(super) struct Connection {
 
 impl Connection {
     pub(super) fn new(stream: daemon::accept::Connection, mut address: SocketAddr) -> Self {
-        // An IPv4 peer of a dual-stack socket.
+        // A dual-stack socket reports an IPv4 peer as an IPv4-mapped IPv6 address. Convert it back.
         address.set_ip(address.ip().to_canonical());
         let identity = daemon::accept::peer_certificate(&stream).and_then(|der| CertInfo::from_der(&der).ok());
         let pre_auth_limits = stream.get_ref().0.pre_auth_limits();

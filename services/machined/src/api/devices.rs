@@ -8,10 +8,13 @@ use crate::host::blocking::BlockingQueue;
 use crate::host::devices;
 use crate::machine::Machine;
 
-/// Drivers may ask their hardware during a scan, and hang.
+/// Scans get a queue of their own, because a driver may hang while it queries its hardware.
 static SCANS: BlockingQueue = BlockingQueue::new();
 
-/// Lists the devices. `config` is missing until the machine is a member of a cluster.
+/// Lists the devices. `config` is `None` until the machine is a member of a cluster.
+///
+/// If the service `device-manager` is unavailable, the devices are scanned directly, and the response's `unmanaged`
+/// gives the reason.
 pub(super) async fn call(machine: &Machine, config: Option<&Devices>) -> Result<DevicesResponse, Status> {
     let reported = match config {
         None => Err("device-manager starts once the machine is in a cluster".to_owned()),

@@ -1,4 +1,4 @@
-//! Disks, InstallTarget and Install: lists the disks, and installs the operating system on one.
+//! The RPCs Disks, InstallTarget and Install, which list the disks and install the operating system.
 
 use std::sync::Arc;
 
@@ -33,7 +33,7 @@ pub(super) async fn target(machine: &Arc<Machine>, options: InstallOptions) -> R
     Ok(disks::target(machine, &request(options)?).await?)
 }
 
-/// Starts an installation. Once the image has arrived, it goes on even if the client disconnects.
+/// Starts an installation. Once the image has arrived, the installation continues even if the client disconnects.
 pub(super) fn install(machine: Arc<Machine>, requests: Streaming<InstallRequest>) -> Progress {
     let (sender, receiver) = mpsc::unbounded_channel();
     let console = machine.clone();
@@ -62,14 +62,14 @@ async fn run(
     let image_bytes = options.image_bytes;
     let reboot = options.reboot;
     let request = request(options)?;
-    // Before the upload, which may take minutes.
+    // Check the target disk first, because the upload may take minutes.
     let target = disks::target(machine, &request).await?;
     report(&format!("installing on {target}"));
     let image = match image_bytes {
         Some(size) => Some(receive(&mut requests, size).await?),
         None => None,
     };
-    // The client decides how long the upload takes.
+    // Check again, because maintenance mode may have ended during the upload.
     super::require_maintenance(machine)?;
     require_no_shutdown(machine)?;
     disks::install(machine, request, image, report.clone()).await?;
@@ -77,8 +77,8 @@ async fn run(
     if reboot { power::call(machine, init_api::Request::Reboot).await } else { Ok(()) }
 }
 
-/// Rejects an installation during a shutdown. A client that resumes its work may arrive just as the earlier
-/// installation reboots, and would erase that installation for nothing.
+/// Rejects an installation during a shutdown. A client may retry just as the machine reboots after a successful
+/// installation, and would needlessly erase that installation.
 fn require_no_shutdown(machine: &Machine) -> Result<(), Status> {
     if machine.paths.at(init_api::ENDING).exists() {
         return Err(Status::unavailable("the machine is shutting down"));

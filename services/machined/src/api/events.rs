@@ -1,4 +1,4 @@
-//! Events: streams the ring of recent events, and optionally those that follow.
+//! The RPC Events, which streams the recent events from a ring buffer, and optionally all later events.
 
 use std::time::Duration;
 
@@ -19,9 +19,10 @@ pub(super) fn call(machine: &Machine, request: EventsRequest) -> Stream {
     let (sender, receiver) = mpsc::channel(16);
     tokio::spawn(task::isolated(async move {
         loop {
-            let now = (Timestamp::now(), linux::clock::since_boot());
+            let now = Timestamp::now();
+            let uptime = linux::clock::since_boot();
             for event in batch {
-                if sender.send(Ok(message(event, now))).await.is_err() {
+                if sender.send(Ok(message(event, now, uptime))).await.is_err() {
                     return;
                 }
             }
@@ -38,8 +39,8 @@ pub(super) fn call(machine: &Machine, request: EventsRequest) -> Stream {
     ReceiverStream::new(receiver)
 }
 
-/// Converts an event, deriving its time from its age. `now` holds the wall clock and the time since boot.
-fn message(event: events::Event, now: (Timestamp, Duration)) -> Event {
-    let time = now.0 - now.1.saturating_sub(event.since_boot);
+/// Converts an event, deriving its time from its age, because the clock may have been set since the event.
+fn message(event: events::Event, now: Timestamp, uptime: Duration) -> Event {
+    let time = now - uptime.saturating_sub(event.since_boot);
     Event { time: format!("{time:.3}"), kind: format!("{:?}", event.kind).to_lowercase(), message: event.message }
 }

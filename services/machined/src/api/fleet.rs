@@ -12,9 +12,11 @@ use crate::identity::lifecycle::Lifecycle;
 use crate::machine::Machine;
 
 const MACHINES: &str = "/apis/metal.corten.dev/v1/machines";
-/// Reasons of false conditions that merely reflect how the owner has configured the Machine, and are no problems.
+/// A condition that is false for one of these reasons is not a problem. It merely reflects how the owner has configured
+/// the Machine.
 const EXPECTED_REASONS: [&str; 2] = ["NoBMC", "WakeOnLAN"];
-/// Reasons with which provisioning or the autoscaler asks the owner to act. The step `Failed` always does.
+/// With these reasons, provisioning or the autoscaler reports a failure that the owner must fix. The step `Failed`
+/// counts as a failure with any reason.
 const FAILURE_REASONS: [&str; 3] = ["EraseRefused", "ScaleDownFailed", "WakeTimedOut"];
 
 pub(super) async fn call(machine: &Machine, running: &Running) -> Result<FleetResponse, Status> {
@@ -41,6 +43,7 @@ fn summary(machine: &Value) -> FleetMachine {
     let activities = activities(&machine["status"]);
     let operations: Vec<&str> = activities.iter().map(|activity| activity.description.as_str()).collect();
     let url = text(&["spec", "bmc", "url"]);
+    // In these phases the machine is not expected to be ready, so its Ready condition is ignored.
     let should_run =
         !matches!(text(&["status", "phase"]).as_str(), "Asleep" | "Available" | "Discovered" | "Installing");
     let conditions =
@@ -65,7 +68,8 @@ fn summary(machine: &Value) -> FleetMachine {
     }
 }
 
-/// Returns true for a Machine that has never had a Node, and that provisioning has not looked at.
+/// Returns true for a Machine that has never had a Node, and that provisioning has not looked at. The CPU count comes
+/// from the Node, so it is empty if there never was one.
 fn is_unattended(status: &Value) -> bool {
     status["phase"] == "Available"
         && status["provisioning"].is_null()
@@ -108,6 +112,7 @@ fn problem(condition: &Value) -> Option<String> {
     let status = str_at(condition, &["status"]);
     let reason = str_at(condition, &["reason"]);
     let message = str_at(condition, &["message"]);
+    // Blocked is the only condition for which True is the bad status.
     let is_bad =
         if kind == "Blocked" { status == "True" } else { status == "False" && !EXPECTED_REASONS.contains(&reason) };
     is_bad.then(|| if message.is_empty() { reason } else { message }.to_owned())
@@ -136,9 +141,9 @@ mod tests {
 
     #[test]
     fn a_sleeping_machine_need_not_be_ready() {
-        for (phase, problems) in [("Asleep", 0), ("Fenced", 1)] {
+        for (phase, problem_count) in [("Asleep", 0), ("Fenced", 1)] {
             let status = json!({"phase": phase, "conditions": [{"type": "Ready", "status": "False"}]});
-            assert_eq!(summary(&json!({"status": status})).problems.len(), problems);
+            assert_eq!(summary(&json!({"status": status})).problems.len(), problem_count);
         }
     }
 
@@ -158,9 +163,12 @@ mod tests {
 
     #[test]
     fn an_accepted_machine_needs_network_boot_unless_it_had_a_node() {
-        for (accepted, cpu, problems) in [(true, "", 1), (false, "", 0), (true, "8", 0)] {
+        for (accepted, cpu, problem_count) in [(true, "", 1), (false, "", 0), (true, "8", 0)] {
             let status = json!({"phase": "Available", "hardware": {"cpu": cpu}});
-            assert_eq!(summary(&json!({"spec": {"accepted": accepted}, "status": status})).problems.len(), problems);
+            assert_eq!(
+                summary(&json!({"spec": {"accepted": accepted}, "status": status})).problems.len(),
+                problem_count
+            );
         }
     }
 

@@ -1,5 +1,5 @@
-//! The RPCs that list, pull, import and remove container images, and ImageCatalog, through which other machines follow
-//! the imported ones. The module `crate::images` does the work.
+//! The RPCs that list, pull, import and remove container images, and ImageCatalog, through which other machines learn
+//! of imported images in order to replicate them. The module `crate::images` does the work.
 
 use std::sync::Arc;
 
@@ -34,6 +34,7 @@ pub(super) async fn import(
     machine: &Arc<Machine>,
     mut requests: Streaming<ImageImportRequest>,
 ) -> Result<ImageImportResponse, Status> {
+    // Replication waits as long as this channel has a receiver.
     let _uploading = machine.images.uploads.subscribe();
     let ImageImportRequest { bytes, name, no_keep } = requests.message().await?.unwrap_or_default();
     let chunks = stream::iter([Ok(bytes)]).chain(requests.map_ok(|request| request.bytes));

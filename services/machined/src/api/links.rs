@@ -11,6 +11,7 @@ pub(super) async fn call(machine: &Machine) -> Result<LinksResponse, Status> {
     let read = async { Snapshot::read(&netlink::Handle::new()?, &machine.paths).await };
     let snapshot = read.await.map_err(|error| Status::internal(error.to_string()))?;
     let describe_all = move |paths: &Paths| {
+        // Hide the veth links of pods. A veth that serves as the machine's NIC, as in a container, is shown.
         let is_of_pod =
             |link: &netlink::Link| link.kind.as_deref() == Some("veth") && !snapshot.nics.contains_key(&link.index);
         let links = snapshot.links.iter().filter(|link| !is_of_pod(link));
@@ -19,7 +20,7 @@ pub(super) async fn call(machine: &Machine) -> Result<LinksResponse, Status> {
     Ok(LinksResponse { links: NETWORK.with_paths(&machine.paths, describe_all).await })
 }
 
-/// Blocks, because reading the speed of a link takes the kernel's network lock.
+/// Describes a link. This may block, because reading the speed of a link takes the kernel's network lock.
 fn describe(link: &netlink::Link, snapshot: &Snapshot, paths: &Paths) -> Link {
     let nic = snapshot.nics.get(&link.index);
     let kind = match (nic, &link.kind) {

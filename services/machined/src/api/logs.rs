@@ -15,7 +15,7 @@ use crate::machine::Machine;
 
 pub(super) async fn service(machine: &Machine, is_admin: bool, request: LogsRequest) -> Result<DataStream, Status> {
     let name = request.service;
-    // The name becomes part of a path.
+    // The name becomes part of a path, so it must not contain slashes or dots.
     if name.is_empty() || !name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-') {
         return Err(Status::invalid_argument(format!("{name:?} is not a valid service name")));
     }
@@ -42,12 +42,16 @@ pub(super) fn kernel(is_admin: bool, request: &DmesgRequest) -> DataStream {
 /// Redacts the URLs in a line. A URL on the kernel command line may serve the machine configuration with its keys.
 fn without_urls(line: Vec<u8>) -> Vec<u8> {
     let cut = |word: &str| match word.split_once("://") {
-        Some((scheme, rest)) => format!("{scheme}://{REDACTED}{}", &rest[rest.trim_end().len()..]),
+        Some((scheme, rest)) => {
+            let trailing_whitespace = &rest[rest.trim_end().len()..];
+            format!("{scheme}://{REDACTED}{trailing_whitespace}")
+        }
         None => word.to_owned(),
     };
     String::from_utf8_lossy(&line).split_inclusive(' ').map(cut).collect::<String>().into_bytes()
 }
 
+/// Forwards the chunks of a log to the client, passing each through `edit`.
 fn stream(mut chunks: mpsc::Receiver<std::io::Result<Vec<u8>>>, edit: fn(Vec<u8>) -> Vec<u8>) -> DataStream {
     let (sender, receiver) = mpsc::channel(1);
     tokio::spawn(task::isolated(async move {

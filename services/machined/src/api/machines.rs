@@ -15,6 +15,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn call(machine: &Machine, running: &Running) -> Result<MachinesResponse, Status> {
     let client = api_client(machine, running)?;
+    // An empty list of hosts selects all Nodes.
     let nodes = tokio::time::timeout(TIMEOUT, roster::nodes(&client, &[])).await;
     let nodes = nodes.map_err(|_| Status::unavailable("timed out waiting for the API server"))?.map_err(api_status)?;
     let members = peers::known(&machine.paths, running.node.ip).await;

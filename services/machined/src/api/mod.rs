@@ -1,4 +1,5 @@
-//! The machine API server. This file dispatches RPCs to one module each, after `access` has authorized them.
+//! The machine API server. After `access` has authorized an RPC, this file dispatches it to the module that implements
+//! it.
 
 mod access;
 mod apply_config;
@@ -65,9 +66,9 @@ pub(crate) struct Api {
 }
 
 enum State {
-    /// Waiting for a key of the encrypted disk. The passphrase is announced here.
+    /// Waiting for a key of the encrypted disk. The `Notify` is signalled when the Unlock RPC has opened the disk.
     Locked(Arc<Notify>),
-    /// Waiting for a configuration, which needs no authentication.
+    /// Waiting for a configuration, which any client may supply without authentication.
     Maintenance {
         reason: ConfigError,
         apply: mpsc::Sender<ValidConfig>,
@@ -96,7 +97,7 @@ impl Api {
         Self { machine, state: State::Running(applier) }
     }
 
-    /// Requires that the machine is a member of a cluster.
+    /// Returns the applier, which manages the configuration. Fails unless the machine is a member of a cluster.
     fn configured(&self) -> Result<&Arc<Applier>, Status> {
         match &self.state {
             State::Running(applier) => Ok(applier),
@@ -104,7 +105,7 @@ impl Api {
         }
     }
 
-    /// Returns what the machine runs as a member of its cluster.
+    /// Returns the configuration in effect. Fails unless the machine is a member of a cluster.
     fn member(&self) -> Result<Arc<Running>, Status> {
         Ok(self.configured()?.running())
     }
@@ -136,7 +137,8 @@ impl Api {
     }
 }
 
-/// Fails once maintenance mode has ended. A client can keep its unauthenticated connection open beyond that.
+/// Fails once maintenance mode has ended. The check is needed because an unauthenticated connection can outlast
+/// maintenance mode.
 fn require_maintenance(machine: &Machine) -> Result<(), Status> {
     match *machine.phase.borrow() {
         Phase::Maintenance(_) => Ok(()),
@@ -168,6 +170,7 @@ pub(crate) async fn serve(listener: TcpListener, tls: Arc<rustls::ServerConfig>,
             let closed = connection.connect_info().disconnected();
             let _ = sender.send(Ok::<_, std::io::Error>(connection)).await;
             drop(sender);
+            // Until the connection closes, keep running the future that aborts it if the client's CA is removed.
             if let Some(distrusted) = distrusted {
                 tokio::select! { () = closed => {}, () = distrusted => {} }
             }
@@ -184,7 +187,7 @@ pub(crate) async fn serve(listener: TcpListener, tls: Arc<rustls::ServerConfig>,
 
 type DataStream = ReceiverStream<Result<Data, Status>>;
 
-/// Runs a change to its end even if the client hangs up, which cancels an ordinary call wherever it waits.
+/// Runs a change to completion even if the client disconnects. An ordinary call would be cancelled at its next `await`.
 async fn uninterrupted<T: Send + 'static>(
     change: impl Future<Output = Result<T, Status>> + Send + 'static,
 ) -> Result<Response<T>, Status> {
@@ -213,6 +216,7 @@ impl MachineService for Api {
     }
 
     async fn summary(&self, _: Request<SummaryRequest>) -> Result<Response<SummaryResponse>, Status> {
+        // Callers are not authenticated in these states, so they get no log lines.
         let log = if matches!(self.state, State::Locked(_) | State::Maintenance { .. }) {
             Log::Nothing
         } else {
@@ -459,7 +463,8 @@ impl MachineService for Api {
         &self,
         request: Request<UpgradeStartRequest>,
     ) -> Result<Response<UpgradeStartResponse>, Status> {
-        // In a task of its own, so that a client that hangs up cannot leave the trial armed without the reboot.
+        // This runs in a separate task, so that a disconnect cannot cancel it between selecting the new image for the
+        // next boot and rebooting.
         let machine = self.machine.clone();
         let running = self.member()?;
         let starting =
@@ -609,7 +614,8 @@ impl MachineService for Api {
     }
 }
 
-/// Creates a Kubernetes client with machined's identity. Fails on workers, and on machines that are no members.
+/// Creates a Kubernetes client with machined's identity. Fails on workers, and on machines that are not active members
+/// of the control plane.
 fn api_client(machine: &Machine, running: &Running) -> Result<client::Client, Status> {
     client::Client::from_kubeconfig(&own_kubeconfig(machine, running)?).map_err(api_status)
 }

@@ -1,4 +1,4 @@
-//! Mounts: lists the mounted file systems with their usage.
+//! The RPC Mounts, which lists the mounted file systems with their usage.
 //!
 //! Measuring a file system whose server is gone blocks indefinitely, so each is measured on a thread of its own.
 
@@ -19,12 +19,13 @@ use crate::host::blocking::SYSTEM;
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Directories below which the kubelet and the runtime mount volumes, root file systems and namespaces.
-const OF_PODS: [&str; 5] =
+const POD_DIRECTORIES: [&str; 5] =
     ["/var/lib/kubelet", "/var/lib/containerd", "/run/containerd", "/run/netns", "/var/run/netns"];
 
 type Measurement = oneshot::Receiver<io::Result<MountUsage>>;
 
-/// Measurements that have timed out. A later call waits for the same one, so a dead mount costs only one thread.
+/// Measurements that have timed out. A later call waits for the same measurement, so an unresponsive mount ties up only
+/// one thread.
 static STUCK: Mutex<BTreeMap<PathBuf, Measurement>> = Mutex::const_new(BTreeMap::new());
 
 pub(super) async fn call(all: bool) -> Result<MountsResponse, Status> {
@@ -33,9 +34,11 @@ pub(super) async fn call(all: bool) -> Result<MountsResponse, Status> {
     Ok(MountsResponse { mounts: mounts.map_err(|error| Status::internal(error.to_string()))? })
 }
 
-/// Sorts by mount point, and keeps only the topmost mount on each, since the others cannot be measured.
+/// Sorts by mount point, and keeps only the topmost mount on each, since the others cannot be measured. The mounts of
+/// pods are left out unless `all` is set.
 fn select(mounted: Vec<Mounted>, all: bool) -> Vec<Mounted> {
-    let is_of_pod = |path: &Path| path.parent().is_some_and(|parent| OF_PODS.iter().any(|top| parent.starts_with(top)));
+    let is_of_pod =
+        |path: &Path| path.parent().is_some_and(|parent| POD_DIRECTORIES.iter().any(|top| parent.starts_with(top)));
     let wanted = mounted.into_iter().filter(|mount| all || !is_of_pod(&mount.target));
     let mut topmost = BTreeMap::new();
     topmost.extend(wanted.map(|mount| (mount.target.clone(), mount)));
@@ -51,6 +54,7 @@ async fn describe(mounted: Vec<Mounted>, usage: fn(&Path) -> io::Result<MountUsa
     let results = join_all(measurements.iter_mut().map(|measurement| tokio::time::timeout(timeout, measurement))).await;
     let mut mounts = Vec::new();
     for ((mount, result), measurement) in mounted.into_iter().zip(results).zip(measurements) {
+        // From the outside in, the three results are those of the timeout, the channel and `statvfs`.
         let (usage, error) = match result {
             Ok(Ok(Ok(usage))) => (Some(usage), String::new()),
             Ok(Ok(Err(error))) => (None, error.to_string()),
@@ -68,7 +72,8 @@ async fn describe(mounted: Vec<Mounted>, usage: fn(&Path) -> io::Result<MountUsa
 
 fn measure(path: PathBuf, usage: fn(&Path) -> io::Result<MountUsage>) -> Measurement {
     let (sender, receiver) = oneshot::channel();
-    // Not spawn_blocking: the runtime waits for those threads when it shuts down. A failure drops the sender.
+    // `spawn_blocking` is unsuitable, because the runtime waits for its threads at shutdown. If the thread cannot be
+    // started, the sender is dropped and the receiver reports that.
     let _ = std::thread::Builder::new().spawn(task::isolated_blocking(move || sender.send(usage(&path))));
     receiver
 }
@@ -105,8 +110,9 @@ mod tests {
             ("/run/netns/cni-1", false),
         ] {
             let both = vec![mounted(target, "below"), mounted(target, "above")];
-            assert_eq!(select(both.clone(), true), [mounted(target, "above")]);
-            assert_eq!(!select(both, false).is_empty(), is_shown, "{target}");
+            let (all, without_pods) = (true, false);
+            assert_eq!(select(both.clone(), all), [mounted(target, "above")]);
+            assert_eq!(!select(both, without_pods).is_empty(), is_shown, "{target}");
         }
     }
 
@@ -116,6 +122,7 @@ mod tests {
         let hanging = |path: &Path| {
             if path == Path::new("/dead") {
                 BLOCKED.fetch_add(1, Ordering::Relaxed);
+                // This blocks forever, because no second thread ever arrives.
                 let _ = std::sync::Barrier::new(2).wait();
             }
             usage(path)

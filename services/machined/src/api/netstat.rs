@@ -1,4 +1,5 @@
-//! Netstat: lists TCP and UDP sockets from /proc/net (proc_net(5)), with the processes that have them open.
+//! The RPC Netstat, which lists TCP and UDP sockets from /proc/net (proc_net(5)), with the processes that have them
+//! open.
 
 use std::collections::HashMap;
 use std::fs;
@@ -25,7 +26,7 @@ fn read(listening: bool) -> Result<NetstatResponse, Status> {
     for protocol in ["tcp", "tcp6", "udp", "udp6"] {
         let path = format!("/proc/net/{protocol}");
         let table = match fs::File::open(&path) {
-            // A kernel without IPv6.
+            // A kernel without IPv6 lacks these tables.
             Err(error) if error.kind() == ErrorKind::NotFound && protocol.ends_with('6') => continue,
             result => result.map_err(|error| Status::internal(format!("{path}: {error}")))?,
         };
@@ -57,6 +58,7 @@ fn parse(protocol: &str, table: impl BufRead) -> ProcResult<Vec<(Socket, u64)>> 
     let mut sockets = Vec::new();
     if protocol.starts_with("udp") {
         for entry in UdpNetEntries::from_buf_read(table, current_system_info())?.0 {
+            // The kernel reports a UDP socket without a peer as closed.
             let state = if entry.state == UdpState::Close { UNCONNECTED } else { "ESTABLISHED" };
             let socket = socket(entry.local_address, entry.remote_address, state);
             sockets.push((Socket { receive_queue: entry.rx_queue, send_queue: entry.tx_queue, ..socket }, entry.inode));
@@ -92,7 +94,8 @@ fn tcp_state_name(state: &TcpState) -> &'static str {
     }
 }
 
-/// Maps the inodes of open sockets to the first process that holds each. Processes may exit meanwhile.
+/// Maps the inodes of open sockets to the first process that holds each. Errors are ignored, because processes may exit
+/// meanwhile.
 fn owners() -> HashMap<u64, i32> {
     let mut owners = HashMap::new();
     for process in all_processes().into_iter().flatten().flatten() {
@@ -113,7 +116,9 @@ mod tests {
     fn lines_become_sockets() {
         let any = "0".repeat(32);
         let mapped = "0000000000000000FFFF00000100000A";
-        for (protocol, start, expected) in [
+        // `fields` has the local address, remote address and state in hexadecimal, with IP addresses in little-endian
+        // words. The expected text is "LOCAL REMOTE STATE". The last three rows are malformed.
+        for (protocol, fields, expected) in [
             ("tcp", "0100007F:094B 00000000:0000 0A".to_owned(), Some("127.0.0.1:2379  LISTEN")),
             ("tcp", "0F02000A:0016 0202000A:D431 06".to_owned(), Some("10.0.2.15:22 10.0.2.2:54321 TIME_WAIT")),
             ("udp", "00000000:0044 00000000:0000 07".to_owned(), Some("0.0.0.0:68  UNCONNECTED")),
@@ -127,13 +132,13 @@ mod tests {
             ("tcp", "0100007:094B 00000000:0000 0A".to_owned(), None),
             ("tcp", String::new(), None),
         ] {
-            let line = format!("   0: {start} 00000010:00000002 00:00000000 00000000     0        0 4711 1");
+            let line = format!("   0: {fields} 00000010:00000002 00:00000000 00000000     0        0 4711 1");
             let parsed = parse(protocol, format!("header\n{line}\n").as_bytes());
             let found = parsed.ok().and_then(|mut sockets| sockets.pop()).map(|(socket, inode)| {
                 assert_eq!((inode, socket.send_queue, socket.receive_queue), (4711, 16, 2));
                 format!("{} {} {}", socket.local, socket.remote, socket.state)
             });
-            assert_eq!(found.as_deref(), expected, "{start}");
+            assert_eq!(found.as_deref(), expected, "{fields}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Reboot, Shutdown and Reset: forwarded to PID 1, which also stops machined.
+//! The RPCs Reboot, Shutdown and Reset. They are forwarded to PID 1, which stops all services, including machined.
 
 use init_api::Request;
 use machine_api::v1::{ResetRequest, ResetResponse};
@@ -18,11 +18,13 @@ pub(super) async fn call(machine: &Machine, request: Request) -> Result<(), Stat
     machine.init.call(request).await.map(drop).map_err(init_status)
 }
 
+/// Erases the machine. A control-plane machine first leaves the cluster by itself. A worker cannot, so it returns a
+/// Leave request for the client to send to the control plane.
 pub(super) async fn reset(api: &Api, request: &ResetRequest) -> Result<ResetResponse, Status> {
     let machine = &api.machine;
     disks::check_reset(machine).await?;
-    let node = if let State::Joining(unjoined) = &api.state {
-        // If it has never joined, a Node of its name belongs to another machine.
+    let node_to_delete = if let State::Joining(unjoined) = &api.state {
+        // If this machine has never joined, any Node with its name belongs to another machine.
         STATE_READS.with_paths(&machine.paths, join::has_joined).await.then(|| unjoined.hostname.clone())
     } else {
         let running = api.configured()?.running();
@@ -34,7 +36,7 @@ pub(super) async fn reset(api: &Api, request: &ResetRequest) -> Result<ResetResp
     };
     // A machine whose key is unreadable must still be able to reset.
     let mut leave = None;
-    if let Some(name) = node {
+    if let Some(name) = node_to_delete {
         let build = move |paths: &Paths| join::leave_request(paths, &name);
         match STATE_WRITES.with_paths(&machine.paths, build).await {
             Ok(request) => leave = Some(request),

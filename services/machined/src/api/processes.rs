@@ -1,4 +1,4 @@
-//! Processes: lists user processes with their resident memory.
+//! The RPC Processes, which lists user processes with their resident memory.
 
 use machine_api::v1::{Process, ProcessesResponse};
 use procfs::ProcessCGroups;
@@ -27,8 +27,10 @@ fn describe(process: &procfs::process::Process) -> Option<Process> {
     })
 }
 
-/// PID 1 puts each service into the cgroup /system/<name>.
+/// Returns the service that a process belongs to, or an empty string. PID 1 puts each service into the cgroup
+/// `/system/NAME`.
 fn service_of(cgroups: &ProcessCGroups) -> String {
+    // Hierarchy 0 is that of cgroup v2.
     let unified = cgroups.0.iter().find(|cgroup| cgroup.hierarchy == 0);
     let path = unified.map_or("", |cgroup| cgroup.pathname.as_str());
     path.strip_prefix("/system/").and_then(|p| p.split('/').next()).unwrap_or_default().to_owned()

@@ -1,5 +1,5 @@
-//! Checks what this machine's reboot would do to the quorum of the store, and transfers the leadership before an
-//! upgrade.
+//! Checks what this machine's reboot would do to the quorum of the store (Corten's etcd), and transfers the leadership
+//! before an upgrade.
 
 use std::time::Duration;
 
@@ -18,7 +18,8 @@ pub(super) async fn observe(machine: &Machine, running: &Running) -> Result<Opti
     Ok(survey(machine, running).await?.map(|(quorum, _)| quorum))
 }
 
-/// Makes another voter the leader if this one is, which spares the clients an election.
+/// If this machine's member is the leader, hands the leadership to another voter. Clients then do not have to wait for
+/// an election during the reboot.
 pub(super) async fn transfer_leadership(machine: &Machine, running: &Running) {
     let transfer = async {
         match survey(machine, running).await? {

@@ -32,10 +32,10 @@ fn failed(path: &Path, error: std::io::Error) -> Status {
 }
 
 /// Extracts the store's flags that are needed to restore it as a single-member cluster.
-fn restore_arguments(store: &str) -> Vec<String> {
+fn restore_arguments(store_arguments: &str) -> Vec<String> {
     const NEEDED: [&str; 2] = ["--name=", "--initial-advertise-peer-urls="];
     let needed = |line: &&str| NEEDED.iter().any(|flag| line.starts_with(flag));
-    store.lines().filter(needed).map(str::to_owned).collect()
+    store_arguments.lines().filter(needed).map(str::to_owned).collect()
 }
 
 /// Receives a snapshot from the client and restores it.
@@ -45,6 +45,7 @@ pub(super) async fn from_snapshot(
     chunks: Streaming<Data>,
 ) -> Result<StoreRestoreResponse, Status> {
     require_control_plane(&running)?;
+    // Counting this change makes the membership subsystem discard decisions that it made before.
     let mut changes = machine.membership.changes.lock().await;
     *changes += 1;
     let file = machine.paths.at(STORE_DATA).with_extension("snapshot");
@@ -64,6 +65,7 @@ pub(super) async fn undo(
     name: String,
 ) -> Result<StoreRestoreResponse, Status> {
     require_control_plane(&running)?;
+    // Counting this change makes the membership subsystem discard decisions that it made before.
     let mut changes = machine.membership.changes.lock().await;
     *changes += 1;
     if data::QUEUE.with_paths(&machine.paths, old_data::list).await?.iter().all(|kept| kept.name != name) {
@@ -89,7 +91,7 @@ async fn replace_data(
     prefix: &str,
 ) -> Result<StoreRestoreResponse, Status> {
     let directory = machine.paths.at(STORE_DATA);
-    // Next to the data directory, because rename cannot cross file systems.
+    // The new data is built next to the data directory, because rename cannot cross file systems.
     let fresh = directory.with_extension("restored");
     let report = run_restore(machine, running, source, &fresh).await?;
     let had_data = data::QUEUE.with_paths(&machine.paths, data::exists).await;
@@ -100,7 +102,8 @@ async fn replace_data(
     let name = old_data::new_name(prefix);
     let old = old_data::path(&machine.paths, &name);
     let in_use = directory.clone();
-    // In this order, no power cut leaves the previous data where the next restore would delete it.
+    // The new data first takes the name for the old data, and then the two directories are swapped. The old data is
+    // thus never at `fresh`, where the next restore would delete it after a power cut.
     let exchanged = data::QUEUE.run(move || std::fs::rename(&fresh, &old).and_then(|()| exchange(&old, &in_use))).await;
     // The store is restarted in any case, with the old data if the exchange has failed.
     machine.init.call(InitRequest::ServiceStart(SERVICE.to_owned())).await.map_err(init_status)?;
@@ -128,10 +131,10 @@ fn exchange(one: &Path, other: &Path) -> std::io::Result<()> {
 /// Runs `store snapshot restore` to verify the snapshot and build a data directory, while the store keeps running.
 /// Returns its output.
 async fn run_restore(machine: &Machine, running: &Running, file: &Path, fresh: &Path) -> Result<String, Status> {
-    // Members of an earlier restore may all be powered off. Taking the revision from the clock lets them see later that
-    // this restore is newer.
-    let reached = membership::check_restore(machine, running).await?.max(jiff::Timestamp::now().as_microsecond());
-    // May be left over from an interrupted restore.
+    // The new revision must exceed that of any earlier restore, even if its members are all powered off and cannot be
+    // asked. Using the current time as a lower bound ensures that.
+    let base_revision = membership::check_restore(machine, running).await?.max(jiff::Timestamp::now().as_microsecond());
+    // The directory may be left over from an interrupted restore.
     let _ = tokio::fs::remove_dir_all(fresh).await;
     let directory = fresh.to_owned();
     data::QUEUE.run(move || data::create(&directory)).await.map_err(|e| Status::internal(e.to_string()))?;
@@ -145,7 +148,7 @@ async fn run_restore(machine: &Machine, running: &Running, file: &Path, fresh: &
         .arg(file)
         .arg(format!("--data-dir={}", fresh.display()))
         .args(restore_arguments(&text))
-        .args([format!("--bump-from={reached}"), format!("--bump-revision={REVISION_BUMP}")])
+        .args([format!("--bump-from={base_revision}"), format!("--bump-revision={REVISION_BUMP}")])
         .arg("--mark-compacted")
         // Members of an earlier restore of the same snapshot must see that this is another cluster.
         .arg(format!("--initial-cluster-token={:016x}", rand::random::<u64>()));
@@ -156,7 +159,7 @@ async fn run_restore(machine: &Machine, running: &Running, file: &Path, fresh: &
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
     let message = String::from_utf8_lossy(&output.stderr);
-    // The store's text is etcd's, which suggests a flag that cortenctl does not have.
+    // The store's error message, like etcd's, suggests a flag that cortenctl does not have.
     if message.contains("--skip-hash-check") {
         return Err(Status::invalid_argument("the file ends without a checksum: it is truncated, or not a snapshot"));
     }

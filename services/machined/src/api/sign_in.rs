@@ -18,7 +18,7 @@ use crate::host::files;
 use crate::machine::Machine;
 use crate::subsystems::services::args::PKI;
 
-/// The limit on unused links on one machine. A further link replaces the oldest.
+/// The limit on unused links on one machine. At the limit, a new link replaces the oldest one.
 const MAX_LINKS: usize = 64;
 
 pub(super) fn link(machine: &Machine, running: &Running, caller: &CertInfo) -> Result<SignInLinkResponse, Status> {
@@ -35,14 +35,15 @@ pub(super) fn link(machine: &Machine, running: &Running, caller: &CertInfo) -> R
     let mut links: Vec<_> =
         entries.filter_map(|entry| Some((entry.metadata().ok()?.modified().ok()?, entry.path()))).collect();
     links.sort();
-    // Errors are ignored, since the dashboard may be removing the same files.
+    // Remove the oldest links to make room. Errors are ignored, since the dashboard may be removing the same files.
     for (_, path) in links.iter().rev().skip(MAX_LINKS - 1) {
         let _ = files::remove(path);
     }
     let code = format!("{:032x}", rand::random::<u128>());
     files::replace(&directory.join(&code), &sign_in.encode_to_vec(), WriteOptions::PRIVATE.directory_mode(0o700))
         .map_err(|error| Status::internal(error.to_string()))?;
-    // Only the certificate from the cluster's CA needs a fingerprint, since browsers do not trust it.
+    // Unless a certificate is configured, the dashboard uses one from the cluster's CA. Browsers do not trust that CA,
+    // so the user needs the fingerprint.
     let fingerprint = if dashboard.certificate.is_none() { dashboard_fingerprint(machine) } else { None };
     Ok(SignInLinkResponse {
         code,

@@ -56,7 +56,8 @@ pub(super) async fn snapshot(machine: &Machine, running: &Running) -> Result<Sna
     Ok(stream(snapshots::take(channel, running.config.cluster_identity()).await?.chunks))
 }
 
-/// Lists the data directories that restores have set aside and, unless `set_aside_only`, the scheduled snapshots.
+/// Lists the old data directories that restores have kept. Unless `set_aside_only` is true, it also lists the scheduled
+/// snapshots.
 pub(super) async fn backups(
     machine: &Machine,
     running: &Running,
@@ -95,7 +96,7 @@ pub(super) async fn alarms(machine: &Machine, running: &Running, clear: bool) ->
     // Leaving member and alarm type unset selects all alarms.
     let action = if clear { AlarmAction::Deactivate } else { AlarmAction::Get };
     let response = client.alarm(pb::AlarmRequest { action: action.into(), ..Default::default() }).await?.into_inner();
-    let line = |a: &pb::AlarmMember| format!("{:x} {}", a.member_id, a.alarm().as_str_name());
+    let line = |alarm: &pb::AlarmMember| format!("{:x} {}", alarm.member_id, alarm.alarm().as_str_name());
     Ok(StoreAlarmsResponse { alarms: response.alarms.iter().map(line).collect() })
 }
 

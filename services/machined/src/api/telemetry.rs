@@ -80,6 +80,7 @@ pub(super) async fn logs(
         let logs = "the logs of pods, and search the kernel's";
         return Err(Status::permission_denied(format!("only the group {} may read {logs}", machine_api::ADMIN)));
     }
+    // This fails if telemetry is switched off.
     settings(running)?;
     let busy = |_| Status::resource_exhausted("too many merged logs are being read; end one and try again");
     let permit = if is_admin { None } else { Some(NON_ADMIN_STREAMS.try_acquire().map_err(busy)?) };
@@ -91,8 +92,7 @@ pub(super) async fn logs(
     Ok(chunks.map_ok(|chunk| Data { bytes: chunk.into() }).map_err(|error| unavailable(&error)).boxed())
 }
 
-/// Returns true for the logs of pods and of the kernel. Both may contain secrets, and only administrators have rights
-/// in Kubernetes.
+/// Returns true if a request covers the logs of pods or of the kernel, both of which may contain secrets.
 fn needs_admin(request: &ClusterLogsRequest) -> bool {
     request.pods.is_some() || request.services.iter().any(|name| WITH_KERNEL.contains(&name.as_str()))
 }
@@ -100,10 +100,11 @@ fn needs_admin(request: &ClusterLogsRequest) -> bool {
 /// Validates a request, and translates it into a path and query for the API server.
 fn logs_path(request: &ClusterLogsRequest) -> Result<String, Status> {
     let pods = request.pods.clone().unwrap_or_default();
-    if request.pods.is_some() != request.services.is_empty() {
+    let has_services = !request.services.is_empty();
+    if request.pods.is_some() == has_services {
         return Err(Status::invalid_argument("ask for the logs of either services or pods"));
     }
-    // A misspelt name would look like a silent service.
+    // Unknown names are rejected, because a misspelt name would look like a service that logs nothing.
     let is_known = |name: &str| WITH_KERNEL.contains(&name) || SERVICES.iter().any(|spec| spec.name == name);
     match request.services.iter().map(String::as_str).find(|name| !is_known(name)) {
         Some("audit") => return Err(Status::invalid_argument("the audit log cannot be merged or searched")),
@@ -112,6 +113,7 @@ fn logs_path(request: &ClusterLogsRequest) -> Result<String, Status> {
     }
     let scope = match pods.namespace.as_str() {
         "" => String::new(),
+        // The validator returns a list of problems.
         name if names::dns1123_label(name).is_empty() => format!("namespaces/{name}/"),
         name => return Err(Status::invalid_argument(format!("{name:?} is not the name of a namespace"))),
     };
@@ -232,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn warnings_lose_their_frame() {
+    fn only_the_text_of_a_warning_header_is_kept() {
         let response = Response::builder().header(WARNING, r#"299 - "node \"a\" is silent""#).body(()).unwrap();
         assert_eq!(warnings(&response), ["node \"a\" is silent"]);
     }

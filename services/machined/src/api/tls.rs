@@ -1,4 +1,5 @@
-//! TLS for the machine API: self-signed until the machine has a certificate from the machine CA.
+//! The TLS configurations of the machine API. The server's certificate is self-signed until the machine CA has issued
+//! one.
 
 use std::sync::Arc;
 
@@ -21,6 +22,8 @@ const ALPN: &[&[u8]] = &[b"h2"];
 const MAINTENANCE_CRT: &str = "/run/corten/pki/maintenance.crt";
 const MAINTENANCE_KEY: &str = "/run/corten/pki/maintenance.key";
 
+/// Builds the TLS configuration for a member of a cluster.
+///
 /// Client certificates are optional, since a joining machine has none yet, but an invalid one fails the handshake. Each
 /// RPC is authorized separately.
 pub(crate) fn configured(applier: Arc<Applier>) -> Arc<rustls::ServerConfig> {
@@ -30,13 +33,14 @@ pub(crate) fn configured(applier: Arc<Applier>) -> Arc<rustls::ServerConfig> {
 fn server_config(verifier: Arc<dyn ClientCertVerifier>, own: Arc<dyn ResolvesServerCert>) -> Arc<rustls::ServerConfig> {
     let mut config = rustls::ServerConfig::builder().with_client_cert_verifier(verifier).with_cert_resolver(own);
     config.alpn_protocols = ALPN.iter().map(|protocol| protocol.to_vec()).collect();
-    // A resumed session is not verified again, and would outlast the trust in its CA.
+    // Resumption is disabled, because a resumed session is not verified again and would work even after the client's CA
+    // has been removed.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     Arc::new(config)
 }
 
-/// The trusted CAs follow the configuration.
+/// Delegates to the verifier of the configuration in effect, so that a change of the trusted CAs needs no restart.
 impl ClientCertVerifier for Applier {
     fn client_auth_mandatory(&self) -> bool {
         false
@@ -94,7 +98,7 @@ pub(super) fn end_when_distrusted(
     }
 }
 
-/// The certificate follows the machine's names and addresses.
+/// Serves the current certificate, which is reissued when the machine's names or addresses change.
 impl ResolvesServerCert for Applier {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.running().certificate.clone())
@@ -112,10 +116,12 @@ pub(super) fn fingerprint(machine: &Machine) -> Option<String> {
     Some(pki::pin(&CertificateDer::from_pem_slice(&pem).ok()?))
 }
 
-/// Accepts only clients with a certificate from the PEM bundle `ca`, of which `signer` is the machine CA.
+/// Accepts only clients with a certificate from the PEM bundle `ca`. `signer` is the certificate of the current machine
+/// CA, which must be part of the bundle.
 pub(crate) fn joining(machine: &Machine, ca: &str, signer: &str) -> Result<Arc<rustls::ServerConfig>, daemon::Failure> {
     files::write_all(&machine.paths, &[Entry::public(MACHINE_CA, ca)])?;
-    self_signed(machine, credentials::client_verifier(ca, signer, true)?)
+    let is_mandatory = true;
+    self_signed(machine, credentials::client_verifier(ca, signer, is_mandatory)?)
 }
 
 /// Uses a self-signed certificate, which clients can verify only by the fingerprint on the console.

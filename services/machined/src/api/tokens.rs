@@ -1,4 +1,4 @@
-//! TokenCreate, TokenList, TokenDelete: bootstrap token management.
+//! The RPCs TokenCreate, TokenList and TokenDelete, which manage the bootstrap tokens with which workers join.
 
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ pub(super) async fn create(
     request: &TokenCreateRequest,
 ) -> Result<TokenCreateResponse, Status> {
     let token = pki::bootstrap_token();
+    // A lifetime of 0 means that the token never expires.
     let ttl = (request.ttl_seconds > 0).then(|| Duration::from_secs(request.ttl_seconds));
     let made = tokens::create(&api_client(machine, running)?, &token, ttl, &request.description).await;
     made.map_err(api_status)?;

@@ -1,4 +1,4 @@
-//! Unlock: opens an encrypted disk with its passphrase, which is all the authentication that the call has.
+//! The RPC Unlock, which opens an encrypted disk with its passphrase. The passphrase is the call's only authentication.
 
 use machine_api::v1::{UnlockRequest, UnlockResponse};
 use tonic::Status;
@@ -11,6 +11,7 @@ pub(super) async fn call(api: &Api, request: UnlockRequest) -> Result<UnlockResp
     let UnlockRequest { passphrase, reseal } = request;
     encryption::unlock(&api.machine, KeySource::Passphrase { passphrase: passphrase.into_bytes().into(), reseal })
         .await?;
+    // The boot sequence waits for this.
     opened.notify_one();
     Ok(UnlockResponse {})
 }

@@ -1,4 +1,7 @@
-//! UpgradeStatus, UpgradeStage, UpgradeStart, Drain and Uncordon: the steps through which cortenctl leads an upgrade.
+//! The RPCs UpgradeStatus, UpgradeStage, UpgradeStart, Drain and Uncordon, with which cortenctl performs an upgrade.
+//!
+//! Staging writes the new image to the unused slot, and fetches the matching layers (extensions of the system image,
+//! such as drivers). Starting reboots into the image, and the machine rolls back unless it becomes healthy in time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +30,7 @@ pub(super) async fn status(
 ) -> Result<UpgradeStatusResponse, Status> {
     let (state, message) = upgrade::state(machine).await;
     let is_control_plane = running.config.role != Role::Worker;
-    let wanted = is_control_plane && request.with_quorum;
+    let reports_quorum = is_control_plane && request.with_quorum;
     Ok(UpgradeStatusResponse {
         hostname: running.node.hostname.clone(),
         version: upgrade::release(machine)?.version,
@@ -35,7 +38,7 @@ pub(super) async fn status(
         state: state.into(),
         message,
         is_control_plane,
-        quorum: if wanted { quorum::observe(machine, running).await? } else { None },
+        quorum: if reports_quorum { quorum::observe(machine, running).await? } else { None },
     })
 }
 
@@ -63,19 +66,26 @@ pub(super) async fn stage(
     let sha256 = manifest.sha256.clone();
     let next = manifest.release.clone();
     if !is_running {
-        with_layers(machine, &options, layers::prepare(machine, &running.config, &next, true).await)?;
+        // Check that the layers are available before anything is written.
+        let dry_run = true;
+        require_layers(machine, &options, layers::prepare(machine, &running.config, &next, dry_run).await)?;
     }
     if !options.dry_run && !is_running {
         upgrade.stage(manifest, download).await.inspect_err(|e| machine.console_warn(&format!("upgrade: {e}")))?;
         // The layers are fetched after the image, because the image's sender would time out meanwhile.
         layers::collect(machine, &running.config).await;
-        with_layers(machine, &options, layers::prepare(machine, &running.config, &next, false).await)?;
+        let dry_run = false;
+        require_layers(machine, &options, layers::prepare(machine, &running.config, &next, dry_run).await)?;
     }
     Ok(UpgradeStageResponse { version, sha256, is_running, kubernetes: next.kubernetes.to_string() })
 }
 
 /// Refuses an upgrade that would lose a layer, unless the caller accepts that.
-fn with_layers(machine: &Machine, options: &UpgradeOptions, found: Result<(), layers::Missing>) -> Result<(), Status> {
+fn require_layers(
+    machine: &Machine,
+    options: &UpgradeOptions,
+    found: Result<(), layers::Missing>,
+) -> Result<(), Status> {
     match found {
         Err(missing) if options.skip_missing_layers => machine.console_warn(&format!("upgrade: {missing}")),
         Err(missing) => return Err(Status::failed_precondition(format!("{missing}; {SKIP_HINT}"))),
@@ -95,8 +105,10 @@ pub(super) async fn start(
     let upgrade = Upgrade::begin(machine).await?;
     let image = upgrade.staged(request.sha256.as_deref()).await?;
     if !request.dry_run {
+        // Checks that fail already must not count against the new image.
         let mut known_failures = health::trial::persistent_failures(|| health::check(machine, running)).await;
-        // Either the caller has accepted their loss, or this is a rollback, which must stay possible.
+        // Missing layers must not fail the health check after the reboot. Either the caller has accepted their loss, or
+        // this is a rollback, which must stay possible.
         let absent = layers::absent(machine, &running.config, &image.release).await;
         known_failures.extend(absent.iter().map(|layer| format!("{}/{}", health::LAYERS, layer.name)));
         if running.config.role != Role::Worker {

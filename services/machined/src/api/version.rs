@@ -25,18 +25,22 @@ pub(super) async fn call(api: &Api) -> VersionResponse {
         _ => String::new(),
     };
     let secure_boot = crate::disks::secure_boot_state(&api.machine).await.ok();
-    let shared = api.member().ok().and_then(|running| Some((running.config.cluster.virtual_ip?, running.node.ip)));
-    let is_open = mode == Mode::Maintenance;
+    // If the cluster has a virtual IP, the client also learns this machine's own address.
+    let virtual_and_own =
+        api.member().ok().and_then(|running| Some((running.config.cluster.virtual_ip?, running.node.ip)));
+    // The hardware's identity and the certificate's fingerprint are reported only in maintenance mode.
+    let is_in_maintenance = mode == Mode::Maintenance;
     let smbios = |name: &str| {
-        let text = is_open.then(|| std::fs::read_to_string(api.machine.paths.at("/sys/class/dmi/id").join(name)));
+        let text =
+            is_in_maintenance.then(|| std::fs::read_to_string(api.machine.paths.at("/sys/class/dmi/id").join(name)));
         text.and_then(Result::ok).unwrap_or_default().trim().to_owned()
     };
     VersionResponse {
         uuid: smbios("product_uuid"),
         model: ["sys_vendor", "product_name"].map(smbios).join(" ").trim().to_owned(),
-        fingerprint: is_open.then(|| super::tls::fingerprint(&api.machine)).flatten().unwrap_or_default(),
-        virtual_ip: shared.map(|(shared, _)| shared.address.to_string()).unwrap_or_default(),
-        own_address: shared.map(|(_, own)| own.to_string()).unwrap_or_default(),
+        fingerprint: is_in_maintenance.then(|| super::tls::fingerprint(&api.machine)).flatten().unwrap_or_default(),
+        virtual_ip: virtual_and_own.map(|(virtual_ip, _)| virtual_ip.address.to_string()).unwrap_or_default(),
+        own_address: virtual_and_own.map(|(_, own)| own.to_string()).unwrap_or_default(),
         version: crate::upgrade::version(&api.machine),
         kubernetes: KUBERNETES.to_owned(),
         kernel: std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default().trim().to_owned(),

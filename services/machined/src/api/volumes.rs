@@ -1,5 +1,5 @@
 //! The RPCs that list, back up, restore and move the volumes of the service `local-storage`. The module
-//! `crate::storage` does the work, and this one streams its progress to the client.
+//! `crate::storage` does the work, and this module streams the progress to the client.
 
 use apimachinery::names;
 use daemon::task;
@@ -64,7 +64,8 @@ fn start<F: Future<Output = Result<String, Error>> + Send + 'static>(
     let api = api_client(machine, running)?;
     let VolumeClaim { namespace, name } = claim.unwrap_or_default();
     let claim = Claim { namespace, name };
-    // The namespace and the name become parts of URL paths.
+    // The namespace and the name become parts of URL paths, so they must be valid. Each validator returns a list of
+    // problems.
     if !names::dns1123_label(&claim.namespace).is_empty() || !names::dns1123_subdomain(&claim.name).is_empty() {
         return Err(Status::invalid_argument(format!("{claim} is not the name of a claim")));
     }

@@ -29,7 +29,7 @@ use crate::subsystems::{
     Stage, Supervisor, api_proxy, firewall, kernel, layers, membership, services, sriov, time, volumes,
 };
 
-/// The time that calls in progress get at shutdown to be answered, such as the call that restarts machined.
+/// How long the shutdown waits for calls in progress to be answered, such as the call that restarts machined.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(machine: Arc<Machine>, checked: ValidConfig, id: &str, shutdown: Shutdown) -> Outcome {
@@ -46,7 +46,7 @@ pub(super) async fn run(machine: Arc<Machine>, checked: ValidConfig, id: &str, s
     supervisor.stop().await
 }
 
-/// Goes through the stages, and returns at shutdown.
+/// Goes through the stages, and returns at shutdown. `id` is the machine ID (machine-id(5)).
 async fn boot(machine: &Arc<Machine>, supervisor: &mut Supervisor, checked: ValidConfig, id: &str) -> Outcome {
     let config = checked.config.clone();
     let publisher = supervisor.inputs.publisher.clone();
@@ -65,6 +65,7 @@ async fn boot(machine: &Arc<Machine>, supervisor: &mut Supervisor, checked: Vali
     supervisor.reach(Stage::Volumes)?;
 
     sriov::wait_for_functions(machine, &publisher).await;
+    // A trial is a configuration that is in effect but not yet confirmed. It does not survive a restart of machined.
     let trial = config::interrupted_trial(&machine.paths);
     if trial.is_some() {
         machine.console_warn("machined restarted during a trial: reverting the configuration");
@@ -79,6 +80,7 @@ async fn boot(machine: &Arc<Machine>, supervisor: &mut Supervisor, checked: Vali
     kernel::set_sysctls(machine, &config).await;
     supervisor.reach(Stage::Address)?;
 
+    // Certificates are issued next, and need a correct clock.
     if !is_clock_plausible {
         time::wait_for_sync(machine, &config).await;
     }
@@ -113,7 +115,8 @@ async fn serve(machine: &Arc<Machine>, supervisor: &mut Supervisor, applier: Arc
     images::load(machine);
     let api = Api::running(machine.clone(), applier);
     machine.phase.send_replace(Phase::Running);
-    // The lock makes a Bootstrap call wait until PID 1 has its first target, which would otherwise undo that call's.
+    // PID 1's target selects the services that run. A Bootstrap call also sets the target, so the lock makes such a
+    // call wait. Otherwise, the first target could overwrite the one from Bootstrap.
     let changes = machine.membership.changes.lock().await;
     let wanted = membership::first_target(machine, &running).await;
     let serving = tokio::spawn(task::lasting("machine API", api::serve(listener, tls, api, shutdown.clone())));
@@ -124,7 +127,7 @@ async fn serve(machine: &Arc<Machine>, supervisor: &mut Supervisor, applier: Arc
     supervisor.reach(Stage::Target)?;
 
     shutdown.wait().await;
-    // Calls that are under way may still need the earlier tasks.
+    // The tasks of earlier stages keep running, because calls in progress may still need them.
     supervisor.abort_from(Stage::Listening);
     let _ = serving.await;
     Ok(())

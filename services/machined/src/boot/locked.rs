@@ -1,4 +1,4 @@
-//! The start of a machine with an encrypted disk. Until the disk is open and holds a configuration, the machine is
+//! Boots a machine that has an encrypted disk. Until the disk is open and holds a configuration, the machine is
 //! locked: it takes no configuration from anywhere, since whoever gave it one could read the disk.
 
 use std::sync::Arc;
@@ -27,10 +27,11 @@ enum Locked {
     Unconfigured,
 }
 
-/// Returns once the machine is not locked: at once unless its disk is encrypted.
+/// Waits until the disk is unlocked. Returns immediately if the disk is not encrypted.
 pub(super) async fn unlock(machine: &Arc<Machine>) -> daemon::Outcome {
-    // The TPM needs no network.
-    if !encryption::is_used(&machine.paths) || attempt(machine, false).await.is_ok() {
+    // The first attempt is made without a network, which is enough if the TPM has the key.
+    let is_online = false;
+    if !encryption::is_used(&machine.paths) || attempt(machine, is_online).await.is_ok() {
         return Ok(());
     }
     let network = bring_up(machine, Desired::default(), &machine_id(machine)?).await;
@@ -56,18 +57,20 @@ async fn attempt(machine: &Arc<Machine>, is_online: bool) -> Result<(), Locked> 
 async fn retry(machine: &Arc<Machine>, network: &Network) {
     let mut backoff = RETRIES;
     let mut status = network.status();
-    let mut last = None;
+    let mut last_report = None;
     loop {
         let address = status.borrow_and_update().node.as_ref().map(|node| node.ip);
         let Err(reason) = attempt(machine, address.is_some()).await else { return };
-        let now = (reason.to_string(), address);
-        if last.replace(now.clone()).as_ref() != Some(&now) {
+        // Report only when the reason or the address has changed.
+        let report = (reason.to_string(), address);
+        if last_report.as_ref() != Some(&report) {
+            last_report = Some(report);
             machine.console_warn(&format!("locked: {reason}"));
             if let Some(address) = address {
                 let command = format!("cortenctl unlock --insecure -n {address} --passphrase-file FILE");
                 machine.console_info(&format!("waiting for a key, or for: {command}"));
             }
-            machine.phase.send_replace(Phase::Locked(now.0));
+            machine.phase.send_replace(Phase::Locked(reason.to_string()));
         }
         tokio::select! {
             () = tokio::time::sleep(backoff.next_delay()) => {}
@@ -76,17 +79,19 @@ async fn retry(machine: &Arc<Machine>, network: &Network) {
     }
 }
 
-/// Makes the keys of other disks inaccessible before a configuration, which may be a thief's, gives anyone access.
+/// Locks the TPM for the rest of this boot, and closes encrypted volumes that are not mounted. This must happen before
+/// a configuration gives anyone access, because a thief may have booted from another disk with their own configuration.
 pub(super) async fn withhold_keys(machine: &Arc<Machine>) -> daemon::Outcome {
     if let Err(error) = encryption::lock_tpm(machine).await {
         machine.console_warn(&format!("not starting until PCR 15 is extended or the TPM is disabled: {error}"));
         return Err(error.into());
     }
-    // The error ends this process, whose memory may hold the keys too.
+    // If a volume had to be closed, this returns an error. That ends the process, whose memory may still hold the keys.
     Ok(encryption::close_unless_mounted(&machine.paths)?)
 }
 
-/// Adopts the configuration from a source. A key server is awaited with DHCP, as at every later boot.
+/// Stores the machine's first configuration. If it names a key server for the disk, this starts DHCP and waits until
+/// the server answers, since every later boot has to reach the server that way too.
 pub(super) async fn adopt(machine: &Arc<Machine>, id: &str, found: ValidConfig) -> Result<ValidConfig, ConfigError> {
     if found.config.machine.encryption.as_ref().is_none_or(|keys| keys.key_server.is_none()) {
         return config::adopt(machine, found).await;

@@ -1,4 +1,5 @@
-//! Maintenance mode: the machine API with a self-signed certificate, until the machine has a configuration.
+//! Maintenance mode, in which a machine without a configuration serves the machine API with a self-signed certificate
+//! until it gets one.
 
 use std::sync::Arc;
 
@@ -18,7 +19,7 @@ const INSTALL_HINT: &str = "install --insecure -n ADDRESS --disk DISK --wipe";
 /// The reason why the machine has no configuration.
 pub(super) struct Cause {
     pub(super) error: ConfigError,
-    /// A configuration from a source, for which the machine has no disk so far.
+    /// A configuration that was found, for example at a URL, but could not be stored yet, usually for lack of a disk.
     pub(super) found: Option<ValidConfig>,
 }
 
@@ -28,7 +29,7 @@ impl From<ConfigError> for Cause {
     }
 }
 
-/// Returns the configuration once it is stored; `None` at shutdown.
+/// Runs maintenance mode. Returns the configuration once it is stored, or `None` at shutdown.
 pub(super) async fn run(
     machine: &Arc<Machine>,
     id: &str,
@@ -42,7 +43,9 @@ pub(super) async fn run(
     let mut network = network.inspect_err(|error| machine.console_warn(&format!("network: {error}"))).ok();
     target(machine, Target::Maintenance).await;
     let tls = api::tls::maintenance(machine)?;
+    // `Unused` means that a kernel argument forces maintenance mode, in which only an installation is possible.
     let uses_disks = !matches!(error, ConfigError::Unused);
+    // A disk that appears late may provide the storage for the configuration, or the configuration itself.
     let lacks_disk = found.is_some() || matches!(error, ConfigError::None);
     let late = async { sources::adopt_late(machine, id, found).await.inspect_err(|e| tracing::error!("{e}")) };
     let hint = if uses_disks { APPLY_HINT } else { INSTALL_HINT };
@@ -55,7 +58,7 @@ pub(super) async fn run(
         Ok(checked) = late, if lacks_disk => Some(checked),
         never = print_hint(machine, hint, network.as_mut()) => match never {},
     };
-    // From here on, connections that stay open are refused too.
+    // Leaving the maintenance phase also rejects further calls on connections that are still open.
     machine.phase.send_replace(Phase::Booting);
     server.stop().await;
     if let Some(network) = network {

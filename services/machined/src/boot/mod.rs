@@ -64,16 +64,18 @@ pub(crate) async fn run(machine: Arc<Machine>, shutdown: Shutdown) -> daemon::Ou
     configured::run(machine, checked, &id, shutdown).await
 }
 
-/// Loads the machine's configuration or, if it has none, takes its first one from a source.
+/// Loads the machine's configuration or, if it has none, takes its first one from a source such as a URL or a labelled
+/// volume.
 async fn find(machine: &Arc<Machine>, id: &str) -> Result<ValidConfig, Cause> {
     if let Some(checked) = config::load(&machine.paths)? {
+        // Pin the configuration for this boot, in case machined restarts after another one has been staged.
         config::keep(&machine.paths, &checked).map_err(ConfigError::from)?;
         return Ok(checked);
     }
     let found = tokio::select! {
         biased;
         found = sources::find(machine, id) => found?,
-        // A URL may never answer, while the machine's own configuration is on a disk that appears late.
+        // Keep watching for disks, because the URL may never answer while the stored configuration is on a slow disk.
         never = disks::watch(machine) => match never {},
     };
     let adopted = async {
@@ -83,8 +85,8 @@ async fn find(machine: &Arc<Machine>, id: &str) -> Result<ValidConfig, Cause> {
     adopted.await.map_err(|error| Cause { error, found: Some(found) })
 }
 
-/// Waits for an administrator to correct a stored configuration that this version rejects. Maintenance mode would hand
-/// the machine's data to whoever calls first.
+/// Waits for an administrator to correct a stored configuration that this version rejects. Maintenance mode is not an
+/// option, because it would hand the machine's data to whoever calls first.
 async fn repair(machine: &Arc<Machine>, id: &str, error: &ConfigError, shutdown: &Shutdown) -> daemon::Outcome {
     locked::withhold_keys(machine).await?;
     machine.stages.failed("config", error.to_string());
@@ -167,7 +169,7 @@ async fn target(machine: &Machine, target: Target) {
 async fn listen(port: u16) -> std::io::Result<TcpListener> {
     match TcpListener::bind(SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), port)).await {
         Ok(listener) => Ok(listener),
-        // A kernel without IPv6.
+        // The kernel may lack IPv6.
         Err(_) => TcpListener::bind(SocketAddr::from(([0, 0, 0, 0], port))).await,
     }
 }
@@ -177,6 +179,7 @@ async fn listen(port: u16) -> std::io::Result<TcpListener> {
 fn machine_id(machine: &Machine) -> Result<String, files::FileError> {
     let stored = "/var/lib/corten/machine-id";
     let current = "/run/machine-id";
+    // A machine ID has 32 hexadecimal digits.
     let read = |path: &str| {
         std::fs::read_to_string(machine.paths.at(path)).ok().map(|t| t.trim().to_owned()).filter(|t| t.len() == 32)
     };

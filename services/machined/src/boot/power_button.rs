@@ -17,7 +17,8 @@ use crate::machine::{Machine, Paths};
 /// A `struct input_event` of a 64-bit kernel: 16 bytes of time, then type, code and value.
 type Event = [u8; 24];
 
-/// Type `EV_KEY`, code `KEY_POWER` and value 1, little-endian.
+/// The last 8 bytes of a key press: the type `EV_KEY` (1), the code `KEY_POWER` (116) and the value 1, in
+/// little-endian.
 const PRESS: [u8; 8] = [1, 0, 116, 0, 1, 0, 0, 0];
 
 /// Spawns a task for each power button; firmware often declares two. PID 1 has loaded their driver by now.
@@ -38,7 +39,8 @@ pub(crate) fn watch(machine: &Arc<Machine>) {
     }
 }
 
-/// Lists the input devices of ACPI's button driver. A keyboard's power key is too easy to hit by accident.
+/// Lists the input devices of ACPI's button driver. Keyboards are left out, because their power key is too easy to hit
+/// by accident.
 fn buttons(paths: &Paths) -> Vec<PathBuf> {
     let is_button = |device: &fs::DirEntry| {
         let name = paths.at("/sys/class/input").join(device.file_name()).join("device/name");
@@ -48,6 +50,7 @@ fn buttons(paths: &Paths) -> Vec<PathBuf> {
     devices.filter(is_button).map(|device| device.path()).collect()
 }
 
+/// Waits until the button is pressed.
 async fn pressed(device: &Path) -> io::Result<()> {
     let events = daemon::fs::register(
         open(device, OFlag::O_RDONLY | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC, Mode::empty())?,

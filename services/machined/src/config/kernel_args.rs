@@ -1,7 +1,7 @@
 //! Keeps the kernel arguments of the next boot equal to those of the stored configuration.
 //!
 //! The arguments are in an addon, a file on the EFI system partition that systemd-stub reads. It is written after the
-//! configuration is stored, and again at each boot, in case a power cut came in between.
+//! configuration is stored, and again at each boot, in case the power failed between the two writes.
 
 use std::sync::Arc;
 
@@ -21,11 +21,11 @@ const AFTER_REBOOT: &str = "the kernel arguments take effect at the next boot: r
 /// # Errors
 /// The stored configuration is invalid, or the addon cannot be made or written.
 pub(crate) async fn sync(machine: &Arc<Machine>) -> Result<Option<&'static str>, ConfigError> {
-    // Held from reading to writing, so that the configuration that was stored last is written last.
+    // The lock covers both the read and the write, so that concurrent calls cannot leave outdated arguments behind.
     static BUSY: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
     let _guard = BUSY.lock().await;
     let args = ValidConfig::new(super::read_stored(&machine.paths).await?)?.config.machine.settings.kernel.args.clone();
-    // A command line that cannot be read has none of the arguments.
+    // If the command line cannot be read it is empty, so the arguments count as not in effect.
     let running = machine.paths.kernel_command_line();
     Ok(note(disks::write_addon(machine, args.clone()).await?, &args.list, &running))
 }
@@ -62,7 +62,8 @@ mod tests {
 
     #[test]
     fn arguments_that_are_not_in_effect_are_noted() {
-        for (written, wanted, want) in [
+        // The running kernel has the arguments `quiet a=1 b`. "nothing" stands for no note.
+        for (written, wanted, expected_note) in [
             (Written::Unchanged, "a=1 b", "nothing"),
             (Written::Unchanged, "a", "the running kernel lacks"),
             (Written::Changed, "c", "at the next boot"),
@@ -72,7 +73,10 @@ mod tests {
             (Written::Nowhere, "c", "has no effect"),
         ] {
             let list: Vec<String> = wanted.split_whitespace().map(str::to_owned).collect();
-            assert!(note(written, &list, "quiet a=1 b\n").unwrap_or("nothing").contains(want), "{written:?} {wanted}");
+            assert!(
+                note(written, &list, "quiet a=1 b\n").unwrap_or("nothing").contains(expected_note),
+                "{written:?} {wanted}"
+            );
         }
     }
 }

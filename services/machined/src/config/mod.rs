@@ -1,4 +1,8 @@
-//! The files that hold the machine configuration: the stored one, and two that let machined restart within a boot.
+//! Reads and writes the files that hold the machine configuration.
+//!
+//! The stored configuration is on disk, and is used at the next boot. Two files in `/run` let machined restart without
+//! a reboot: the kept configuration is the one that this boot uses, and the trial file holds a change that has not been
+//! confirmed yet.
 
 pub(crate) mod apply;
 pub(crate) mod kernel_args;
@@ -24,10 +28,11 @@ const KEPT: &str = "/run/corten/config.yaml";
 /// The configuration on trial, until it is confirmed or its effects are undone.
 const TRIAL: &str = "/run/corten/trial.yaml";
 
-/// Orders all changes to the configuration's files, to the record of the fallback and to the state of a trial.
+/// Serializes all writes to the configuration's files, including those that record how to undo a change.
 static CONFIG_WRITES: BlockingQueue = BlockingQueue::new();
 
-/// Held while a first configuration is stored. A source and an administrator may offer one at the same time.
+/// Held while a first configuration is stored. An administrator may apply one just as another is found, for example on
+/// a USB stick.
 static STORING_FIRST: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 #[derive(Debug, thiserror::Error)]
@@ -87,6 +92,7 @@ pub(crate) async fn read_stored(paths: &Paths) -> Result<Document, ConfigError> 
 }
 
 /// Returns true if the machine has an owner, whether or not this version accepts the owner's configuration.
+/// If the file cannot be checked, it is assumed to exist.
 pub(crate) fn is_stored(paths: &Paths) -> bool {
     paths.stored_config().try_exists().unwrap_or(true)
 }
@@ -110,7 +116,7 @@ pub(crate) fn kept(paths: &Paths) -> Result<Document, ConfigError> {
     read_document(&paths.at(KEPT))
 }
 
-/// Durably stores the configuration for the next boot. Blocks.
+/// Durably stores the configuration for the next boot. This does blocking I/O.
 #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread, or on the main thread during the boot")]
 pub(crate) fn store(paths: &Paths, checked: &ValidConfig) -> Result<(), FileError> {
     files::replace(&paths.stored_config(), checked.document.text().as_bytes(), WriteOptions::PRIVATE.durable())
@@ -123,7 +129,9 @@ pub(crate) fn store(paths: &Paths, checked: &ValidConfig) -> Result<(), FileErro
 /// No disk can be set up or written, its encryption differs, or it holds a configuration already.
 pub(crate) async fn store_first(machine: &Arc<Machine>, checked: &ValidConfig) -> Result<(), ConfigError> {
     let _guard = STORING_FIRST.lock().await;
-    if disks::ensure(machine, checked.config.machine.install.clone(), checked.encryption()).await? {
+    // A disk that has just been encrypted holds the configuration already.
+    let is_stored_now = disks::ensure(machine, checked.config.machine.install.clone(), checked.encryption()).await?;
+    if is_stored_now {
         return Ok(keep(&machine.paths, checked)?);
     }
     // The caller is not authenticated, and must not take over a machine whose disk has been mounted in the meantime.
@@ -140,8 +148,8 @@ pub(crate) async fn store_first(machine: &Arc<Machine>, checked: &ValidConfig) -
     CONFIG_WRITES.with_paths(&machine.paths, write).await
 }
 
-/// Like [`store_first`], but a stored configuration wins: its disk may have appeared since the boot. Only the boot
-/// sequence calls this, so it may block.
+/// Like [`store_first`], but if the disk turns out to hold a configuration already, that one is returned instead of
+/// `found`. Only the boot sequence calls this, so it may block.
 ///
 /// # Errors
 /// The kernel arguments or the encryption do not fit the machine, or no disk can be set up or written.

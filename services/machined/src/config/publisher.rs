@@ -32,8 +32,12 @@ impl Publisher {
     }
 
     pub(crate) fn publish(&self, config: Arc<Config>) {
-        // In this order, so that no subscriber can report the new generation for the old configuration.
-        self.config.send_if_modified(|old| std::mem::replace(old, config) != *old);
+        // The configuration is updated before the generation, so that no subscriber can report the new generation for
+        // the old configuration.
+        self.config.send_if_modified(|current| {
+            let previous = std::mem::replace(current, config);
+            previous != *current
+        });
         self.generation.send_modify(|generation| *generation += 1);
     }
 
@@ -46,7 +50,7 @@ impl Publisher {
         self.config.subscribe()
     }
 
-    /// Registers a subsystem, for which [`Self::applied`] waits from now on.
+    /// Registers a subsystem, so that [`Self::applied`] waits for it from now on.
     pub(crate) fn subscribe(&self, name: &'static str) -> Subscription {
         let subscription =
             Subscription { name, publisher: self.clone(), generations: self.generation.subscribe(), generation: 0 };
@@ -61,7 +65,7 @@ impl Publisher {
     }
 
     /// Waits until all subsystems have acted on the current generation. Returns their problems, and a line for each
-    /// that is still busy after `timeout`.
+    /// subsystem that is still busy after `timeout`.
     pub(crate) async fn applied(&self, timeout: Duration) -> Vec<String> {
         let generation = Some(*self.generation.borrow());
         let is_done = |status: &SubsystemStatus| status.observed_generation >= generation;
@@ -177,6 +181,7 @@ mod tests {
         let applied = || publisher.applied(Duration::from_secs(1));
         let changes = publisher.watch();
         let mut volumes = publisher.subscribe("volumes");
+        // The pass begins before the publication, so its report counts only for the older generation.
         volumes.begin();
         publisher.publish(config.clone());
         assert!(!changes.has_changed().unwrap());
@@ -185,10 +190,12 @@ mod tests {
         assert!(publisher.started("volumes").now_or_never().is_some());
         assert_eq!(applied().await, ["volumes: still being set up"]);
 
+        // A generation that does not concern the subsystem is acknowledged, and the old problem remains.
         assert!(volumes.changed(|_| false).now_or_never().is_none());
         assert_eq!(applied().await, ["no disk"]);
 
         publisher.publish(config);
+        // A generation that concerns the subsystem stays pending until it reports.
         assert!(volumes.changed(|_| true).now_or_never().is_some());
         assert_eq!(applied().await, ["volumes: still being set up"]);
         volumes.report(Vec::new());

@@ -25,7 +25,7 @@ pub(crate) struct Running {
     pub(crate) certificate: Arc<CertifiedKey>,
     /// Verifies the clients of the machine API.
     pub(crate) verifier: Arc<dyn ClientCertVerifier>,
-    /// A time at which the network had been set up for this configuration.
+    /// The time at which this configuration took effect. The network was already set up for it by then.
     pub(crate) since: std::time::Instant,
     /// The files with the machine's certificates, keys and kubeconfigs.
     pub(crate) credentials: Vec<Entry>,
@@ -36,7 +36,10 @@ impl Running {
         let own = credentials.iter().filter(|entry| [MACHINE_CRT, MACHINE_KEY].contains(&entry.path.as_str()));
         let pem: Vec<&str> = own.map(|entry| entry.content.as_str()).collect();
         let certificate = Arc::new(daemon::tls::certified_key(&pem.join("\n"))?);
-        let verifier = credentials::client_verifier(&config.machine.trusted_cas(), &config.machine.ca_cert, false)?;
+        // A joining machine has no client certificate yet.
+        let is_mandatory = false;
+        let verifier =
+            credentials::client_verifier(&config.machine.trusted_cas(), &config.machine.ca_cert, is_mandatory)?;
         Ok(Self { config, node, certificate, verifier, since: std::time::Instant::now(), credentials })
     }
 

@@ -2,6 +2,8 @@
 //! the machine's state against the rules in [`table`].
 //!
 //! A caller is a user (with one of the API's roles), another machine of the cluster, or an unauthenticated client.
+//! Connections of unauthenticated clients have pre-auth limits, such as a timeout, that bound the resources they can
+//! use.
 
 mod table;
 
@@ -64,7 +66,8 @@ impl Guard {
         verdict?;
         if let Some(pre_auth_limits) = pre_auth_limits {
             match call.api.state {
-                // Whoever installs or configures such a machine becomes its owner.
+                // The logged RPCs are those that change something. In maintenance mode their caller becomes the
+                // machine's owner, and on a locked machine the passphrase is slow to check.
                 State::Maintenance { .. } if rule.is_logged => pre_auth_limits.lift(),
                 State::Locked(_) if rule.is_logged => pre_auth_limits.extend_timeout(),
                 _ => {}
@@ -106,8 +109,8 @@ fn rule(path: &str) -> Option<&'static Rule> {
     RULES.iter().find(|rule| rule.rpc == rpc)
 }
 
-/// Opens the firewall to the caller if that is a machine of the cluster, for as long as the result is held. A worker
-/// never does so, since it cannot know whether the caller's certificate is revoked.
+/// If the caller is a machine of the cluster, opens the firewall to it until the returned guard is dropped. A worker
+/// never opens its firewall this way, since it cannot know whether the caller's certificate is revoked.
 fn admit(api: &Api, peer: &Peer) -> Option<Arc<()>> {
     let identity = peer.identity.as_ref().filter(|identity| is_in(identity, &[machine_api::MACHINE]))?;
     let is_control_plane = api.member().is_ok_and(|running| running.config.role != Role::Worker);
@@ -134,12 +137,13 @@ impl Call {
         is_in(identity, machine_api::ROLES).then_some(identity.common_name.as_str())
     }
 
-    /// Returns the caller's certificate if the call relies on its being a machine.
+    /// Returns the caller's certificate if the caller is a machine and the RPC requires authentication.
     fn machine(&self) -> Option<&CertInfo> {
         self.identity().filter(|identity| self.rule.who != Callers::Anyone && is_in(identity, &[machine_api::MACHINE]))
     }
 
-    /// Keeps machines from calling workers, which cannot know whether they are revoked.
+    /// Rejects calls from other machines if this machine is a worker, because workers do not learn which machines are
+    /// revoked.
     fn require_revocation_data(&self) -> Result<(), Status> {
         if self.machine().is_some() && !self.api.member().is_ok_and(|running| running.config.role != Role::Worker) {
             return Err(Status::permission_denied("only control-plane machines serve other machines"));
@@ -157,7 +161,8 @@ impl Call {
         }
     }
 
-    /// Rejects users who may be revoked, except the administrators, who have to repair the control plane.
+    /// Rejects users while this machine's list of revoked users is stale. Administrators are exempt, because they may
+    /// have to repair the control plane.
     fn require_caught_up(&self) -> Result<(), Status> {
         let is_admin = self.identity().is_some_and(|identity| is_in(identity, &[machine_api::ADMIN]));
         if self.user().is_some() && !is_admin && self.api.machine.revocation_sync.borrow().is_stale() {
@@ -181,6 +186,7 @@ impl Call {
         }
         match self.rule.who {
             Callers::Anyone => Ok(()),
+            // Nobody can be authenticated in the next two states, so only check that the machine is still in the state.
             Callers::Groups(_) if stage == Stage::Locked => require_locked(&self.api.machine),
             Callers::Groups(_) if stage == Stage::Maintenance => require_maintenance(&self.api.machine),
             Callers::Groups(groups) => {
@@ -208,7 +214,8 @@ impl Call {
         }
     }
 
-    /// Authorizes again at each part of the request and at its end, which the client can delay at will.
+    /// Repeats the authorization for each frame of the request body and at its end, because a client could otherwise
+    /// delay the body until after it has lost access.
     fn guard_request(self: Arc<Self>, body: Body) -> Body {
         let mut frames = BodyStream::new(body);
         Body::new(StreamBody::new(stream::poll_fn(move |context| {

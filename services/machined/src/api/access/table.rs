@@ -3,10 +3,11 @@
 
 use machine_api::{ADMIN, BACKUP, OPERATOR, READER};
 
-/// The callers of an RPC on a machine that has a configuration. Without one, nobody can be authenticated.
+/// Says who may call an RPC. This applies only once the machine has a configuration, because nobody can be
+/// authenticated before that.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Callers {
-    /// Also clients without a certificate.
+    /// All clients, even those without a certificate.
     Anyone,
     /// Clients whose certificate has one of these organizations.
     Groups(&'static [&'static str]),
@@ -25,15 +26,18 @@ const ADMINS: Callers = Callers::Groups(&[ADMIN]);
 /// The state of the machine when a call arrives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
+    /// The encrypted disk is not open yet.
     Locked,
+    /// The machine has no configuration.
     Maintenance,
+    /// The machine has a configuration, but has not joined its cluster.
     Joining,
     Running,
 }
 
 /// Every state but the locked one. In maintenance mode nobody can be authenticated, so the call is open to everyone.
 const ALWAYS: &[Stage] = &[Stage::Maintenance, Stage::Joining, Stage::Running];
-/// Like [`ALWAYS`], and open to everyone while the machine's disk is locked too.
+/// Every state. While the disk is locked, the call is open to everyone, as it is in maintenance mode.
 const EVEN_LOCKED: &[Stage] = &[Stage::Locked, Stage::Maintenance, Stage::Joining, Stage::Running];
 const LOCKED: &[Stage] = &[Stage::Locked];
 const MAINTENANCE: &[Stage] = &[Stage::Maintenance];
@@ -65,10 +69,10 @@ pub(super) const RULES: &[Rule] = &[
     quiet("Disks", READERS, EVEN_LOCKED),
     quiet("Links", READERS, EVEN_LOCKED),
     quiet("Devices", READERS, ALWAYS),
-    // These two withhold the audit log and the URLs in kernel messages from all but administrators.
+    // Logs shows the audit log only to administrators, and Dmesg shows URLs only to administrators.
     quiet("Logs", READERS, CONFIGURED),
     quiet("Dmesg", READERS, CONFIGURED),
-    // This one withholds the logs of the kernel and of pods from all but administrators.
+    // ClusterLogs shows the logs of the kernel and of pods only to administrators.
     logged("ClusterLogs", READERS, RUNNING),
     quiet("Alerts", READERS, RUNNING),
     quiet("ClusterAlerts", READERS, RUNNING),
@@ -126,14 +130,15 @@ pub(super) const RULES: &[Rule] = &[
     logged("TokenCreate", ADMINS, RUNNING),
     logged("TokenList", ADMINS, RUNNING),
     logged("TokenDelete", ADMINS, RUNNING),
-    // Volumes. A backup prunes the oldest one, so whoever may repeat it can destroy all earlier backups.
+    // Volumes. VolumeBackUp needs an administrator, because each backup prunes the oldest backup, so repeated calls can
+    // destroy all earlier ones.
     quiet("VolumeRecords", READERS, CONFIGURED),
     quiet("Volumes", READERS, RUNNING),
     quiet("VolumeBackups", READERS, RUNNING),
     logged("VolumeBackUp", ADMINS, RUNNING),
     logged("VolumeRestore", ADMINS, RUNNING),
     logged("VolumeMove", ADMINS, RUNNING),
-    // The store.
+    // The store (Corten's etcd).
     quiet("StoreMembers", EVERY_ROLE, RUNNING),
     quiet("StoreStatus", EVERY_ROLE, RUNNING),
     logged("StoreSnapshot", BACKUPS, RUNNING),

@@ -31,13 +31,15 @@ pub(in crate::api) async fn leave(
     };
     let node = nodes(&api, name, &[]).await.map_err(api_status)?.into_iter().find(|node| node.name == *name);
     let holder = tenure::lease(&api, &lease_name(name)).await.map_err(api_status)?.as_ref().and_then(holder);
+    // A worker can put the control-plane label on its Node, so the label counts only if no worker holds the name.
     if *name == running.node.hostname || (holder.is_none() && node.as_ref().is_some_and(|node| node.is_control_plane)) {
         return Err(Status::failed_precondition(format!("{name} is no worker: see cortenctl store remove-member")));
     }
     let record = Record::get(&api, name).await.map_err(api_status)?;
     let is_unknown = node.is_none() && holder.is_none() && record.tenure == Tenure::default();
     let holds = |key: &str| record.tenure.is_held_by(key) || holder.as_ref().is_some_and(|holder| holder.key == key);
-    // A worker reports its own name, and must not be able to get another worker removed.
+    // The name comes from the worker that is being reset. Its key must hold that name, or a compromised worker could
+    // get another worker removed.
     let owns_name = is_unknown || key.as_deref().is_none_or(holds);
     let revoke = |tenure: &mut Tenure| {
         if owns_name {
@@ -56,6 +58,7 @@ pub(in crate::api) async fn leave(
     if !owns_name {
         return Err(Status::permission_denied(format!("Node {name} does not belong to this machine")));
     }
+    // A conflict means that the UID differs, so the Node has already been deleted and created again.
     match api.delete(NODES, None, name, &DeleteParams { uid: Some(node.uid), ..DeleteParams::default() }).await {
         Err(error) if !error.is_not_found() && !error.is_conflict() => return Err(api_status(error)),
         _ => tracing::info!(name, "the machine has left the cluster"),

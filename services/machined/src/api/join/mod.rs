@@ -4,7 +4,7 @@
 //! templates as on control-plane machines.
 //!
 //! The Lease `kube-system/machine-NAME` records which machine key holds a name. The Node owns the Lease once it
-//! registers, so deleting the Node frees the name. Only an administrator may do that, because the Node carries the
+//! registers, so deleting the Node frees the name. Only an administrator may delete it, because the Node carries the
 //! taints and the cordon that confine its machine. The machine's certificates stay valid until [`tenure`] revokes them.
 //!
 //! A worker that the autoscaler has powered off has neither a Node nor a Lease. Its Machine object (see [`Lifecycle`])
@@ -41,11 +41,15 @@ pub(super) use leave::leave;
 use plan::{Certificate, Grant, Holder, InUse, Node, REGISTRATION_TIMEOUT, Requester, Token};
 
 const NAMESPACE: &str = "kube-system";
+const CLUSTER_SCOPED: bool = false;
 const SELF_REVIEWS: Resource =
-    Resource::new("authentication.k8s.io", "v1", "selfsubjectreviews", "SelfSubjectReview", false);
+    Resource::new("authentication.k8s.io", "v1", "selfsubjectreviews", "SelfSubjectReview", CLUSTER_SCOPED);
 /// Time to wait for a new cluster's API server. Shorter than the joining machine's RPC timeout.
 const API_SERVER_TIMEOUT: Duration = Duration::from_secs(8);
 
+/// Serves Join. The caller needs a bootstrap token, unless it presents its machine certificate or has signed the
+/// request with the key that holds its name. Malformed tokens are rejected before any request to the API server. In a
+/// new cluster, the call first waits until the configuration's initial token has been created.
 pub(super) async fn call(
     machine: &Machine,
     running: &Running,
@@ -69,9 +73,10 @@ pub(super) async fn call(
         return Err(Status::unavailable("this machine runs no control plane: see cortenctl health"));
     }
     if running.config.machine.token.is_some() {
-        let made = machine.paths.at(tokens::INITIAL_TOKEN_MARKER);
-        let made = tokio::time::timeout(API_SERVER_TIMEOUT, daemon::fs::wait_until_exists(&made)).await;
-        made.map_err(|_| Status::unavailable("the API server is not up yet"))?
+        let marker = machine.paths.at(tokens::INITIAL_TOKEN_MARKER);
+        let waited = tokio::time::timeout(API_SERVER_TIMEOUT, daemon::fs::wait_until_exists(&marker)).await;
+        waited
+            .map_err(|_| Status::unavailable("the API server is not up yet"))?
             .map_err(|error| Status::internal(format!("{}: {error}", tokens::INITIAL_TOKEN_MARKER)))?;
     }
     let api = api_client(machine, running)?;
@@ -86,12 +91,12 @@ pub(super) async fn call(
     peer.pre_auth_limits.lift();
     plan::check_host_name(name)?;
     let lease = tenure::lease(&api, &lease_name(name)).await.map_err(api_status)?;
-    let recorded = Record::get(&api, name).await.map_err(api_status)?;
+    let tenure_record = Record::get(&api, name).await.map_err(api_status)?;
     let requester = requester(peer, &request, certificate, token, is_proven)?;
     let in_use = InUse {
         nodes: nodes(&api, name, &requester.addresses).await.map_err(api_status)?,
         holder: lease.as_ref().and_then(holder),
-        tenure: recorded.tenure.clone(),
+        tenure: tenure_record.tenure.clone(),
         lifecycle: if has_machines {
             Lifecycle::get(&api, name).await.map_err(api_status)?
         } else {
@@ -104,11 +109,11 @@ pub(super) async fn call(
     })?;
     let certificates = sign(&running.config, keys, name, &requester.addresses, &request.csrs)?;
     if grant != Grant::Renewal {
-        let lease = record(&api, name, &requester.key, lease).await.map_err(api_status)?;
-        tokio::spawn(task::isolated(bind(api.clone(), name.clone(), lease)));
+        let lease = record_holder(&api, name, &requester.key, lease).await.map_err(api_status)?;
+        tokio::spawn(task::isolated(make_node_own_lease(api.clone(), name.clone(), lease)));
     }
     let cutoff = plan::cutoff(grant, &in_use, Timestamp::now());
-    recorded.change(&api, |tenure| tenure.hand_to(&requester.key, cutoff)).await.map_err(api_status)?;
+    tenure_record.change(&api, |tenure| tenure.hand_to(&requester.key, cutoff)).await.map_err(api_status)?;
     tracing::info!(name, peer = %requester.peer, ?grant, "certificates issued");
     Ok(JoinResponse { certificates })
 }
@@ -180,7 +185,7 @@ pub(crate) fn sign(
     let mut requests = node_requests(name, addresses, &[]);
     // An older worker lacks the services that were added since, and must be able to join until it is upgraded.
     requests.retain(|(identity, _)| identity.name == credentials::MACHINE || csrs.contains_key(identity.name));
-    // A request that is missing or invalid is reported below.
+    // Each certificate names the machine's key in its organizational unit. A missing or invalid CSR is reported below.
     let unit = csrs.get(credentials::MACHINE).and_then(|csr| pki::csr_key_fingerprint(csr).ok()).unwrap_or_default();
     let signed = requests.into_iter().map(|(identity, wanted)| {
         let name = identity.name;
@@ -236,7 +241,7 @@ fn holder(lease: &Value) -> Option<Holder> {
 }
 
 /// Records the name's holder in its Lease. If two machines race for a name, one gets a conflict.
-async fn record(api: &Client, name: &str, key: &str, old: Option<Value>) -> Result<Value, client::Error> {
+async fn record_holder(api: &Client, name: &str, key: &str, old: Option<Value>) -> Result<Value, client::Error> {
     let spec = json!({
         "holderIdentity": key,
         "acquireTime": apimachinery::time::now_rfc3339_micro(),
@@ -258,7 +263,7 @@ async fn record(api: &Client, name: &str, key: &str, old: Option<Value>) -> Resu
 }
 
 /// Waits for the Node to register and makes it the owner of the Lease.
-async fn bind(api: Client, name: String, lease: Value) {
+async fn make_node_own_lease(api: Client, name: String, lease: Value) {
     let nodes = NodeMetadata::informer(&api, &name);
     let registered = nodes.wait_for("", &name, |node| node.is_some());
     let Ok(Some(node)) = tokio::time::timeout(REGISTRATION_TIMEOUT, registered).await else { return };

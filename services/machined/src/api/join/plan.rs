@@ -1,5 +1,9 @@
 //! Decides whether a machine that asks to join may have certificates for its name and addresses. This module does no
 //! I/O.
+//!
+//! A machine is identified by its key. Two records say which key has a name. The [`Holder`] comes from a Lease that is
+//! deleted together with the Node. The [`Tenure`] outlasts the Node, and also says which keys and certificates are
+//! revoked.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -39,7 +43,8 @@ pub(super) struct Requester {
 pub(super) struct Certificate {
     /// The time of signing, in Unix seconds.
     pub(super) issued_at: i64,
-    /// False if it is from a version in which deleting the Node was the way to remove a machine.
+    /// True if the certificate names the machine's key. Certificates from older versions do not, and back then deleting
+    /// the Node was the way to remove a machine.
     pub(super) names_machine: bool,
 }
 
@@ -65,11 +70,11 @@ impl Token {
 /// Names and addresses that are already in use.
 #[derive(Debug, Clone, Default)]
 pub(super) struct InUse {
-    /// The SANs of the API server's certificate.
+    /// The DNS names and the IP addresses in the API server's certificate.
     pub(super) control_plane: (Vec<String>, Vec<IpAddr>),
     /// The networks of pods and services.
     pub(super) networks: Vec<IpNet>,
-    /// At least those that have the requested name or addresses.
+    /// The cluster's Nodes, or at least all that have the requested name or addresses.
     pub(super) nodes: Vec<Node>,
     /// The latest holder of the requested name.
     pub(super) holder: Option<Holder>,
@@ -144,7 +149,8 @@ pub(super) enum Grant {
     Renewal,
     /// The machine acquires the name.
     Joining,
-    /// The machine has lost its Lease, with its Node or to a restored snapshot, and has no successor.
+    /// The machine held the name before, and no other machine has taken it since. Its Lease was lost when its Node was
+    /// deleted or a snapshot was restored.
     Return,
 }
 
@@ -157,20 +163,28 @@ pub(super) fn decide(requester: &Requester, in_use: &InUse, now: Timestamp) -> R
     let certificate = requester.certificate.filter(|own| !tenure.revokes(&requester.key, own.issued_at));
     let node = in_use.nodes.iter().find(|node| node.name == requester.name);
     let holder = in_use.holder.as_ref().filter(|holder| holder.holds(node, now) && !tenure.has_revoked(&holder.key));
+    // A machine that provisioning has reinstalled no longer has the holder's key.
     let is_erased = |holder: &Holder| matches!(in_use.lifecycle, Lifecycle::Installed(at) if holder.since < at);
     let holder = holder.filter(|holder| node.is_some() || !is_erased(holder));
     let is_holder = holder.is_some_and(|holder| holder.key == requester.key);
-    let latest = certificate.filter(|own| holder.is_none_or(|holder| holder.since.as_second() < own.issued_at));
+    // A certificate that was issued after the holder took the name outranks the holder, whose Lease must be outdated.
+    let newer_certificate =
+        certificate.filter(|own| holder.is_none_or(|holder| holder.since.as_second() < own.issued_at));
     let is_sleeping = in_use.lifecycle == Lifecycle::Sleeping && !tenure.is_vacant();
+    // A worker that the autoscaler powered off needs only its key, since its certificates may have expired meanwhile.
     let wakes = is_sleeping && requester.is_proven && tenure.is_held_by(&requester.key);
-    let renews = wakes || if is_holder { certificate.is_some() } else { latest.is_some_and(|own| own.names_machine) };
+    // The holder renews with its certificate, and another key only with a newer certificate that names it. No token is
+    // needed then.
+    let renews =
+        wakes || if is_holder { certificate.is_some() } else { newer_certificate.is_some_and(|own| own.names_machine) };
     // Authenticate first, because every later rejection reveals something about the cluster.
     if !renews {
         requester.token.require()?;
     }
     check_name(&requester.name, in_use)?;
     check_addresses(requester, in_use)?;
-    // Nodes report their own addresses, so their claims must not take away what a machine was already granted.
+    // A Node can list any address in its status. That must not block the renewal of an address that is certified
+    // already.
     for ip in requester.addresses.iter().filter(|ip| !(renews && requester.certified_addresses.contains(ip))) {
         check_unused(&ip.to_string(), &requester.name, in_use)?;
     }
@@ -181,7 +195,7 @@ pub(super) fn decide(requester: &Requester, in_use: &InUse, now: Timestamp) -> R
     match (is_holder, node, holder) {
         // The first response was lost, or the certificates have expired.
         (true, ..) => Ok(Grant::Renewal),
-        (false, _, None) if latest.is_some() || tenure.is_held_by(&requester.key) => Ok(Grant::Return),
+        (false, _, None) if newer_certificate.is_some() || tenure.is_held_by(&requester.key) => Ok(Grant::Return),
         (false, Some(_), _) => Err(Rejection::NodeExists(requester.name.clone())),
         (false, None, _) if is_sleeping => Err(Rejection::Sleeping(requester.name.clone())),
         (false, None, Some(_)) => Err(Rejection::NameReserved(requester.name.clone())),
@@ -199,7 +213,7 @@ pub(super) fn cutoff(grant: Grant, in_use: &InUse, now: Timestamp) -> i64 {
 }
 
 impl Holder {
-    /// Checks that the claim is still valid. Deleting the Node revokes it, even if the Node is recreated.
+    /// Returns true if this machine still holds the name. Deleting its Node ends that, even if the Node is recreated.
     fn holds(&self, node: Option<&Node>, now: Timestamp) -> bool {
         match (&self.node, node) {
             (Some(uid), node) => node.is_some_and(|node| node.uid == *uid),
@@ -262,6 +276,7 @@ fn check_unused(address: &str, own: &str, in_use: &InUse) -> Result<(), Rejectio
 mod tests {
     use super::*;
 
+    /// A certificate from an older version, issued long before the current holder took the name.
     const EARLIER: Certificate = Certificate { issued_at: 1, names_machine: false };
 
     fn now() -> Timestamp {
@@ -272,7 +287,7 @@ mod tests {
         text.parse().unwrap()
     }
 
-    /// A cluster of a control plane and two workers, of which `w1` holds the key `old`.
+    /// A cluster of a control plane and two workers, in which the key `old` holds the name `w1`.
     fn in_use() -> InUse {
         let node = |name: &str, address: &str| Node {
             name: name.into(),
@@ -289,7 +304,7 @@ mod tests {
         }
     }
 
-    /// An applicant with a valid token and a new key.
+    /// Builds a requester with a valid token and a new key.
     fn requester(name: &str) -> Requester {
         let own = if name == "w1" { ip("10.0.0.11") } else { ip("10.0.0.13") };
         Requester {
@@ -362,6 +377,7 @@ mod tests {
     #[test]
     fn name_is_reserved_for_its_holder() {
         let in_use = in_use();
+        let (with_certificate, without_certificate) = (true, false);
         let ask = |key: &str, has_certificate: bool, token, in_use: &InUse| {
             decide(
                 &Requester {
@@ -393,19 +409,20 @@ mod tests {
         // The administrator has deleted the Node: the name is free, and the old machine has no claim to it.
         let mut deleted = in_use.clone();
         deleted.nodes.retain(|node| node.name != "w1");
-        assert_eq!(ask("new", false, Token::Valid, &deleted), Ok(Grant::Joining));
-        assert_eq!(ask("old", true, Token::Rejected, &deleted), Err(Rejection::TokenRefused));
+        assert_eq!(ask("new", without_certificate, Token::Valid, &deleted), Ok(Grant::Joining));
+        assert_eq!(ask("old", with_certificate, Token::Rejected, &deleted), Err(Rejection::TokenRefused));
         // Recreating the Node restores the claim of a machine from an earlier version only with a token.
         let mut made_again = in_use;
         made_again.nodes[1].uid = "another".into();
-        assert_eq!(ask("old", true, Token::Rejected, &made_again), Err(Rejection::TokenRefused));
-        assert_eq!(ask("old", true, Token::Valid, &made_again), Ok(Grant::Return));
+        assert_eq!(ask("old", with_certificate, Token::Rejected, &made_again), Err(Rejection::TokenRefused));
+        assert_eq!(ask("old", with_certificate, Token::Valid, &made_again), Ok(Grant::Return));
     }
 
     #[test]
     fn a_machine_returns_unless_it_is_revoked() {
-        let ask = |key: &str, later: i64, in_use: &InUse| {
-            let certificate = Some(Certificate { issued_at: now().as_second() + later, names_machine: true });
+        // `issued_offset` is the certificate's time of issue in seconds, relative to when `old` took the name.
+        let ask = |key: &str, issued_offset: i64, in_use: &InUse| {
+            let certificate = Some(Certificate { issued_at: now().as_second() + issued_offset, names_machine: true });
             decide(&Requester { key: key.into(), certificate, token: Token::Missing, ..requester("w1") }, in_use, now())
         };
         let mut in_use = in_use();
@@ -419,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sleeper_keeps_its_name_and_needs_only_its_key() {
+    fn a_sleeping_worker_keeps_its_name_and_needs_only_its_key() {
         use Lifecycle::{Installed, Ordinary, Sleeping};
         let ask = |lifecycle, key: &str, is_proven, token, tenure: &Tenure| {
             let in_use = InUse { lifecycle, holder: None, tenure: tenure.clone(), ..in_use() };
@@ -440,12 +457,14 @@ mod tests {
             assert_eq!(ask(lifecycle, key, is_proven, token, &tenure), expected, "{lifecycle:?} {key} {token:?}");
         }
         tenure.vacate(0);
-        assert_eq!(ask(Sleeping, "old", true, Token::Valid, &tenure), Err(Rejection::Revoked));
-        assert_eq!(ask(Sleeping, "new", true, Token::Valid, &tenure), Ok(Grant::Joining));
+        let is_proven = true;
+        assert_eq!(ask(Sleeping, "old", is_proven, Token::Valid, &tenure), Err(Rejection::Revoked));
+        assert_eq!(ask(Sleeping, "new", is_proven, Token::Valid, &tenure), Ok(Grant::Joining));
     }
 
     #[test]
     fn a_name_is_kept_until_its_machine_registers() {
+        // The key `first` took the name `ago` seconds ago, and has no Node yet. The reservation lasts 3600 seconds.
         let since = |ago: i64| InUse {
             holder: Some(Holder {
                 key: "first".into(),

@@ -1,11 +1,29 @@
-//! Reads the addresses, protocol and ports of a packet, and matches them against a capture's conditions. Pure.
+//! Reads the addresses, protocol and ports of a packet, and matches them against a capture's conditions. This module
+//! does no I/O.
 
 use std::net::{IpAddr, SocketAddr};
 
 use machine_api::v1::{PacketCaptureRequest, PacketProtocol};
 use tonic::Status;
 
-/// The first header of a link's packets, with its number in pcap files.
+const ETHERTYPE_IPV4: u16 = 0x0800;
+const ETHERTYPE_ARP: u16 = 0x0806;
+const ETHERTYPE_802_1Q: u16 = 0x8100;
+const ETHERTYPE_IPV6: u16 = 0x86dd;
+const ETHERTYPE_802_1AD: u16 = 0x88a8;
+
+// IP protocol numbers, which include the extension headers of IPv6.
+const HOP_BY_HOP: u8 = 0;
+const ICMP: u8 = 1;
+const TCP: u8 = 6;
+const UDP: u8 = 17;
+const ROUTING: u8 = 43;
+const FRAGMENT: u8 = 44;
+const ICMPV6: u8 = 58;
+const DESTINATION_OPTIONS: u8 = 60;
+const SCTP: u8 = 132;
+
+/// The header with which a link's packets begin. The discriminants are the link types of the pcap format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LinkType {
     Ethernet = 1,
@@ -45,7 +63,8 @@ pub(super) struct Summary {
 }
 
 impl Summary {
-    /// Summarizes a packet. One that is malformed or of another protocol meets no condition.
+    /// Summarizes a packet. A malformed packet, or one that is neither IP nor ARP, gets an empty summary that meets no
+    /// condition.
     pub(super) fn of(link_type: LinkType, packet: &[u8]) -> Self {
         let summary = match link_type {
             LinkType::Ethernet => ethernet(packet),
@@ -64,14 +83,16 @@ impl Summary {
 }
 
 fn ethernet(frame: &[u8]) -> Option<Summary> {
+    // Skip the two MAC addresses, so that `rest` starts at the EtherType.
     let mut rest = frame.get(12..)?;
     loop {
         let payload = rest.get(2..)?;
-        match number(rest, 0)? {
-            // VLAN tags of 802.1Q and 802.1ad.
-            0x8100 | 0x88a8 => rest = payload.get(2..)?,
-            0x0800 | 0x86dd => return ip(payload),
-            0x0806 => {
+        match u16_at(rest, 0)? {
+            // Skip the remaining two bytes of a VLAN tag.
+            ETHERTYPE_802_1Q | ETHERTYPE_802_1AD => rest = payload.get(2..)?,
+            ETHERTYPE_IPV4 | ETHERTYPE_IPV6 => return ip(payload),
+            ETHERTYPE_ARP => {
+                // These are the offsets of the sender's and the target's IP addresses.
                 let hosts = [address::<4>(payload, 14)?, address::<4>(payload, 24)?];
                 return Some(Summary { protocol: PacketProtocol::Arp, hosts: Some(hosts), ports: None });
             }
@@ -81,9 +102,12 @@ fn ethernet(frame: &[u8]) -> Option<Summary> {
 }
 
 fn ip(packet: &[u8]) -> Option<Summary> {
-    match packet.first()? >> 4 {
+    let version = packet.first()? >> 4;
+    match version {
         4 => {
-            let is_first_fragment = number(packet, 6)? & 0x1fff == 0;
+            // RFC 791: the header length is in byte 0 and counts 4-byte words, the fragment offset is in the low 13
+            // bits at byte 6, the protocol is at byte 9, and the addresses are at bytes 12 and 16.
+            let is_first_fragment = u16_at(packet, 6)? & 0x1fff == 0;
             let payload = packet.get(usize::from(packet[0] & 0xf) * 4..).filter(|_| is_first_fragment);
             Some(transport([address::<4>(packet, 12)?, address::<4>(packet, 16)?], packet[9], payload))
         }
@@ -93,16 +117,17 @@ fn ip(packet: &[u8]) -> Option<Summary> {
 }
 
 fn ipv6(packet: &[u8]) -> Option<Summary> {
+    // RFC 8200: the header has 40 bytes, with the next header's type at byte 6 and the addresses at bytes 8 and 24.
     let hosts = [address::<16>(packet, 8)?, address::<16>(packet, 24)?];
     let mut next = packet[6];
     let mut rest = &packet[40..];
     loop {
         let length = match next {
-            // Hop-by-hop options, routing and destination options.
-            0 | 43 | 60 => (usize::from(*rest.get(1)?) + 1) * 8,
-            // A fragment header. Only the first fragment has ports.
-            44 if number(rest, 2)? >> 3 == 0 => 8,
-            44 => return Some(transport(hosts, rest[0], None)),
+            // These headers give their length in units of 8 bytes, not counting the first unit.
+            HOP_BY_HOP | ROUTING | DESTINATION_OPTIONS => (usize::from(*rest.get(1)?) + 1) * 8,
+            // Only the first fragment has ports. Its offset, in the upper 13 bits at byte 2, is 0.
+            FRAGMENT if u16_at(rest, 2)? >> 3 == 0 => 8,
+            FRAGMENT => return Some(transport(hosts, rest[0], None)),
             _ => return Some(transport(hosts, next, Some(rest))),
         };
         (next, rest) = (rest[0], rest.get(length..)?);
@@ -110,19 +135,19 @@ fn ipv6(packet: &[u8]) -> Option<Summary> {
 }
 
 fn transport(hosts: [IpAddr; 2], protocol: u8, header: Option<&[u8]>) -> Summary {
-    let ports = header.and_then(|header| Some([number(header, 0)?, number(header, 2)?]));
+    let ports = header.and_then(|header| Some([u16_at(header, 0)?, u16_at(header, 2)?]));
     let (protocol, ports) = match protocol {
-        6 => (PacketProtocol::Tcp, ports),
-        17 => (PacketProtocol::Udp, ports),
-        1 | 58 => (PacketProtocol::Icmp, None),
+        TCP => (PacketProtocol::Tcp, ports),
+        UDP => (PacketProtocol::Udp, ports),
+        ICMP | ICMPV6 => (PacketProtocol::Icmp, None),
         // SCTP has its ports in the same place.
-        132 => (PacketProtocol::Unspecified, ports),
+        SCTP => (PacketProtocol::Unspecified, ports),
         _ => (PacketProtocol::Unspecified, None),
     };
     Summary { protocol, hosts: Some(hosts), ports }
 }
 
-fn number(bytes: &[u8], offset: usize) -> Option<u16> {
+fn u16_at(bytes: &[u8], offset: usize) -> Option<u16> {
     Some(u16::from_be_bytes(*bytes.get(offset..)?.first_chunk()?))
 }
 
@@ -142,14 +167,18 @@ mod tests {
     /// Source port 1000 and destination port 53.
     const PORTS: [u8; 4] = [3, 232, 0, 53];
 
+    /// Builds an Ethernet frame. `types` holds any VLAN tags and then the EtherType.
     fn frame(types: &[u8], payload: &[u8]) -> Vec<u8> {
         [&[0; 12], types, payload].concat()
     }
 
     /// Builds a packet from 10.0.0.1 to 10.0.0.2, with one word of options.
-    fn v4(protocol: u8, offset: u8) -> Vec<u8> {
-        [&[0x46, 0, 0, 0, 0, 0, 0x40, offset, 64, protocol, 0, 0, 10, 0, 0, 1, 10, 0, 0, 2, 1, 1, 1, 0][..], &PORTS]
-            .concat()
+    fn v4(protocol: u8, fragment_offset: u8) -> Vec<u8> {
+        [
+            &[0x46, 0, 0, 0, 0, 0, 0x40, fragment_offset, 64, protocol, 0, 0, 10, 0, 0, 1, 10, 0, 0, 2, 1, 1, 1, 0][..],
+            &PORTS,
+        ]
+        .concat()
     }
 
     /// Builds a packet from ::1 to ::2.
@@ -161,15 +190,18 @@ mod tests {
     fn conditions_match_either_end_of_any_packet() {
         let arp = [&[0; 14][..], &[10, 0, 0, 1], &[0; 6], &[10, 0, 0, 2]].concat();
         for (packet, protocol, host, has_ports) in [
-            (frame(&[8, 0], &v4(6, 0)), Tcp, "10.0.0.1", true),
-            (frame(&[0x88, 0xa8, 0, 7, 0x81, 0, 0, 8, 8, 0], &v4(17, 0)), Udp, "10.0.0.2", true),
-            (frame(&[8, 0], &v4(17, 9)), Udp, "10.0.0.2", false),
-            (frame(&[8, 0], &v4(1, 0)), Icmp, "10.0.0.1", false),
+            (frame(&[8, 0], &v4(TCP, 0)), Tcp, "10.0.0.1", true),
+            // Two nested VLAN tags.
+            (frame(&[0x88, 0xa8, 0, 7, 0x81, 0, 0, 8, 8, 0], &v4(UDP, 0)), Udp, "10.0.0.2", true),
+            // A later fragment.
+            (frame(&[8, 0], &v4(UDP, 9)), Udp, "10.0.0.2", false),
+            (frame(&[8, 0], &v4(ICMP, 0)), Icmp, "10.0.0.1", false),
             (frame(&[8, 6], &arp), Arp, "10.0.0.2", false),
-            (frame(&[0x86, 0xdd], &v6(6, &[])), Tcp, "::1", true),
-            (frame(&[0x86, 0xdd], &v6(0, &[58, 0, 0, 0, 0, 0, 0, 0])), Icmp, "::2", false),
-            (frame(&[0x86, 0xdd], &v6(44, &[17, 0, 0, 1, 0, 0, 0, 0])), Udp, "::2", true),
-            (frame(&[0x86, 0xdd], &v6(44, &[17, 0, 0, 8, 0, 0, 0, 0])), Udp, "::2", false),
+            (frame(&[0x86, 0xdd], &v6(TCP, &[])), Tcp, "::1", true),
+            (frame(&[0x86, 0xdd], &v6(HOP_BY_HOP, &[ICMPV6, 0, 0, 0, 0, 0, 0, 0])), Icmp, "::2", false),
+            // The first fragment, and then a later one.
+            (frame(&[0x86, 0xdd], &v6(FRAGMENT, &[UDP, 0, 0, 1, 0, 0, 0, 0])), Udp, "::2", true),
+            (frame(&[0x86, 0xdd], &v6(FRAGMENT, &[UDP, 0, 0, 8, 0, 0, 0, 0])), Udp, "::2", false),
         ] {
             let summary = Summary::of(LinkType::Ethernet, &packet);
             let matches =
@@ -179,6 +211,7 @@ mod tests {
             assert!(
                 !matches("10.0.0.3", None, protocol) && !matches(host, None, if protocol == Tcp { Udp } else { Tcp })
             );
+            // A truncated packet must not cause a panic.
             for length in 0..packet.len() {
                 assert!(Filter::default().matches(&Summary::of(LinkType::Ethernet, &packet[..length])));
             }
@@ -188,10 +221,10 @@ mod tests {
     #[test]
     fn a_connection_is_recognized_by_address_and_port_together() {
         for (protocol, endpoint, expected) in [
-            (6, "10.0.0.1:1000", true),
-            (6, "10.0.0.2:53", true),
-            (6, "10.0.0.1:53", false),
-            (17, "10.0.0.2:53", false),
+            (TCP, "10.0.0.1:1000", true),
+            (TCP, "10.0.0.2:53", true),
+            (TCP, "10.0.0.1:53", false),
+            (UDP, "10.0.0.2:53", false),
         ] {
             let summary = Summary::of(LinkType::Ip, &v4(protocol, 0));
             assert_eq!(summary.is_tcp_of(endpoint.parse().unwrap()), expected, "{endpoint}");
@@ -200,8 +233,8 @@ mod tests {
 
     #[test]
     fn fuzz_captured_packet() {
-        let extensions = [44, 0, 0, 0, 0, 0, 0, 0, 17, 0, 0, 1, 0, 0, 0, 0];
-        let seeds = [frame(&[0x81, 0, 0, 8, 8, 0], &v4(6, 0)), frame(&[0x86, 0xdd], &v6(0, &extensions))];
+        let extensions = [FRAGMENT, 0, 0, 0, 0, 0, 0, 0, UDP, 0, 0, 1, 0, 0, 0, 0];
+        let seeds = [frame(&[0x81, 0, 0, 8, 8, 0], &v4(TCP, 0)), frame(&[0x86, 0xdd], &v6(HOP_BY_HOP, &extensions))];
         fuzzing::check(10_000, &seeds, |packet| Summary::of(LinkType::Ethernet, packet).ports.is_some());
     }
 }

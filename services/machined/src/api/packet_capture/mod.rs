@@ -33,7 +33,8 @@ const SNAP_LENGTH: usize = 65535;
 const KERNEL_BUFFER_BYTES: usize = 2 * 1024 * 1024;
 const MAX_CAPTURES: usize = 4;
 
-/// The clients of all running captures. Each capture leaves all of them out, or two would feed each other forever.
+/// The clients of all running captures. Every capture omits the traffic of all these clients. Otherwise, two captures
+/// would capture each other's output forever.
 static CLIENTS: Mutex<Vec<SocketAddr>> = Mutex::new(Vec::new());
 
 fn clients() -> MutexGuard<'static, Vec<SocketAddr>> {
@@ -86,6 +87,7 @@ pub(super) async fn call(client: SocketAddr, request: &PacketCaptureRequest) -> 
     let link = async { netlink::Handle::new()?.link_by_name(name).await };
     let link = link.await.map_err(|error| Status::internal(format!("link {name:?}: {error}")))?;
     let link = link.ok_or_else(|| Status::not_found(format!("link {name:?} not found: see cortenctl links")))?;
+    // The length of the hardware address tells the type: 6 bytes for MAC, 4 for IPv4 and 16 for IPv6.
     let link_type = match link.address.len() {
         6 => LinkType::Ethernet,
         // Tunnels have no hardware address, or an IP address in its place.
@@ -117,8 +119,9 @@ pub(super) async fn call(client: SocketAddr, request: &PacketCaptureRequest) -> 
 fn open(link: u32) -> io::Result<AsyncFd<OwnedFd>> {
     let socket = linux::packet::open(link, FrameFilter::Type(libc::ETH_P_ALL as u16)).map_err(io::Error::other)?;
     setsockopt(&socket, sockopt::ReceiveTimestamp, &true)?;
+    // Have the kernel report the number of dropped packets with each packet.
     setsockopt(&socket, sockopt::RxqOvfl, &1)?;
-    // In a user namespace, the buffer can only grow to the system's limit.
+    // Forcing the size fails in a user namespace. The ordinary option is capped at the system's limit.
     setsockopt(&socket, sockopt::RcvBufForce, &KERNEL_BUFFER_BYTES)
         .or_else(|_| setsockopt(&socket, sockopt::RcvBuf, &KERNEL_BUFFER_BYTES))?;
     daemon::fs::register(socket, Interest::READABLE)
@@ -146,7 +149,10 @@ impl Capture {
             let summary = Summary::of(self.link_type, packet);
             // The loopback link shows each packet twice, going out and coming in.
             let is_duplicate = self.link.loopback && received.is_outgoing;
-            if !is_duplicate && self.filter.matches(&summary) && !clients().iter().any(|c| summary.is_tcp_of(*c)) {
+            if !is_duplicate
+                && self.filter.matches(&summary)
+                && !clients().iter().any(|client| summary.is_tcp_of(*client))
+            {
                 return Ok(PacketCaptureResponse { bytes: record(&received, packet), dropped: received.dropped });
             }
         }
@@ -174,6 +180,7 @@ fn file_header(link_type: LinkType) -> Vec<u8> {
     [0xa1b2_c3d4, 0x0004_0002, 0, 0, SNAP_LENGTH as u32, link_type as u32].map(u32::to_le_bytes).concat()
 }
 
+/// Encodes a packet with its pcap header: seconds, microseconds, captured length and original length.
 fn record(received: &Received, packet: &[u8]) -> Vec<u8> {
     let Received { time, length, .. } = received;
     let header = [time.tv_sec() as u32, time.tv_usec() as u32, packet.len() as u32, *length as u32];

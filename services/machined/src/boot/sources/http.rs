@@ -13,11 +13,12 @@ use crate::machine::Paths;
 const MAX_BYTES: usize = 1 << 20;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Makes one attempt. A `sha256` takes the place of the server's certificate, so that it also works with a private CA
-/// and before the clock is set.
+/// Downloads and validates the configuration once. If `sha256` is given, the content is checked against it and the
+/// server's certificate is not verified. The download then works even with a private CA or a wrong clock.
 pub(super) async fn fetch(paths: &Paths, url: &Uri, sha256: Option<&str>) -> Result<ValidConfig, Failure> {
     let download = async {
-        let chunks = web::get(paths, url, sha256.is_none()).await?;
+        let verifies_certificate = sha256.is_none();
+        let chunks = web::get(paths, url, verifies_certificate).await?;
         Ok::<_, Failure>(web::collect(chunks, MAX_BYTES).await?)
     };
     let bytes = tokio::time::timeout(TIMEOUT, download).await.map_err(|_| "timed out")??;
@@ -45,6 +46,7 @@ mod tests {
         tokio::spawn(async move {
             for response in ["HTTP/1.0 302 Found\r\nLocation: /elsewhere\r\n\r\n", &response] {
                 let mut lines = BufReader::new(listener.accept().await.unwrap().0).lines();
+                // Read the request up to the empty line that ends its headers.
                 while !lines.next_line().await.unwrap().unwrap().is_empty() {}
                 let _ = lines.get_mut().write_all(response.as_bytes()).await;
             }

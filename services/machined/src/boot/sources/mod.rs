@@ -21,7 +21,7 @@ use crate::subsystems::{review, time};
 
 const ARGUMENT: &str = "corten.config=";
 const SHA256_ARGUMENT: &str = "corten.config.sha256=";
-/// The time without a new disk after which one that has appeared late is used.
+/// When a disk appears late, it is used only after no further disk has appeared for this long.
 const QUIET_PERIOD: Duration = Duration::from_secs(10);
 
 #[derive(Debug, PartialEq, Eq)]
@@ -40,7 +40,7 @@ enum Source {
 
 const VOLUMES: [Source; 2] = [
     Source::Volume { label: "corten-config", file: "config.yaml" },
-    // cloud-init's NoCloud.
+    // This is the volume of cloud-init's NoCloud data source.
     Source::Volume { label: "cidata", file: "user-data" },
 ];
 
@@ -61,6 +61,7 @@ fn sources(command_line: &str) -> Result<Vec<Source>, ConfigError> {
         Ok::<_, ConfigError>(Source::Url { url, sha256: sha256.map(str::to_owned) })
     };
     let explicit = match argument(ARGUMENT) {
+        // A checksum applies only to URLs, so a path with a checksum is rejected by the next arm.
         Some(path) if path.starts_with('/') && sha256.is_none() => Some(Source::File(path.into())),
         other => other.map(url).transpose()?,
     };
@@ -77,6 +78,7 @@ fn seed(datasource: &str) -> Option<&str> {
 
 /// Reads the configuration from the first source that is present. A URL is retried until it yields a valid one.
 pub(crate) async fn find(machine: &Arc<Machine>, id: &str) -> Result<ValidConfig, ConfigError> {
+    // A machine that is simulated in namespaces has no kernel of its own.
     let command_line = if in_namespace() {
         std::env::var("CORTEN_CMDLINE").unwrap_or_default()
     } else {
@@ -85,8 +87,8 @@ pub(crate) async fn find(machine: &Arc<Machine>, id: &str) -> Result<ValidConfig
     first_of(machine, id, &sources(&command_line)?).await
 }
 
-/// Adopts a configuration as soon as the disks allow it: the one that was `found` already, or else one from a volume.
-/// Slow controllers and USB sticks appear after machined has started.
+/// Waits for disks that appear after machined has started, such as USB sticks, and then stores a configuration. It uses
+/// `found` if that is set, and otherwise looks for a configuration on a labelled volume.
 pub(crate) async fn adopt_late(
     machine: &Arc<Machine>,
     id: &str,
@@ -100,21 +102,23 @@ pub(crate) async fn adopt_late(
         config::adopt(machine, found).await
     };
     // A NIC may appear late too, so a configuration that fails its review is retried without waiting for a disk.
-    let mut needs_change = match &found {
+    let mut waits_for_disk = match &found {
         Some(found) => review::unattended(machine, found).await.is_ok(),
         None => true,
     };
     loop {
-        if needs_change {
+        if waits_for_disk {
             changes.next().await?;
         }
-        // A disk that holds the machine's data may be about to follow a blank one.
+        // Wait until no more disks appear, so that a blank disk is not set up just before the machine's own disk shows
+        // up.
         while tokio::time::timeout(QUIET_PERIOD, changes.next()).await.ok().transpose()?.is_some() {}
         let error = match attempt().await {
             Ok(checked) => return Ok(checked),
             Err(error) => error,
         };
-        needs_change = !matches!(
+        // A failed review or an unreachable key server can recover without a new disk.
+        waits_for_disk = !matches!(
             error,
             ConfigError::Refused(_) | ConfigError::Disk(disks::Error::Encryption(EncryptionError::KeyServer(..)))
         );
@@ -141,14 +145,14 @@ async fn first_of(machine: &Arc<Machine>, id: &str, sources: &[Source]) -> Resul
     Err(ConfigError::None)
 }
 
-/// Uses DHCP for as long as the download takes.
+/// Downloads the configuration, retrying until it is valid. The network runs with DHCP only during the download.
 async fn download(machine: &Machine, id: &str, url: &Uri, sha256: Option<&str>) -> ValidConfig {
     let network = Network::bring_up(machine, Desired::default(), id).await;
     let network = network.inspect_err(|error| machine.console_warn(&format!("network: {error}")));
     let mut backoff = Backoff::default();
     let mut last = String::new();
     let mut knows_time = false;
-    // The path and the query may be all that protects the configuration's secrets.
+    // Only the host is printed, because the path and the query may be all that protects the configuration's secrets.
     let host = url.host().unwrap_or_default();
     let waiting = |error: &str| format!("waiting for the configuration from {host}: {error}");
     let checked = loop {
@@ -156,7 +160,7 @@ async fn download(machine: &Machine, id: &str, url: &Uri, sha256: Option<&str>) 
             Ok(checked) => break checked,
             Err(error) => daemon::chain(&*error),
         };
-        // The machine's clock may be the one that is wrong.
+        // A certificate error may be caused by a wrong clock, so try to set the clock.
         if !knows_time
             && error.contains("certificate")
             && let Ok(network) = &network
@@ -190,6 +194,7 @@ mod tests {
         let url =
             |url: &str, sha256: Option<&String>| Source::Url { url: url.parse().unwrap(), sha256: sha256.cloned() };
         let pinned = format!("corten.config=https://h/c?a=b corten.config.sha256={hash}");
+        // `before` and `after` are the sources that are expected before and after `VOLUMES`.
         for (line, before, after) in [
             ("quiet corten.config= ds=ec2;s=http://h/ ds=nocloud", None, None),
             ("corten.config=/a corten.config=/b", Some(Source::File("/b".into())), None),

@@ -2,7 +2,8 @@
 //!
 //! The [`Applier`] turns a [`Request`] into a [`Proposal`], which the subsystems review. It then commits the proposal
 //! and publishes it to the subsystems. A commit either stores the configuration or starts a trial. A configuration on
-//! trial is in effect but not stored, and is reverted unless it is confirmed in time.
+//! trial is in effect but not stored, and is reverted unless it is confirmed in time. A stored change that could make
+//! the machine unreachable is guarded by the [`fallback`] instead.
 
 pub(crate) mod fallback;
 pub(crate) mod plan;
@@ -73,7 +74,7 @@ impl Request<'_> {
     }
 }
 
-/// A valid configuration that a machine is asked to take. The subsystems check it, and this very value is committed.
+/// A valid configuration that the machine is asked to adopt. The subsystems review it before it is committed unchanged.
 #[derive(Clone)]
 pub(crate) struct Proposal {
     /// The configuration in effect; `None` if there is none, or only an invalid one.
@@ -81,7 +82,7 @@ pub(crate) struct Proposal {
     /// The unvalidated fields of the old configuration; null if there is none.
     pub(crate) old_tree: Value,
     pub(crate) new: ValidConfig,
-    /// The differences from `old`; empty without that.
+    /// The differences from `old`. The list is empty if `old` is `None`.
     pub(crate) changes: Vec<Change>,
     pub(crate) action: Action,
     /// True if the machine has data that ties it to its cluster.
@@ -94,7 +95,7 @@ impl Proposal {
         let mut changes = Vec::new();
         if let Some(old) = old {
             changes = machine_config::changes(&old.document, &new.document);
-            // A CA certificate that is renewed with the same key is no rotation, and can be applied at once.
+            // A CA certificate that is renewed with the same key is not a rotation, so it can be applied at once.
             let renewed = crate::identity::certificates::renewed(&old.config, &new.config);
             for change in changes.iter_mut().filter(|change| renewed.contains(&change.path)) {
                 change.effect = machine_config::Effect::Live;
@@ -120,7 +121,8 @@ impl Proposal {
         may_cut_off.then(|| request.timeout.unwrap_or(fallback::TIMEOUT))
     }
 
-    /// Stores the configuration for the next boot. With a `timeout`, the fallback is armed first. Blocks.
+    /// Stores the configuration for the next boot. With a `timeout`, the fallback is armed first. This does blocking
+    /// I/O.
     fn store(&self, paths: &Paths, timeout: Option<Duration>) -> Result<(), FileError> {
         if let Some(timeout) = timeout {
             fallback::arm(paths, &self.old_tree, timeout)?;
@@ -137,9 +139,10 @@ impl Proposal {
 #[derive(Debug)]
 pub(crate) struct Applier {
     machine: Arc<Machine>,
-    /// Changed only by jobs of [`CONFIG_WRITES`]. API calls read it, so it is never locked during a write.
+    /// Only jobs of the queue [`CONFIG_WRITES`] change the state. They never hold this lock during disk I/O, because
+    /// API calls need it too.
     state: Mutex<State>,
-    /// False if no fallback can be pending, which saves each API call a look at the disk.
+    /// False if no fallback can be pending, in which case API calls need not check the disk for one.
     may_have_fallback: AtomicBool,
     publisher: Publisher,
     running: watch::Receiver<Arc<Running>>,
@@ -160,6 +163,7 @@ impl State {
     }
 }
 
+/// Returns a random revision. It is never 0, which the API uses for "not in effect yet".
 fn new_revision() -> u64 {
     rand::random::<u64>().max(1)
 }
@@ -228,19 +232,19 @@ impl Applier {
             state.current.clone()
         };
         let document = request.document(&self.machine.paths).await?;
-        let patches_staged =
+        let would_patch_staged_changes =
             request.text.is_none() && !machine_config::changes(&current.document, &document).is_empty();
         let proposal = Proposal::new(Some(&current), patched(document, request.patches)?);
         let action = plan::decide(request.mode, &proposal.changes)?;
-        if action.is_live() && patches_staged {
+        if action.is_live() && would_patch_staged_changes {
             return Err(Error::Staged);
         }
         Ok(Proposal { action, is_member: true, ..proposal })
     }
 
-    /// Stores a proposal or puts it on trial, and returns the revision. `timeout` is that of [`Proposal::timeout`]. No
-    /// other proposal may have been committed since this one was made. A live change takes effect only with
-    /// [`Applier::publish`], so the caller must not be cancelled in between.
+    /// Stores a proposal or puts it on trial, and returns the revision. `timeout` must be the result of
+    /// [`Proposal::timeout`]. No other proposal may have been committed since this one was made. A live change takes
+    /// effect only with [`Applier::publish`], so the caller must not be cancelled in between.
     ///
     /// # Errors
     /// A file cannot be written. The configuration in effect is unchanged, but the stored one may be the new one.
@@ -270,8 +274,8 @@ impl Applier {
         Ok(self.revision())
     }
 
-    /// Notes an API call from elsewhere, on a connection that was opened at `opened`. It cancels a pending fallback if
-    /// the current configuration was already in effect at that time.
+    /// Records that an API call has arrived on a connection that was opened at `opened`. This cancels a pending
+    /// fallback if the current configuration was already in effect at that time.
     pub(crate) async fn reached(self: &Arc<Self>, opened: std::time::Instant) {
         if !self.was_in_effect_at(opened) || !self.may_have_fallback.swap(false, Ordering::SeqCst) {
             return;
@@ -336,7 +340,7 @@ impl Applier {
         Ok(config::end_trial(paths)?)
     }
 
-    /// Ends the trial and makes the previous configuration the current one, for [`Applier::undo`].
+    /// Ends the trial and makes the previous configuration the current one. [`Applier::undo`] then puts it into effect.
     ///
     /// # Errors
     /// No configuration is on trial.
@@ -344,7 +348,8 @@ impl Applier {
         self.revert_if(|_| true).await
     }
 
-    /// Waits for a confirmation that is being written, so that a trial is never both stored and reverted.
+    /// Reverts the trial if `is_due` returns true for it. This runs in the same queue as a confirmation, so that a
+    /// trial is never both stored and reverted.
     async fn revert_if(
         self: &Arc<Self>,
         is_due: impl FnOnce(&mut Trial) -> bool + Send + 'static,

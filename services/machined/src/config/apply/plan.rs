@@ -8,7 +8,7 @@ use machine_config::{Change, Effect};
 pub(crate) enum Action {
     /// Store the configuration and put it into effect.
     Apply,
-    /// Put the configuration into effect on trial, without storing it.
+    /// Put the configuration into effect without storing it, and revert it unless it is confirmed in time.
     Try,
     /// Store the configuration for the next boot.
     Stage,
@@ -36,13 +36,14 @@ pub(super) fn decide(mode: ApplyMode, changes: &[Change]) -> Result<Action, Mode
         (ApplyMode::Reboot, _) => Ok(Action::Reboot),
         (ApplyMode::Staged, _) | (ApplyMode::Auto, Some(_)) => Ok(Action::Stage),
         (ApplyMode::NoReboot | ApplyMode::Try, Some(fields)) => Err(ModeError::NeedsReboot(fields)),
+        // A network change could make the machine unreachable, so it has to be confirmed.
         (ApplyMode::Auto, None) if fields(changes, Effect::Network).is_some() => Ok(Action::Try),
         (ApplyMode::Auto | ApplyMode::NoReboot, None) => Ok(Action::Apply),
         (ApplyMode::Try, None) => Ok(Action::Try),
     }
 }
 
-/// Joins the paths of the changes with this effect; `None` if there are none.
+/// Returns the comma-separated paths of the changes that have this effect, or `None` if there are none.
 pub(crate) fn fields(changes: &[Change], effect: Effect) -> Option<String> {
     let paths: Vec<&str> = changes.iter().filter(|c| c.effect == effect).map(|c| c.path.as_str()).collect();
     (!paths.is_empty()).then(|| paths.join(", "))
@@ -58,6 +59,7 @@ mod tests {
     fn only_mode_reboot_reboots() {
         let old = Document::read("c", &crate::tests::document().0).unwrap();
         let modes = [ApplyMode::Auto, ApplyMode::NoReboot, ApplyMode::Try, ApplyMode::Staged, ApplyMode::Reboot];
+        // Returns the decision for each of `modes`, in the same order.
         let decisions = |patch| {
             let changes = machine_config::changes(&old, &old.clone().patch("p", patch).unwrap());
             modes.map(|mode| decide(mode, &changes))

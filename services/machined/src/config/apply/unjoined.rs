@@ -1,7 +1,8 @@
 //! Accepts corrections to the configuration of a machine that cannot run with it: a worker that fails to join its
 //! cluster, or a machine whose stored configuration is invalid.
 //!
-//! Unlike on a running machine there are no trials. A correction is stored, and machined is restarted.
+//! A correction is stored at once, and machined is restarted. If the correction could make the machine unreachable, the
+//! [`fallback`] undoes it unless an API call arrives in time.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -22,7 +23,7 @@ pub(crate) struct UnjoinedApplier {
     current: Mutex<Option<ValidConfig>>,
     /// True once a correction has been committed.
     is_corrected: AtomicBool,
-    /// False if no fallback can be pending, which saves each API call a look at the disk.
+    /// False if no fallback can be pending, in which case API calls need not check the disk for one.
     may_have_fallback: AtomicBool,
     /// The name under which the worker tries to join.
     pub(crate) hostname: String,
@@ -57,6 +58,7 @@ impl UnjoinedApplier {
                 ..Proposal::new(Some(&old), new)
             },
             None => {
+                // A machine with an invalid stored configuration may have data, so it is treated as a member.
                 let old_tree = config::read_stored(paths).await?.tree().clone();
                 Proposal { old_tree, is_member: true, ..Proposal::new(None, new) }
             }
@@ -81,8 +83,8 @@ impl UnjoinedApplier {
         CONFIG_WRITES.with_paths(paths, commit).await
     }
 
-    /// Notes an API call from elsewhere. It cancels a pending fallback, unless that belongs to a correction which is
-    /// not in effect yet.
+    /// Records that an API call has arrived. This cancels a pending fallback, unless the fallback belongs to a
+    /// correction that is not in effect yet.
     pub(crate) async fn reached(self: &Arc<Self>, machine: &Arc<Machine>) {
         if !self.may_have_fallback.swap(false, Ordering::SeqCst) {
             return;

@@ -1,8 +1,8 @@
 //! The fallback undoes a stored change of the configuration if the machine is unreachable afterwards.
 //!
 //! A change that could cut the machine off first arms the fallback, by writing the old values to the STATE partition,
-//! where they outlast a reboot. An authenticated API call cancels it, and so does a successful call from this machine
-//! to the control plane. If neither happens before the timeout, the old values are restored.
+//! where they outlast a reboot. An authenticated API call cancels the fallback, and so does a successful call from this
+//! machine to the control plane. If neither happens before the timeout, the old values are restored.
 //!
 //! Only the fields that can cut a machine off are restored, since data may already depend on keys, CAs or volumes that
 //! came with the same change.
@@ -41,12 +41,12 @@ const REASON: &str = "/var/lib/corten/fallback.txt";
 /// The contents of [`RECORD`], which exists while the fallback is armed.
 #[derive(Serialize, Deserialize)]
 struct Record {
-    /// The values with which the machine was last reached.
+    /// The values to restore, with which the machine was last known to be reachable.
     fields: Value,
     timeout: Duration,
 }
 
-/// A change that is in effect, while nobody has reached the machine.
+/// A change that is in effect, but after which nobody has reached the machine yet.
 struct Pending {
     /// The merge patch of the section `machine` that undoes the change.
     patch: Map<String, Value>,
@@ -57,7 +57,7 @@ pub(super) fn may_cut_off(old: &Value, new: &Value) -> bool {
     plan::fields(old) != plan::fields(new)
 }
 
-/// Arms the fallback to the configuration `old`. Blocks.
+/// Arms the fallback to the configuration `old`. This does blocking I/O.
 #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 pub(super) fn arm(paths: &Paths, old: &Value, timeout: Duration) -> Result<(), FileError> {
     let record = json!(Record { fields: plan::fields(old), timeout });
@@ -78,7 +78,8 @@ fn disarm(paths: &Paths) -> Result<(), FileError> {
     daemon::fs::sync_parent(&path).map_err(|error| FileError::new(&path, error))
 }
 
-/// Returns the change that the fallback would undo, if it is armed and that change is in effect. Blocks.
+/// Returns the change that the fallback would undo, if it is armed and that change is in effect. This does blocking
+/// I/O.
 fn pending(paths: &Paths) -> Option<Pending> {
     let Record { fields, timeout } = serde_json::from_slice(&std::fs::read(paths.at(RECORD)).ok()?).ok()?;
     let patch = plan::difference(&plan::fields(config::kept(paths).ok()?.tree()), &fields);
@@ -96,7 +97,7 @@ pub(crate) async fn last(paths: &Paths) -> Option<String> {
 }
 
 /// Cancels a pending fallback, so that the machine keeps the configuration that is in effect. Returns false if the
-/// fallback could not be removed. Blocks, and must run as a job of [`CONFIG_WRITES`].
+/// fallback could not be removed. This does blocking I/O, and must run as a job of [`CONFIG_WRITES`].
 pub(super) fn cancel(machine: &Machine) -> bool {
     if pending(&machine.paths).is_none() {
         return true;
@@ -109,7 +110,8 @@ pub(super) fn cancel(machine: &Machine) -> bool {
     true
 }
 
-/// Runs a job of [`CONFIG_WRITES`] on behalf of an API call. If the disk is slow, the call goes on without the job.
+/// Runs a job of [`CONFIG_WRITES`] on behalf of an API call. If the disk is slow, the call stops waiting and the job
+/// finishes in the background.
 pub(super) async fn run_for_api_call(job: impl FnOnce() + Send + 'static) {
     let _ = timeout(API_CALL_TIMEOUT, uncancellable(CONFIG_WRITES.run(job))).await;
 }
@@ -134,7 +136,7 @@ pub(crate) async fn run(machine: Arc<Machine>, mut published: watch::Receiver<Ar
 
 async fn enforce_deadline(machine: &Arc<Machine>, config: &Config) -> Result<(), Failure> {
     let Some(change) = STATE_READS.with_paths(&machine.paths, pending).await else { return Ok(()) };
-    // On a running machine, an immediate answer could still come over the old network.
+    // On a running machine, the probes start late, because an early one could still succeed over the old network.
     let delay = if *machine.phase.borrow() == Phase::Running { change.timeout / 2 } else { Duration::ZERO };
     sleep(delay).await;
     let probing = async {
@@ -143,7 +145,7 @@ async fn enforce_deadline(machine: &Arc<Machine>, config: &Config) -> Result<(),
         }
     };
     let is_cut_off = timeout(change.timeout - delay, probing).await.is_err();
-    // The next configuration cancels this function, but must not separate a rollback from its restart.
+    // A new configuration cancels this function. That must not happen between a rollback and the restart that it needs.
     uncancellable(conclude(machine.clone(), change, is_cut_off)).await
 }
 
@@ -169,8 +171,8 @@ async fn conclude(machine: Arc<Machine>, change: Pending, is_cut_off: bool) -> R
     Ok(())
 }
 
-/// Returns true if another control-plane machine answers. A control-plane machine that knows no others cannot ask any.
-/// If only drivers have changed, it takes having an address as proof that they work.
+/// Returns true if another control-plane machine answers. A sole control-plane machine has nobody to ask, so if only
+/// drivers have changed, having an address counts as success.
 async fn is_connected(machine: &Machine, config: &Config, change: &Pending) -> bool {
     if *machine.phase.borrow() != Phase::Running {
         return false;
@@ -182,6 +184,7 @@ async fn is_connected(machine: &Machine, config: &Config, change: &Pending) -> b
         return !network.addresses.is_empty();
     }
     hosts.push(config.cluster.endpoint.host.clone());
+    // The endpoint may lead back to this machine, so only an answer with another host name counts.
     let own = STATE_READS.with_paths(&machine.paths, Paths::read_hostname).await.unwrap_or_default();
     let names: FuturesUnordered<_> = hosts.iter().map(|host| hostname_of(&machine.paths, host)).collect();
     names.any(|name| std::future::ready(name.is_some_and(|name| name != own))).await
@@ -192,8 +195,9 @@ async fn hostname_of(paths: &Paths, host: &str) -> Option<String> {
     Some(client.version(VersionRequest {}).await.ok()?.into_inner().hostname)
 }
 
-/// Restores the fields, and returns the request that makes the machine start over, since its boot may be stuck
-/// anywhere. Before a reboot, the caller has to write the kernel arguments and then disarm the fallback. Blocks.
+/// Restores the fields, and returns the request that reboots the machine or restarts machined. A restart is needed
+/// because the boot may be stuck at any step. Before a reboot, the caller has to write the kernel arguments and then
+/// disarm the fallback. This does blocking I/O.
 #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 fn roll_back(machine: &Machine, change: &Pending) -> Result<Request, Failure> {
     let paths = &machine.paths;

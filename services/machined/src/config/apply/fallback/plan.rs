@@ -1,5 +1,5 @@
-//! Selects the fields of a configuration that can make a machine unreachable, and builds the patch with which the
-//! fallback restores them. This module does no I/O.
+//! Selects the fields of a configuration that can make a machine unreachable, and builds the patch that restores them
+//! if the machine cannot be reached after a change. This module does no I/O.
 
 use serde_json::{Map, Value, json};
 
@@ -43,6 +43,7 @@ mod tests {
     #[test]
     fn only_fields_that_can_cut_a_machine_off_are_restored() {
         let old = json!({"machine": {"sysctls": {"net.a": 1}, "kernel": {"args": ["a"]}}});
+        // Each row has a merge patch of the section `machine`, and the patch that is expected to undo it.
         for (change, expected) in [
             (json!({"token": "t", "sysctls": {"vm.b": 1}, "network": {"hostname": "h"}}), json!({})),
             (json!({"network": {"interfaces": [1]}}), json!({"network": {"interfaces": null}})),
