@@ -1,4 +1,5 @@
-//! Keeps the configured kernel arguments in an addon on the ESP, which systemd-stub reads for both slots.
+//! Writes the configured kernel arguments to an addon on the EFI system partition (ESP). An addon is a small EFI
+//! program whose arguments systemd-stub appends, whichever of the two system images it boots.
 
 use std::fs;
 
@@ -15,7 +16,7 @@ use crate::machine::Machine;
 #[derive(Debug, PartialEq, Eq)]
 enum Addon<'a> {
     None,
-    /// One that is made here, with this command line.
+    /// An addon that machined builds itself, with this command line.
     Unsigned(String),
     Signed(&'a [u8]),
 }
@@ -29,7 +30,7 @@ pub(crate) enum Written {
     Nowhere,
 }
 
-/// Returns the reason why this machine cannot take these arguments, if there is one.
+/// Checks that this machine can boot with these arguments. Under Secure Boot, they need a signed addon.
 pub(crate) fn check(machine: &Machine, args: &KernelArgs) -> Result<(), Error> {
     choose(args, !args.list.is_empty() && efi::is_secure_boot(machine)?).map(drop)
 }
@@ -100,8 +101,9 @@ mod tests {
     use super::*;
     use crate::disks::uki::tests::{native, program};
 
+    /// Makes a test program look signed.
     fn signed(mut file: Vec<u8>) -> Option<Vec<u8>> {
-        // The size of the certificate table.
+        // This offset in the PE header holds the size of the certificate table.
         file[236] = 8;
         Some(file)
     }
@@ -109,7 +111,8 @@ mod tests {
     #[test]
     fn secure_boot_needs_a_signed_addon_with_the_same_arguments() {
         let same = (".cmdline", "a=1 b");
-        for (list, signed_addon, secure_boot, want) in [
+        // The last column is a part of the resulting addon's debug text, or of the error.
+        for (list, signed_addon, secure_boot, expected) in [
             ("", None, true, "None"),
             ("a=1 b", None, false, "Unsigned(\"a=1 b\")"),
             ("a=1 b", None, true, "Secure Boot is on"),
@@ -118,13 +121,14 @@ mod tests {
             ("a=1", signed(native(&[same])), true, "holds the arguments \"a=1 b\", which differ"),
             ("a=1 b", signed(native(&[])), true, "holds the arguments \"\""),
             ("a=1 b", signed(native(&[same, (".initrd", "files")])), true, "has a section .initrd"),
+            // This is the machine type of 32-bit x86.
             ("a=1 b", signed(program(b"\x4c\x01", &[same])), true, "another processor"),
             ("a=1 b", Some(native(&[same])), true, "has no signature"),
             ("a=1 b", Some(b"text".to_vec()), false, "machine.kernel.signedAddon is not an EFI program"),
         ] {
             let args = KernelArgs { list: list.split_whitespace().map(str::to_owned).collect(), signed_addon };
             let got = choose(&args, secure_boot).map_or_else(|error| error.to_string(), |addon| format!("{addon:?}"));
-            assert!(got.contains(want), "{list} {secure_boot}: {got}");
+            assert!(got.contains(expected), "{list} {secure_boot}: {got}");
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The firmware's variables: the partition that was booted, and the boot entries (UEFI specification, chapter 3).
+//! Reads and writes UEFI variables, such as the partition that was booted and the boot entries (UEFI specification,
+//! chapter 3).
 #![expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 
 use std::fs::{self, File};
@@ -16,30 +17,33 @@ use crate::machine::{Machine, Paths};
 
 /// Vendor GUID of the variables that the specification defines.
 const GLOBAL: &str = "8be4df61-93ca-11d2-aa0d-00e098032b8c";
-/// Non-volatile, and visible both before and after the operating system starts.
+/// The attribute bits of a variable that is non-volatile and is visible both before and after the operating system
+/// starts.
 const ATTRIBUTES: [u8; 4] = [7, 0, 0, 0];
+// The descriptions by which Corten recognizes its boot entries: the normal one, the one for the system image that is
+// known to work, and the one that tries a new boot loader once.
 const DESCRIPTION: &str = "Corten";
 const FALLBACK_DESCRIPTION: &str = "Corten, good slot";
-const ONCE: &str = "Corten, loader on trial";
+const ONCE_DESCRIPTION: &str = "Corten, loader on trial";
 
 /// The directory of efivarfs, in which a file holds a variable's attributes and then its value.
 pub(super) struct Variables(PathBuf);
 
 /// Returns the GUID of the partition from which systemd-boot started; empty if there is none.
 pub(super) fn boot_partition(paths: &Paths) -> String {
-    of_loader(paths, variables::BOOTED_PARTITION).unwrap_or_default()
+    read_loader_variable(paths, variables::BOOTED_PARTITION).unwrap_or_default()
 }
 
 /// Returns true if the machine has started from a disk, a stick or a CD, rather than from the network or a hypervisor.
 pub(super) fn has_booted_from_medium(paths: &Paths) -> bool {
-    of_loader(paths, variables::LOADER).is_some()
+    read_loader_variable(paths, variables::LOADER).is_some()
 }
 
-fn of_loader(paths: &Paths, variable: &str) -> Option<String> {
+fn read_loader_variable(paths: &Paths, variable: &str) -> Option<String> {
     Variables::open(paths).inspect_err(|error| tracing::warn!("EFI variables: {error}")).ok()??.text(variable)
 }
 
-/// Returns true if the firmware verified the loader and the image of this boot. Blocks.
+/// Returns true if the firmware verified the loader and the image of this boot. This does blocking I/O.
 pub(super) fn is_secure_boot(machine: &Machine) -> Result<bool, Error> {
     Ok(machine.owns_kernel && read_secure_boot(&machine.paths)?)
 }
@@ -76,7 +80,7 @@ impl Variables {
 
     /// Makes the firmware start the loader on `partition` first. An earlier entry of Corten is replaced.
     pub(super) fn boot_first(&self, partition: &Partition, sector_size: u64) -> Result<(), Error> {
-        self.enter(DESCRIPTION, &load_option(DESCRIPTION, partition, sector_size, arch::NATIVE.efi.loader), None)
+        self.insert_entry(DESCRIPTION, &load_option(DESCRIPTION, partition, sector_size, arch::NATIVE.efi.loader), None)
     }
 
     /// Makes the firmware start `image` directly if the loader returns, as systemd-boot 257 does when the firmware
@@ -85,7 +89,7 @@ impl Variables {
         if self.find(DESCRIPTION).is_none() {
             self.boot_first(partition, sector_size)?;
         }
-        self.enter(
+        self.insert_entry(
             FALLBACK_DESCRIPTION,
             &load_option(FALLBACK_DESCRIPTION, partition, sector_size, image),
             self.find(DESCRIPTION),
@@ -95,23 +99,27 @@ impl Variables {
     /// Makes the firmware start `loader` at the next boot only, and follow the boot order if it cannot.
     pub(super) fn boot_once(&self, partition: &Partition, sector_size: u64, loader: &str) -> Result<(), Error> {
         self.cancel_once()?;
-        // It goes last, since firmware may delete an entry that is not in the boot order.
-        self.enter(ONCE, &load_option(ONCE, partition, sector_size, loader), self.order().last().copied())?;
-        let number = self.find(ONCE).ok_or(Error::Slots("its firmware does not keep a new boot entry"))?;
+        // The entry is appended to the boot order, because firmware may delete entries that are not listed there.
+        self.insert_entry(
+            ONCE_DESCRIPTION,
+            &load_option(ONCE_DESCRIPTION, partition, sector_size, loader),
+            self.order().last().copied(),
+        )?;
+        let number = self.find(ONCE_DESCRIPTION).ok_or(Error::Slots("its firmware does not keep a new boot entry"))?;
         self.write("BootNext", &number.to_le_bytes())
     }
 
-    /// Returns true if this boot is that of [`Variables::boot_once`]. The loader's own variables do not tell: they stay
-    /// when it fails and another one starts.
+    /// Returns true if the firmware has started the entry of [`Variables::boot_once`]. The loader's own variables
+    /// cannot tell that, because they remain set if the loader fails and another one starts.
     pub(super) fn has_booted_once(&self) -> bool {
-        self.find(ONCE).is_some_and(|number| self.names("BootCurrent", number))
+        self.find(ONCE_DESCRIPTION).is_some_and(|number| self.points_to("BootCurrent", number))
     }
 
     /// Removes the entry of [`Variables::boot_once`], used or not.
     pub(super) fn cancel_once(&self) -> Result<(), Error> {
-        let Some(number) = self.find(ONCE) else { return Ok(()) };
+        let Some(number) = self.find(ONCE_DESCRIPTION) else { return Ok(()) };
         let remove = |name: &str| files::remove(&self.0.join(format!("{name}-{GLOBAL}")));
-        if self.names("BootNext", number) {
+        if self.points_to("BootNext", number) {
             remove("BootNext")?;
         }
         remove(&entry_name(number))?;
@@ -119,12 +127,14 @@ impl Variables {
         self.write("BootOrder", &others.flat_map(u16::to_le_bytes).collect::<Vec<_>>())
     }
 
-    fn names(&self, variable: &str, entry: u16) -> bool {
+    /// Returns true if a variable such as `BootNext` holds the number of this entry.
+    fn points_to(&self, variable: &str, entry: u16) -> bool {
         self.read(variable, GLOBAL).is_some_and(|value| value == entry.to_le_bytes())
     }
 
-    /// Puts an entry into the boot order, first or after another. It replaces the one with the same description.
-    fn enter(&self, description: &str, entry: &[u8], after: Option<u16>) -> Result<(), Error> {
+    /// Puts an entry into the boot order, behind the entry `after`, or first if that is `None`. It replaces any entry
+    /// with the same description.
+    fn insert_entry(&self, description: &str, entry: &[u8], after: Option<u16>) -> Result<(), Error> {
         let free = || (0..u16::MAX).find(|number| self.read(&entry_name(*number), GLOBAL).is_none());
         let number = self.find(description).or_else(free).unwrap_or(u16::MAX);
         let mut order = self.order();
@@ -135,8 +145,9 @@ impl Variables {
     }
 
     fn find(&self, description: &str) -> Option<u16> {
-        let is_it = |entry: Vec<u8>| entry.get(6..).is_some_and(|rest| rest.starts_with(&ucs2(description)));
-        self.order().into_iter().find(|number| self.read(&entry_name(*number), GLOBAL).is_some_and(is_it))
+        // The description follows 4 bytes of attributes and 2 bytes for the length of the device path.
+        let has_description = |entry: Vec<u8>| entry.get(6..).is_some_and(|rest| rest.starts_with(&ucs2(description)));
+        self.order().into_iter().find(|number| self.read(&entry_name(*number), GLOBAL).is_some_and(has_description))
     }
 
     fn order(&self) -> Vec<u16> {
@@ -166,7 +177,7 @@ impl Variables {
     /// Writes a global variable. Unlike a vendor's, the boot variables are never immutable.
     fn write(&self, name: &str, value: &[u8]) -> Result<(), Error> {
         let path = self.0.join(format!("{name}-{GLOBAL}"));
-        // Efivarfs replaces the whole variable at each write, so there must be exactly one.
+        // Efivarfs replaces the whole variable at each write, so the attributes and the value must be written together.
         let file = File::options().write(true).create(true).truncate(false).open(&path);
         file.and_then(|mut file| file.write_all(&[&ATTRIBUTES, value].concat())).map_err(Error::at(&path))
     }
@@ -176,8 +187,14 @@ fn entry_name(number: u16) -> String {
     format!("Boot{number:04X}")
 }
 
-/// Encodes an active boot entry. Its device path starts at the partition, so it holds if the disk changes ports.
+/// Encodes an active boot entry. Its device path starts at the partition, so it stays valid if the disk changes ports.
 fn load_option(description: &str, partition: &Partition, sector_size: u64, program: &str) -> Vec<u8> {
+    // The type and subtype of each node of the device path.
+    const HARD_DRIVE: [u8; 2] = [4, 1];
+    const FILE_PATH: [u8; 2] = [4, 4];
+    const END: [u8; 2] = [0x7F, 0xFF];
+    const LOAD_OPTION_ACTIVE: u32 = 1;
+    // A node's length includes its header of 4 bytes.
     let node = |kind: [u8; 2], data: &[u8]| [&kind, &(4 + data.len() as u16).to_le_bytes(), data].concat();
     let hard_drive: [&[u8]; 5] = [
         &partition.number.to_le_bytes(),
@@ -188,8 +205,8 @@ fn load_option(description: &str, partition: &Partition, sector_size: u64, progr
         &[2, 2],
     ];
     let file = ucs2(&format!("/{program}").replace('/', "\\"));
-    let path = [node([4, 1], &hard_drive.concat()), node([4, 4], &file), node([0x7F, 0xFF], &[])].concat();
-    [&1u32.to_le_bytes()[..], &(path.len() as u16).to_le_bytes(), &ucs2(description), &path].concat()
+    let path = [node(HARD_DRIVE, &hard_drive.concat()), node(FILE_PATH, &file), node(END, &[])].concat();
+    [&LOAD_OPTION_ACTIVE.to_le_bytes()[..], &(path.len() as u16).to_le_bytes(), &ucs2(description), &path].concat()
 }
 
 fn ucs2(text: &str) -> Vec<u8> {
@@ -212,7 +229,7 @@ mod tests {
         variables.boot_second(partition, 512, disk_layout::esp::SLOT_A).unwrap();
         variables.boot_once(partition, 512, "trial.efi").unwrap();
         assert_eq!(variables.order(), [0, 1, 2]);
-        assert!(variables.names("BootNext", 2));
+        assert!(variables.points_to("BootNext", 2));
         for current in 0..3 {
             variables.write("BootCurrent", &[current, 0]).unwrap();
             assert_eq!(variables.has_booted_once(), current == 2);
@@ -227,6 +244,7 @@ mod tests {
         let variables = Variables(dir.path().to_owned());
         variables.write("Boot0000", &[&[0; 6], &ucs2("USB")[..]].concat()).unwrap();
         variables.write("Boot0001", &[&[0; 6], &ucs2("Corten ISO")[..]].concat()).unwrap();
+        // Entry numbers have 16 bits, so this is the order 1, 0.
         variables.write("BootOrder", &[1, 0, 0, 0]).unwrap();
         let partition = &disk_layout::Table::image().partitions[0];
         for _ in 0..2 {
@@ -234,6 +252,7 @@ mod tests {
             assert_eq!(words(&variables.read("BootOrder", GLOBAL).unwrap()), [2, 1, 0]);
         }
         let entry = variables.read("Boot0002", GLOBAL).unwrap();
+        // The device path starts at byte 20, and its length is in byte 4. It begins with a hard drive node of 42 bytes.
         assert_eq!(usize::from(entry[4]), entry.len() - 20);
         assert_eq!(entry[20..30], [4, 1, 42, 0, 1, 0, 0, 0, 0, 1], "partition 1 starts at sector 256");
         for image in [disk_layout::esp::SLOT_A, disk_layout::esp::SLOT_B] {

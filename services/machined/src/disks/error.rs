@@ -1,4 +1,4 @@
-//! The reasons why a disk is refused or cannot be written.
+//! The errors of installing on a disk, setting up its partitions, and managing user volumes.
 
 use std::io;
 use std::path::Path;
@@ -19,6 +19,7 @@ pub(crate) enum Error {
     SeveralPrepared(String),
     #[error("the data disk cannot be mounted: {0}")]
     Unmountable(String),
+    /// Not a failure of the disk: machined is restarting to use it, so the current request cannot be served.
     #[error("the data disk has just appeared; the machine continues with the configuration on it")]
     AppearedLate,
     #[error("{disk} is not blank; to erase it, {remedy}")]
@@ -54,6 +55,7 @@ pub(crate) enum Error {
     Transfer(io::Error),
     #[error("volume {0}: {1}")]
     Volume(String, String),
+    /// The message of this and the next variant follows the name of a user volume, which "it" refers to.
     #[error("its disk is missing; to start over on another, remove the volume from the configuration and add it again")]
     VolumeLost,
     #[error("more than one disk holds it; choose one with diskSelector: {0}")]

@@ -1,4 +1,4 @@
-//! Reads and writes the files of an EFI system partition (ESP), which is mounted only for that moment.
+//! Reads and writes the files of an EFI system partition (ESP), which is mounted only while it is accessed.
 #![expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 
 use std::fs::{self, File};
@@ -45,8 +45,8 @@ impl Mounted {
         }
     }
 
-    /// Creates the file instead of copying it: a copied mode can set FAT's read-only attribute, with which the loader
-    /// cannot count boots.
+    /// Writes a new file with the default mode. Copying a file could set FAT's read-only attribute, and the boot loader
+    /// could then not rename the file to count boot attempts.
     fn write(&self, name: &str, bytes: &[u8]) -> Result<(), Error> {
         let path = self.0.join(name);
         let written = File::create(&path).and_then(|mut file| file.write_all(bytes).and_then(|()| file.sync_all()));
@@ -56,7 +56,8 @@ impl Mounted {
 
 impl Drop for Mounted {
     fn drop(&mut self) {
-        if let Err(error) = mount::unmount(&self.0, false) {
+        let lazy = false;
+        if let Err(error) = mount::unmount(&self.0, lazy) {
             tracing::warn!("{error}");
         }
     }
@@ -66,7 +67,8 @@ impl Drop for Mounted {
 pub(super) fn boot_image(paths: &Paths, disks: &[Disk]) -> Result<Option<Uki>, Error> {
     let slot = |device: &Path| {
         let mounted = Mounted::new(paths, device, "vfat", MsFlags::MS_RDONLY)?;
-        // Only the good slot has its plain name, and after an upgrade that may be the second.
+        // The ESP has two slots for images. Only the one that is known to work has a name without a boot counter, and
+        // after an upgrade that may be slot B.
         Uki::check(mounted.read_optional(esp::SLOT_A)?.map_or_else(|| mounted.read(esp::SLOT_B), Ok)?)
     };
     let Some(medium) = disks.iter().find(|disk| disk.is_boot_medium) else {
@@ -77,7 +79,9 @@ pub(super) fn boot_image(paths: &Paths, disks: &[Disk]) -> Result<Option<Uki>, E
         return device.map(|device| slot(&paths.at(device))).transpose();
     }
     let iso = Mounted::new(paths, &paths.at(&medium.block.device), "iso9660", MsFlags::MS_RDONLY)?;
-    let image = loopdev::attach_read_only(&iso.0.join(esp::ISO_IMAGE), false)?;
+    // On an ISO image, the ESP is a file.
+    let direct = false;
+    let image = loopdev::attach_read_only(&iso.0.join(esp::ISO_IMAGE), direct)?;
     slot(&image.path).map(Some)
 }
 

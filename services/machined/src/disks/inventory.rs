@@ -1,4 +1,4 @@
-//! Describes the machine's disks from sysfs and from the bytes at their ends. Never writes.
+//! Describes the machine's disks from sysfs and from their first and last bytes. This module never writes to a disk.
 
 use std::fmt;
 use std::fs::{self, File};
@@ -27,7 +27,7 @@ pub(crate) struct Disk {
     pub(crate) wwid: String,
     pub(super) contents: Contents,
     pub(super) is_boot_medium: bool,
-    /// True if it or a partition is mounted, or is part of another block device.
+    /// True if the disk or one of its partitions is mounted, or is part of another block device.
     pub(super) is_in_use: bool,
 }
 
@@ -38,7 +38,7 @@ pub(super) enum Contents {
     Corten(Table),
     /// A user volume, whose name is in the table.
     Volume(Table),
-    /// The file system of an earlier version, on the disk or one of its partitions.
+    /// The single file system of an earlier version of Corten, on the disk or one of its partitions.
     Legacy {
         device: String,
         was_reset: bool,
@@ -52,7 +52,7 @@ pub(super) enum Contents {
 }
 
 impl Disk {
-    /// Returns true if the disk holds the STATE or DATA of a machine.
+    /// Returns true if the disk holds a machine's configuration (the STATE partition) or data (the DATA partition).
     pub(super) fn has_data(&self) -> bool {
         match &self.contents {
             Contents::Corten(table) => table.is_formatted(STATE) || table.is_formatted(DATA),
@@ -91,7 +91,7 @@ impl fmt::Display for Disk {
 }
 
 pub(crate) fn devices(paths: &Paths) -> Vec<block::Disk> {
-    // The disks that such a node can see are its host's.
+    // A machine that is simulated in namespaces would see the disks of its host.
     if in_namespace() {
         return Vec::new();
     }
@@ -103,6 +103,7 @@ pub(crate) async fn list_devices(paths: &Paths) -> Vec<block::Disk> {
     SYSTEM.with_paths(paths, devices).await
 }
 
+/// How long a new disk may take to appear in `/sys/block` after its node has appeared in `/dev`.
 const SYSFS_LAG: Duration = Duration::from_secs(2);
 
 /// Follows the list of disks and their partitions.
@@ -120,16 +121,17 @@ impl<'a> Changes<'a> {
         Ok(Self { paths, watcher: Watcher::new(&dev, Events::Any).map_err(Error::at(&dev))?, known, may_lag: true })
     }
 
-    /// Waits until the list differs from the known one, and takes it for that.
+    /// Waits until the list differs from the known list, and remembers the new one.
     pub(crate) async fn next(&mut self) -> Result<(), Error> {
         loop {
-            // Every write to a device is an event too.
+            // The lists are compared because an event may also be a mere write to a device.
             let current = list_devices(self.paths).await;
             if current != self.known {
                 self.known = current;
                 return Ok(());
             }
-            // The kernel makes a disk's node before its entry in /sys/block, which causes no event.
+            // The kernel creates a disk's node in /dev before its entry in /sys/block. The latter causes no event, so
+            // the list is read once more after a delay.
             let timeout = if self.may_lag { SYSFS_LAG } else { Duration::MAX };
             let event = tokio::time::timeout(timeout, self.watcher.changed()).await.ok();
             self.may_lag = event.transpose().map_err(Error::at(Path::new("/dev")))?.is_some();
@@ -141,11 +143,11 @@ pub(super) fn scan(paths: &Paths) -> Result<Vec<Disk>, Error> {
     let mounted: Vec<String> = linux::mount::mounted()?.into_iter().map(|mount| mount.source).collect();
     let booted = Booted::read(paths);
     let disks = devices(paths).into_iter().map(|block| examine(paths, block, &mounted, &booted));
-    // An empty drive reports a made-up size.
+    // An empty CD drive reports a made-up size, so it is recognized by being unreadable.
     Ok(disks.filter(|disk| !(disk.block.is_optical() && matches!(disk.contents, Contents::Unreadable(_)))).collect())
 }
 
-/// The traces that the boot medium has left.
+/// The facts by which the medium that the machine has booted from is recognized.
 struct Booted {
     /// The GUID of its ESP; empty for a CD.
     partition: String,
@@ -190,7 +192,8 @@ fn examine(paths: &Paths, block: block::Disk, mounted: &[String], booted: &Boote
         _ if first(&["queue/rotational"]).as_deref() == Some("1") => "hdd",
         _ => "ssd",
     };
-    // SCSI and SATA disks have it in a page of vital product data, after a header; USB sticks on the USB device.
+    // SCSI and SATA disks have their serial number in a page of vital product data, after a header of 4 bytes. For USB
+    // sticks, it is an attribute of the USB device.
     let serial = first(&["serial", "device/serial"]).or_else(|| text(&block.sysfs.join("device/vpd_pg80"), 4));
     let usb_device = || location.ancestors().find(|dir| dir.join("idVendor").exists());
     let serial = serial.or_else(|| text(&usb_device()?.join("serial"), 0)).unwrap_or_default();
@@ -201,6 +204,8 @@ fn examine(paths: &Paths, block: block::Disk, mounted: &[String], booted: &Boote
 
 /// Derives the transport from the disk's place in /sys/devices.
 fn transport(location: &str) -> &'static str {
+    // Each entry is a part of the path and its transport. The first match wins, since SATA and USB disks are also SCSI
+    // targets.
     let marks = [
         ("/nvme", "nvme"),
         ("/usb", "usb"),
@@ -242,6 +247,7 @@ fn contents(paths: &Paths, disk: &block::Disk) -> io::Result<Contents> {
     }
     let mut partitions = Vec::new();
     for partition in &disk.partitions {
+        // At the end of a partition there can only be RAID metadata, which is within the last 128 KiB.
         let ends = read_ends(&open(&partition.device)?, partition.size, MIB / 8)?;
         if let Some(legacy) = legacy(&partition.device, &ends) {
             return Ok(legacy);
@@ -279,7 +285,8 @@ mod tests {
 
     const SIZE: u64 = 4 << 30;
 
-    /// Adds a blank disk at `location` in /sys/devices, with these files in its directory.
+    /// Adds a blank disk of [`SIZE`] bytes (8388608 sectors) at `location` in /sys/devices, with these files in its
+    /// directory.
     fn add(paths: &Paths, location: &str, files: &[(&str, &str)]) -> File {
         let dir = paths.at("/sys/devices/pci0").join(location);
         let name = location.rsplit('/').next().unwrap();
@@ -296,9 +303,10 @@ mod tests {
 
     #[test]
     fn only_the_iso_of_the_running_image_is_the_boot_medium() {
-        for (running, on_iso, want) in [(Some("new"), "new", true), (Some("new"), "old", false), (None, "", false)] {
+        for (running, on_iso, expected) in [(Some("new"), "new", true), (Some("new"), "old", false), (None, "", false)]
+        {
             let booted = Booted { partition: String::new(), root_hash: running.map(str::to_owned) };
-            assert_eq!(booted.is_from(&Contents::Iso(on_iso.to_owned())), want, "{running:?} {on_iso}");
+            assert_eq!(booted.is_from(&Contents::Iso(on_iso.to_owned())), expected, "{running:?} {on_iso}");
         }
     }
 
@@ -319,12 +327,13 @@ mod tests {
         Table::image().write(&mut flashed).unwrap();
         let disks = scan(paths).unwrap();
         let lines: Vec<String> = disks.iter().map(|d| format!("{d} {} {} {}", d.kind, d.transport, d.wwid)).collect();
-        let want = [
+        // The hidden NVMe path and the loop device are left out.
+        let expected = [
             "/dev/nvme8n1 (4.29GB, Fast One, serial S4EW, blank) nvme nvme eui.01",
             "/dev/sdx (4.29GB, serial WD-1, unknown data, in use) hdd sata ",
             "/dev/sdy (4.29GB, Stick, serial 4C53, xfs) ssd usb ",
             "/dev/vdz (4.29GB, serial 0f8fad5b-d9cb-469f-a, Corten without data) ssd virtio ",
         ];
-        assert_eq!(lines, want);
+        assert_eq!(lines, expected);
     }
 }

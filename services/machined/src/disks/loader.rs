@@ -1,9 +1,10 @@
 //! Upgrades the boot loader on the EFI system partition (ESP). Each system image carries its own loader in a PE
 //! section.
 //!
-//! An upgrade boots the new image once, on trial. For that boot the firmware starts a copy of the image's loader. Only
-//! if that copy has started a system which passes its trial does it replace the installed loader. Should a power cut
-//! interrupt the replacement, the firmware has a second entry that starts the good image directly.
+//! An upgrade boots the new image once, on trial. For that boot the firmware starts a copy of the image's loader. The
+//! copy replaces the installed loader only if the system that it has started passes the trial. In case a power cut
+//! interrupts the replacement, the firmware has a second boot entry that directly starts the image that is known to
+//! work.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _};
@@ -75,8 +76,8 @@ impl Loader {
 }
 
 /// Lists the successive contents with which a file is overwritten. Whichever sectors of a step reach the disk, the file
-/// is the old program, the new one, or lacks the magic number `MZ`. In the last case the firmware goes on to its next
-/// boot entry, whereas a mixture of two programs might hang.
+/// either is one of the two complete programs or lacks the magic number `MZ`. In the last case the firmware goes on to
+/// its next boot entry, whereas a mixture of two programs might hang.
 fn steps(old: &[u8], new: &[u8]) -> [Vec<u8>; 3] {
     let without_magic = |program: &[u8]| [&[0, 0], program.get(2..).unwrap_or_default()].concat();
     [without_magic(old), without_magic(new), new.to_vec()]
@@ -106,6 +107,7 @@ mod tests {
         let [old, new] = ["o", "n"].map(|letter| native(&[(".text", &letter.repeat(1024))]));
         let mut before = old.clone();
         for after in steps(&old, &new) {
+            // Each of the three bits says whether the corresponding sector of the file has reached the disk.
             for written_sectors in 0..8 {
                 let byte = |at: usize| if (written_sectors >> (at / 512)) & 1 == 1 { after[at] } else { before[at] };
                 let torn: Vec<u8> = (0..old.len()).map(byte).collect();
@@ -129,6 +131,7 @@ mod tests {
         let [old, new] = ["old and longer", "new"].map(|text| native(&[(".text", text)]));
         fs::write(&image, pe::Program::parse(&older).unwrap().with_section(pe::LOADER, &new).unwrap()).unwrap();
         let loader = Loader::of(&image).unwrap().unwrap();
+        // The installed loader is intact, half replaced, or empty.
         for (installed, is_damaged) in [(&old, false), (&steps(&old, &new)[1], true), (&Vec::new(), true)] {
             fs::write(esp.join(INSTALLED), installed).unwrap();
             loader.stage(esp).unwrap();

@@ -1,7 +1,9 @@
-//! Lists disks, installs the operating system on one, and sets up STATE and DATA for PID 1 to mount.
+//! Lists disks, installs the operating system on one, and sets up its partitions STATE (the configuration) and DATA for
+//! PID 1 to mount.
 //!
 //! A disk is written only for a configuration or an install request. [`plan`] decides from the [`inventory`], and
-//! [`write`] acts. [`user_volumes`] does the same for the other disks, and [`addon`] keeps kernel arguments on the ESP.
+//! [`write`] acts. [`user_volumes`] does the same for the other disks, and [`addon`] keeps kernel arguments on the EFI
+//! system partition (ESP).
 
 mod addon;
 mod efi;
@@ -39,7 +41,8 @@ use uki::Uki;
 pub(crate) use uki::tests::native as native_program;
 use write::Writer;
 
-/// Runs blocking work on the disks, one piece at a time. It runs to its end even if the caller goes away.
+/// Runs blocking work on the disks, one job at a time. A job runs to completion even if the caller is cancelled, and
+/// its stack is wiped afterwards because it may have held keys.
 async fn exclusively<T: Send + 'static>(
     machine: &Arc<Machine>,
     work: impl FnOnce(&Machine) -> Result<T, Error> + Send + 'static,
@@ -64,7 +67,7 @@ pub(crate) async fn read_labelled(
 }
 
 /// Makes sure that STATE and DATA are mounted, setting up a disk if the configuration allows it. Returns true if it has
-/// encrypted one, which then holds the configuration already.
+/// encrypted a disk, in which case the configuration is already stored on that disk.
 ///
 /// # Errors
 /// No disk may be used, a key cannot be made, or writing or mounting fails. A later call resumes the work.
@@ -75,10 +78,10 @@ pub(crate) async fn ensure(
 ) -> Result<bool, Error> {
     exclusively(machine, move |machine| {
         let paths = &machine.paths;
-        let Some(reason) = try_to_mount(paths)? else { return Ok(false) };
+        let Some(mount_failure) = try_to_mount(paths)? else { return Ok(false) };
         encryption::close(paths)?;
         let disks = inventory::scan(paths)?;
-        let (disk, plan) = plan::for_configuration(&disks, install.as_ref(), reason)?;
+        let (disk, plan) = plan::for_configuration(&disks, install.as_ref(), mount_failure)?;
         let writer = Writer { paths, disk: &disk.block, report: &|step| machine.console_info(step) };
         let keys = encrypt
             .filter(|_| !disk.has_data())
@@ -136,11 +139,13 @@ pub(crate) async fn preview(machine: &Arc<Machine>, install: Option<Install>) ->
     .await
 }
 
-/// Has PID 1 mount STATE and DATA as it does at boot. Returns its reason if it cannot.
+/// Asks PID 1 to mount STATE and DATA as it does at boot. Returns `None` on success, and otherwise the reason why PID 1
+/// cannot mount them.
 fn try_to_mount(paths: &Paths) -> Result<Option<String>, Error> {
     let had_config = paths.stored_config().exists();
     match mount(paths) {
         Err(init_api::Error::Rejected(reason)) => Ok(Some(reason)),
+        // The disk already holds a configuration, which takes precedence over the caller's.
         Ok(()) if !had_config && paths.stored_config().exists() => Err(resume(paths)),
         Ok(()) => Ok(None),
         Err(error) => Err(error.into()),
@@ -156,7 +161,8 @@ pub(crate) async fn target(machine: &Arc<Machine>, request: &Install) -> Result<
     Ok(plan::for_install(&list(machine).await?, request)?.to_string())
 }
 
-/// Installs `image`, or else the boot medium's. STATE and DATA stay unformatted until there is a configuration.
+/// Installs `image`, or the image from the boot medium if that is `None`. STATE and DATA stay unformatted until there
+/// is a configuration.
 ///
 /// # Errors
 /// The disk or the image is refused, and nothing is erased; or writing fails.
@@ -196,7 +202,7 @@ async fn wait_for_data(machine: &Arc<Machine>) -> Result<(), Error> {
     let mounted_now = |machine: &Machine| {
         let disks = inventory::scan(&machine.paths)?;
         let data = plan::data_disks(&disks);
-        // A timeout means that PID 1 is still checking the file system.
+        // Only a rejection counts as failure. A timeout means that PID 1 is still checking the file system.
         let is_mounted = || !matches!(mount(&machine.paths), Err(init_api::Error::Rejected(_)));
         let is_locked = encryption::is_locked(&machine.paths);
         Ok(is_locked || (matches!(data[..], [disk] if !disk.is_in_use) && is_mounted()))
@@ -210,7 +216,8 @@ async fn wait_for_data(machine: &Arc<Machine>) -> Result<(), Error> {
     }
 }
 
-/// Restarts machined with the configuration on a disk that was mounted late. Returns the error to report meanwhile.
+/// Asks PID 1 to restart machined, so that it uses the configuration on a disk that was mounted late. The current
+/// request cannot be served in any case, so this returns the error to answer it with.
 pub(crate) fn resume(paths: &Paths) -> Error {
     restart(paths).map_or_else(Error::from, |()| Error::AppearedLate)
 }

@@ -1,4 +1,5 @@
-//! Decides which disk may be written, and how. Pure.
+//! Decides which disk becomes the system disk, and how it gets its partitions STATE (the configuration) and DATA. This
+//! module does no I/O.
 
 use disk_layout::{MIN_DISK_BYTES, Table};
 use machine_config::{DiskSelector, Install};
@@ -14,12 +15,12 @@ pub(super) enum Plan {
     Partition,
     /// Keep the partitions of a disk that was flashed, installed or reset.
     Complete(Table),
-    /// Format this device again, which an earlier version set up and which was reset.
+    /// Format this device again. An earlier version of Corten set it up, and the machine has since been reset.
     FormatLegacy(String),
 }
 
 impl Plan {
-    /// Says what happens to the disk, to follow the word "would".
+    /// Describes the plan as a verb phrase, such as "erase /dev/sda".
     pub(super) fn describe(&self, disk: &Disk) -> String {
         match self {
             Self::Partition => format!("erase {disk}"),
@@ -30,14 +31,15 @@ impl Plan {
     }
 }
 
-/// Lists the disks whose data PID 1 considers: only the one that the machine has booted from, if that has any.
+/// Lists the disks that PID 1 would consider mounting. If the boot medium has data, that is the only one. Otherwise it
+/// is every disk with data.
 pub(super) fn data_disks(disks: &[Disk]) -> Vec<&Disk> {
     let is_own = |disk: &Disk| disk.has_data() && disk.is_boot_medium;
     let has_own = disks.iter().any(is_own);
     disks.iter().filter(|disk| if has_own { is_own(disk) } else { disk.has_data() }).collect()
 }
 
-/// Refuses a reset after which the machine would start with the data of another.
+/// Refuses a reset if another disk holds a machine's data, because the machine would start with that data afterwards.
 pub(super) fn check_reset(disks: &[Disk]) -> Result<(), Error> {
     let other = disks.iter().filter(|disk| disk.has_data() && !disk.is_in_use).find(|disk| !disk.is_boot_medium);
     match other {
@@ -46,16 +48,18 @@ pub(super) fn check_reset(disks: &[Disk]) -> Result<(), Error> {
     }
 }
 
-/// Plans for a configured machine whose PID 1 has mounted nothing, for the given `reason`.
+/// Chooses the disk and the plan for a configuration. `reason` says why PID 1 has not mounted any disk.
 pub(super) fn for_configuration<'a>(
     disks: &'a [Disk],
     install: Option<&Install>,
     reason: String,
 ) -> Result<(&'a Disk, Plan), Error> {
-    // `wipe: true` may be in force at every boot, and must not turn a failure to mount into a loss.
+    // Nothing is erased while a disk has data. `wipe: true` may stay in the configuration forever, and must not turn a
+    // failed mount into data loss.
     match data_disks(disks)[..] {
         [] => {}
-        // The kernel does not fall back to the backup table, so a torn primary one has to be rewritten.
+        // The kernel does not fall back to the backup table, so a disk without partitions has a damaged primary table,
+        // which must be rewritten.
         [disk @ Disk { contents: Contents::Corten(table), .. }] if disk.block.partitions.is_empty() => {
             return Ok((disk, Plan::Complete(table.clone())));
         }
@@ -83,8 +87,9 @@ pub(super) fn for_configuration<'a>(
     Ok((disk, plan))
 }
 
-/// Restricts the request of a configuration that the machine has fetched by itself. It does so at any boot at which its
-/// own disk is missing, and a device name, size or model may then select another disk.
+/// Ignores `wipe` unless the selector has an exact serial number or WWID. This is for a configuration that the machine
+/// has fetched by itself, which it does whenever its own disk is missing. A device name, size or model could then
+/// select another disk.
 pub(crate) fn unattended(install: Install) -> Install {
     Install { wipe: install.wipe && install.disk.names_one_disk(), ..install }
 }
@@ -97,7 +102,7 @@ pub(super) fn for_install<'a>(disks: &'a [Disk], request: &Install) -> Result<&'
     Ok(disk)
 }
 
-/// Finds the disk that is laid out for Corten; of several, the one that the machine booted from.
+/// Finds the disk that is laid out for Corten. If there are several, it takes the one that the machine booted from.
 fn prepared(disks: &[Disk]) -> Result<&Disk, Error> {
     let is_prepared = |disk: &&Disk| matches!(disk.contents, Contents::Corten(_) | Contents::Legacy { .. });
     let all: Vec<&Disk> = disks.iter().filter(is_prepared).collect();
@@ -182,7 +187,14 @@ pub(super) mod tests {
 
     use super::*;
 
-    /// Makes a disk whose device and serial are `name`, and whose condition is given by the name's first word.
+    /// Makes a disk whose device and serial are `name`. The part of the name before any `-` selects its condition:
+    ///
+    /// - `flashed`: Corten without data. `booted` is the same, and is the boot medium.
+    /// - `data`: Corten with data. `torn` is the same, with a damaged primary partition table.
+    /// - `legacy`: an earlier version with data. `reset` is the same after a reset.
+    /// - `volume-NAME`: a user volume. `interrupted-NAME` is one that is not formatted yet.
+    /// - `foreign`: another file system. `failing`: unreadable. `stick`: the ISO image that was booted.
+    /// - Anything else is blank, and may be `small`, `locked` (read-only) or `held` (in use).
     pub(crate) fn disk(name: &str) -> Disk {
         let condition = name.split('-').next().unwrap();
         let mut table = Table::image();
@@ -228,7 +240,9 @@ pub(super) mod tests {
 
     #[test]
     fn a_configuration_erases_only_what_it_asks_for() {
-        for (names, install, want) in [
+        // Each row has the machine's disks, the selector's serial with `wipe`, and either "DISK PLAN" or a part of the
+        // error.
+        for (names, install, expected) in [
             ("blank", None, "has no data disk"),
             ("blank foreign flashed", None, "flashed Complete"),
             ("flashed booted", None, "booted Complete"),
@@ -251,7 +265,7 @@ pub(super) mod tests {
             let install = install.map(|(serial, wipe)| by_serial(serial, wipe));
             let got = for_configuration(&disks, install.as_ref(), "e2fsck".into());
             let got = got.map_or_else(|e| e.to_string(), |(disk, plan)| format!("{} {plan:?}", disk.serial));
-            assert!(got.contains(want), "{names} {install:?}: {got}");
+            assert!(got.contains(expected), "{names} {install:?}: {got}");
         }
     }
 
@@ -266,7 +280,7 @@ pub(super) mod tests {
 
     #[test]
     fn a_dry_run_names_the_disk() {
-        for (name, want) in [
+        for (name, expected) in [
             ("foreign", "erase foreign (480GB, Fast One, serial foreign, xfs)"),
             ("flashed", "format STATE and DATA on flashed ("),
             ("torn", "repair the partition table of torn ("),
@@ -274,14 +288,15 @@ pub(super) mod tests {
         ] {
             let disks = [disk("blank"), disk(name)];
             let (disk, plan) = for_configuration(&disks, Some(&by_serial(name, true)), String::new()).unwrap();
-            assert!(plan.describe(disk).starts_with(want), "{}", plan.describe(disk));
+            assert!(plan.describe(disk).starts_with(expected), "{}", plan.describe(disk));
         }
     }
 
     #[test]
     fn an_unattended_configuration_wipes_only_by_serial_or_wwid() {
-        assert!(unattended(by_serial("a", true)).wipe && !unattended(by_serial("a", false)).wipe);
-        assert!(!unattended(by_serial("a*", true)).wipe);
+        let (wipe, no_wipe) = (true, false);
+        assert!(unattended(by_serial("a", wipe)).wipe && !unattended(by_serial("a", no_wipe)).wipe);
+        assert!(!unattended(by_serial("a*", wipe)).wipe);
         let disk = DiskSelector { device: Some("/dev/sda".into()), ..DiskSelector::default() };
         assert!(!unattended(Install { disk, wipe: true }).wipe);
     }
@@ -294,7 +309,7 @@ pub(super) mod tests {
 
     #[test]
     fn install_erases_only_what_it_asks_for() {
-        for (name, wipe, want) in [
+        for (name, wipe, expected) in [
             ("blank", false, "accepted"),
             ("foreign", false, "add --wipe"),
             ("data", false, "Corten with data) is not blank"),
@@ -307,7 +322,7 @@ pub(super) mod tests {
         ] {
             let got = for_install(&[disk(name)], &by_serial(name, wipe))
                 .map_or_else(|e| e.to_string(), |_| "accepted".into());
-            assert!(got.contains(want), "{name} {wipe}: {got}");
+            assert!(got.contains(expected), "{name} {wipe}: {got}");
         }
     }
 

@@ -4,7 +4,8 @@ use std::ops::Range;
 
 use disk_layout::ext4;
 
-/// Name, offset and magic bytes. Containers come first, as their contents may show through.
+/// The name, offset and magic bytes of each format. Containers such as RAID come first, because the signature of the
+/// file system inside them may be visible too.
 const AT_START: &[(&str, usize, &[u8])] = &[
     (RAID, 0, RAID_MAGIC),
     (RAID, 4096, RAID_MAGIC),
@@ -43,7 +44,8 @@ impl Ends {
     }
 
     pub(super) fn format(&self) -> Option<&'static str> {
-        // RAID metadata 0.90 and 1.0 is on a 4 KiB boundary near the end; the device size is a multiple of 512.
+        // RAID metadata of versions 0.90 and 1.0 is near the end. Every sector is checked, because the tail may not
+        // start at a 4 KiB boundary.
         if self.tail.chunks(512).any(|sector| sector.starts_with(RAID_MAGIC)) {
             return Some(RAID);
         }
@@ -63,7 +65,7 @@ impl Ends {
 
     /// Returns the type and label of an ISO 9660, ext4 or FAT file system.
     pub(super) fn label(&self) -> Option<(&'static str, &str)> {
-        // The label precedes the type in the boot sector.
+        // FAT's boot sector has an 11-byte label followed by "FAT". The label is at byte 43, or at byte 71 in FAT32.
         let fat = |offset: usize| {
             let (label, _) = self.head.get(offset..offset + 14)?.split_at_checked(11).filter(|(_, t)| *t == b"FAT")?;
             Some(("vfat", std::str::from_utf8(label).ok()?.trim_end()))
@@ -72,6 +74,7 @@ impl Ends {
         iso.or_else(|| Some(("ext4", ext4::label(&self.head)?))).or_else(|| fat(43)).or_else(|| fat(71))
     }
 
+    /// Returns the volume identifier of an ISO 9660 file system.
     pub(super) fn iso_label(&self) -> Option<&str> {
         self.iso_field(40..72)
     }
@@ -80,6 +83,7 @@ impl Ends {
         self.iso_field(190..318)
     }
 
+    /// Reads the text at these offsets of the primary volume descriptor.
     fn iso_field(&self, bytes: Range<usize>) -> Option<&str> {
         let descriptor = self.head.get(ISO_DESCRIPTOR..).filter(|rest| rest.starts_with(b"\x01CD001"))?;
         // The standard pads with blanks, but blkid also takes NULs.
@@ -93,6 +97,8 @@ mod tests {
 
     #[test]
     fn formats_are_named() {
+        // Builds a device with the given bytes at the given offsets. ext4 has its magic number at 1080 and its label at
+        // 1144.
         let ends = |parts: &[(usize, &[u8])]| {
             let mut head = vec![0; 1 << 18];
             parts.iter().for_each(|(offset, bytes)| head[*offset..][..bytes.len()].copy_from_slice(bytes));

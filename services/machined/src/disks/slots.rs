@@ -1,12 +1,13 @@
-//! The two slots on the ESP.
+//! Manages the two slots for system images, A and B, on the EFI system partition (ESP). An upgrade writes the new image
+//! to the slot that is not running, and boots it once on trial.
 //!
 //! One slot is good: its file has no boot counter. The other, the spare, has a counter with no tries left, so the
-//! loader starts it only if a one-shot variable names it. That holds for any two versions, and even if the loader
-//! cannot rename the file.
+//! loader starts it only if a one-shot variable names it. This works whichever slot has the newer version, and even if
+//! the loader cannot rename the file.
 //!
 //! FAT has no journal, so a power cut may lose a file that is being renamed, or leave it under both names with shared
-//! clusters. Therefore a slot's file is renamed or removed only while the other slot is good, and even a temporary
-//! file belongs to a slot.
+//! clusters. Therefore a slot's file is renamed or removed only while the other slot is good. The same goes for
+//! temporary files, which are named after their slot.
 //!
 //! The counters in the file names are those of the Boot Loader Specification, "Boot counting".
 #![expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
@@ -33,7 +34,7 @@ use crate::host::files;
 use crate::machine::{Machine, Paths};
 
 const DIRECTORY: &str = "EFI/Linux";
-/// Endings of the names of a slot's files.
+// The endings of a slot's file names. `+0` is a boot counter with no tries left.
 const GOOD: &str = ".efi";
 const SPARE: &str = "+0.efi";
 const UNVERIFIED: &str = ".new";
@@ -63,7 +64,8 @@ impl Slot {
         [Slot::A, Slot::B].into_iter().find(|slot| [".", "+"].iter().any(|next| name.starts_with(&slot.file(next))))
     }
 
-    /// Selects the slot's image among the files, preferably the good one.
+    /// Selects the slot's image among the files. If there are several, it takes the shortest name, which has no
+    /// counter.
     fn image(self, files: &[String]) -> Option<&String> {
         let images = files.iter().filter(|name| Slot::of(name) == Some(self) && name.ends_with(GOOD));
         images.min_by_key(|name| name.len())
@@ -97,7 +99,7 @@ pub(crate) async fn spare(machine: &Arc<Machine>) -> Result<Slot, Error> {
     exclusively(machine, |machine| Ok(Esp::find(machine)?.running.other())).await
 }
 
-/// Copies the image of the running slot. A power cut cannot leave a part of it under the new name.
+/// Copies the image of the running slot. A power cut cannot leave a partial copy at `to`.
 pub(crate) async fn copy_running(machine: &Arc<Machine>, to: PathBuf) -> Result<(), Error> {
     exclusively(machine, move |machine| {
         let esp = Esp::find(machine)?;
@@ -118,11 +120,11 @@ pub(crate) async fn keep_running(machine: &Arc<Machine>) -> Result<(), Error> {
     exclusively(machine, |machine| Esp::find(machine)?.keep_running()).await
 }
 
-/// Like [`keep_running`] for a slot that has passed its trial, whose boot loader is installed if it has started this
-/// boot. Returns a phrase about that loader, unless the machine had it already.
+/// Like [`keep_running`], for a slot that has passed its trial. If the image's boot loader has started this boot, that
+/// loader is installed too. Returns a message about the loader, or `None` if it was installed already.
 ///
 /// # Errors
-/// The slots cannot be changed. A failure to install the loader is only in the phrase.
+/// The slots cannot be changed. A failure to install the loader is reported only in the message.
 pub(crate) async fn mark_good(machine: &Arc<Machine>) -> Result<Option<String>, Error> {
     exclusively(machine, |machine| {
         let esp = Esp::find(machine)?;
@@ -142,7 +144,7 @@ pub(crate) async fn mark_good(machine: &Arc<Machine>) -> Result<Option<String>, 
 }
 
 /// Fills the spare slot with what `source` writes, which must have this size and SHA-256. If space allows, the slot
-/// keeps its old image until the new one has arrived intact; `replacing` is called before the old one goes.
+/// keeps its old image until the new one has arrived intact; `replacing` is called before the old image is removed.
 ///
 /// # Errors
 /// The transfer or the disk fails, or the image is wrong or lacks a needed signature. The running slot stays good.
@@ -170,7 +172,7 @@ pub(crate) async fn write_spare(
         if directory.free_bytes()? < size + MIB {
             remove_old(&directory)?;
         }
-        // A new file has no read-only attribute, with which the loader could not count its boots.
+        // A newly created file is never read-only, which would keep the loader from renaming it to count boots.
         let mut file = File::create(&path).map_err(Error::at(&path))?;
         let written = source(&mut file).and_then(|()| file.sync_all()).map_err(Error::Transfer);
         drop(file);
@@ -178,9 +180,10 @@ pub(crate) async fn write_spare(
             if !is_intact()? {
                 return Err(Error::Image("does not have the size and SHA-256 that its manifest names"));
             }
-            // Only Secure Boot is a reason to hold the whole image in memory.
-            if esp.variables.is_secure_boot() {
-                Uki::check(fs::read(&path).map_err(Error::at(&path))?)?.check_bootable(true)?;
+            // Checking the signature loads the whole image into memory, so it is done only under Secure Boot.
+            let secure_boot = esp.variables.is_secure_boot();
+            if secure_boot {
+                Uki::check(fs::read(&path).map_err(Error::at(&path))?)?.check_bootable(secure_boot)?;
             }
             Ok(())
         });
@@ -222,7 +225,9 @@ pub(crate) async fn arm(machine: &Arc<Machine>, length: Duration) -> Result<(), 
     .await
 }
 
-/// Lists the renames after which `running` is the only good slot, in an order that always leaves one that is.
+/// Returns the renames, as `(from, to)`, after which `running` is the only good slot. The first makes `running` good
+/// and the second makes the other slot the spare, so there is always a good slot. Returns `None` if `running` has no
+/// image.
 fn renames(files: &[String], running: Slot) -> Option<[Option<(String, String)>; 2]> {
     let image = running.image(files)?;
     let good = running.file(GOOD);
@@ -269,7 +274,8 @@ impl<'a> Esp<'a> {
         let variables = Variables::open(paths)?.ok_or_else(no_slot)?;
         let disks = inventory::scan(paths)?;
         let disk = *super::plan::data_disks(&disks).first().ok_or_else(no_slot)?;
-        // No disk is the boot medium in the first boot of a flashed one, whose GUIDs have changed since.
+        // It is fine if no disk is the boot medium. That happens during the first boot of a flashed disk, whose GUIDs
+        // have been replaced since the firmware read them.
         if !disk.is_boot_medium && disks.iter().any(|other| other.is_boot_medium) {
             return Err(Error::Slots("it booted from another medium than its data disk; remove that and reboot"));
         }
@@ -297,7 +303,7 @@ impl<'a> Esp<'a> {
             directory.rename(&from, &to)?;
         }
         self.variables.set_text(variables::TRIAL, None)?;
-        // The good slot starts even without a loader, so this fails no trial.
+        // The firmware can start the good slot even without a loader, so an error here is only a warning.
         match self.variables.cancel_once().and_then(|()| loader::clean_up(directory.esp(), &directory.esp().join(good)))
         {
             Ok(false) => {}
@@ -323,7 +329,7 @@ impl SlotDirectory {
         &self.0.0
     }
 
-    /// Returns the boot loader of an image, unless that is installed.
+    /// Returns the boot loader of an image, or `None` if it has none or that loader is installed already.
     fn new_loader(&self, image: &str) -> Result<Option<Loader>, Error> {
         Ok(Loader::of(&self.path(image))?.filter(|loader| !loader.is_installed(self.esp())))
     }
@@ -358,14 +364,14 @@ mod tests {
 
     #[test]
     fn files_belong_to_slots() {
-        for (path, want) in [
+        for (path, expected) in [
             (r"\EFI\Linux\corten-b+0-1.efi", Some(Slot::B)),
             (r"\EFI\LINUX/CORTEN-A.EFI", Some(Slot::A)),
             ("corten-a.new", Some(Slot::A)),
             ("corten-backup.efi", None),
             ("corten.efi", None),
         ] {
-            assert_eq!(Slot::of(path), want, "{path}");
+            assert_eq!(Slot::of(path), expected, "{path}");
         }
         assert_eq!(format!("{DIRECTORY}/{}", Slot::A.file(GOOD)), disk_layout::esp::SLOT_A);
         assert_eq!(format!("{DIRECTORY}/{}", Slot::B.file(GOOD)), disk_layout::esp::SLOT_B);
@@ -373,7 +379,9 @@ mod tests {
 
     #[test]
     fn only_the_running_slot_becomes_good() {
-        for (files, running, want) in [
+        // File names are given without the prefix `corten-`, and `from>to` is a rename. `+0-1` is the counter of an
+        // image that has been started once.
+        for (files, running, expected) in [
             ("a.efi", Slot::A, Some("")),
             ("a.efi b+0-1.efi", Slot::A, Some("")),
             ("a.efi b+0-1.efi", Slot::B, Some("b+0-1.efi>b.efi a.efi>a+0.efi")),
@@ -388,7 +396,7 @@ mod tests {
                 let steps: Vec<String> = steps.iter().flatten().map(|(from, to)| format!("{from}>{to}")).collect();
                 steps.join(" ").replace("corten-", "")
             });
-            assert_eq!(got.as_deref(), want, "{files:?}");
+            assert_eq!(got.as_deref(), expected, "{files:?}");
         }
     }
 }

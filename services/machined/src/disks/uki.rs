@@ -1,10 +1,10 @@
-//! Checks a unified kernel image (UKI) before a disk is erased or a slot is replaced for it.
+//! Checks a unified kernel image (UKI) before it is installed, so that nothing is erased for an unusable image.
 
 use pe::Program;
 
 use super::Error;
 
-/// Largest image of which the ESP can hold two.
+/// The maximum size of an image. The EFI system partition must be able to hold two.
 pub(crate) const MAX_BYTES: u64 = 500 * disk_layout::MIB;
 
 /// The machine type in the header of a PE file for this CPU architecture.
@@ -61,10 +61,12 @@ pub(super) fn is_native(program: &Program<'_>) -> bool {
 pub(super) mod tests {
     use super::*;
 
+    /// Builds a minimal PE file for a machine type, with these sections. Its PE header starts at byte 64.
     pub(crate) fn program(machine: &[u8], sections: &[(&str, &str)]) -> Vec<u8> {
         let mut stub = [&b"MZ"[..], &[0; 58], &[64, 0, 0, 0], b"PE\0\0", machine].concat();
         stub.resize(512, 0);
-        // The optional header: its size, its magic number, both alignments and the size of all headers.
+        // Set the optional header's size (at 84), its magic number (88), both alignments (120, 124) and the size of all
+        // headers (148).
         for (offset, byte) in [(84, 240), (88, 0x0B), (89, 2), (120, 1), (124, 1), (149, 2)] {
             stub[offset] = byte;
         }
@@ -80,10 +82,11 @@ pub(super) mod tests {
 
     #[test]
     fn secure_boot_needs_a_signed_image() {
-        for (certificates, secure_boot, want) in [(0, false, true), (0, true, false), (8, true, true)] {
+        for (certificates, secure_boot, expected) in [(0, false, true), (0, true, false), (8, true, true)] {
             let mut file = native(&[]);
+            // This offset holds the size of the certificate table. A program counts as signed if it is not 0.
             file[236] = certificates;
-            assert_eq!(Uki(file).check_bootable(secure_boot).is_ok(), want, "{certificates} {secure_boot}");
+            assert_eq!(Uki(file).check_bootable(secure_boot).is_ok(), expected, "{certificates} {secure_boot}");
         }
     }
 
@@ -95,13 +98,14 @@ pub(super) mod tests {
         for length in 0..good.len() {
             assert!(Uki::check(good[..length].to_vec()).is_err(), "{length}");
         }
-        for (file, want) in [
+        for (file, expected) in [
             (vec![0; 4096], "not an EFI program"),
+            // This is the machine type of 32-bit x86.
             (program(b"\x4c\x01", &sections), "another processor"),
             (program(MACHINE, &sections[..2]), "not a unified kernel image"),
             (program(MACHINE, &[(".osrel", "ID=debian\n"), sections[1], sections[2]]), "another operating system"),
         ] {
-            assert!(Uki::check(file).unwrap_err().to_string().contains(want), "{want}");
+            assert!(Uki::check(file).unwrap_err().to_string().contains(expected), "{expected}");
         }
     }
 }

@@ -60,6 +60,7 @@ fn fat_label(device: &File, boot_sector: &[u8]) -> Option<String> {
     const VOLUME_ID: u8 = 0x08;
     const ARCHIVE: u8 = 0x20;
     const DELETED: u8 = 0xe5;
+    // Reads a little-endian number from the boot sector.
     let number = |at: usize, bytes| boot_sector[at..][..bytes].iter().rfold(0, |n, byte| (n << 8) | u64::from(*byte));
     // These are fields of the BIOS parameter block, each given by its offset and size.
     let sector_bytes = number(11, 2);
@@ -74,6 +75,7 @@ fn fat_label(device: &File, boot_sector: &[u8]) -> Option<String> {
     };
     let mut directory = [0; 4096];
     device.read_exact_at(&mut directory, sector * sector_bytes).ok()?;
+    // A directory entry has 32 bytes, with the name in the first 11 and the attributes in the next one.
     let mut entries = directory.chunks(32).take_while(|entry| entry[0] != 0);
     let entry = entries.find(|entry| entry[0] != DELETED && entry[11] & !ARCHIVE == VOLUME_ID)?;
     Some(String::from_utf8_lossy(&entry[..11]).trim_end().to_owned())
@@ -86,10 +88,11 @@ mod tests {
     #[test]
     #[ignore = "needs mkfs.vfat, mlabel and blkid"]
     fn the_label_of_fat_is_the_one_that_blkid_reads() {
-        for (bits, copy) in [(16, 43), (32, 71)] {
+        // `label_offset` is the place of the boot sector's copy of the label, which is overwritten as Windows does.
+        for (bits, label_offset) in [(16, 43), (32, 71)] {
             let directory = tempfile::tempdir().unwrap();
             let script = format!(
-                "mkfs.vfat -C -F {bits} -n CIDATA disk 65536 && printf 'NO NAME' | dd of=disk bs=1 seek={copy} \
+                "mkfs.vfat -C -F {bits} -n CIDATA disk 65536 && printf 'NO NAME' | dd of=disk bs=1 seek={label_offset} \
                  conv=notrunc && test $(blkid -p -s LABEL -o value disk) = CIDATA"
             );
             crate::tests::shell(directory.path(), &script);

@@ -1,5 +1,5 @@
-//! The steps that change a disk. The table marks a partition as formatted only once it is complete, so that the next
-//! attempt repeats a step that a power cut has interrupted.
+//! The steps that partition and format a disk. The partition table marks a partition as formatted only once it is
+//! complete, so that the next attempt repeats a step that a power cut has interrupted.
 
 use std::fs::File;
 use std::io::{ErrorKind, Seek as _, SeekFrom};
@@ -28,10 +28,11 @@ pub(super) struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    /// Erases the disk and gives it three unformatted partitions.
+    /// Erases the disk and gives it three unformatted partitions: the EFI system partition (ESP), STATE and DATA.
     pub(super) fn partition(&self) -> Result<Table, Error> {
         let mut table = Table::new(self.disk.sector_size, self.disk.size, random_guid);
-        table.set_formatted(&[ESP], false);
+        let is_formatted = false;
+        table.set_formatted(&[ESP], is_formatted);
         self.erase_for(table)
     }
 
@@ -45,7 +46,8 @@ impl Writer<'_> {
         let path = self.paths.at(&self.disk.device);
         let zeroes = vec![0; MIB as usize];
         let file = self.open()?;
-        // The second MiB is the start of the ESP, where firmware might find an earlier system.
+        // The first and last MiB hold partition tables. The second MiB is the start of the ESP, where firmware might
+        // find an earlier system.
         for offset in [self.disk.size - MIB, MIB, 0] {
             file.write_all_at(&zeroes, offset).map_err(Error::at(&path))?;
         }
@@ -65,7 +67,7 @@ impl Writer<'_> {
             table.grow();
         }
         block::reread_partitions(self.disk, &self.store(table)?)?;
-        // An entry that the firmware has made names the old GUID.
+        // Any boot entry that the firmware has made refers to the old GUID, so a new entry is needed.
         if was_flashed && is_boot_medium {
             self.boot_first(table);
         }
@@ -80,7 +82,8 @@ impl Writer<'_> {
         let sectors_per_cluster = (4096 / self.disk.sector_size).max(1).to_string();
         run("/usr/sbin/mkfs.fat", &["-F", "32", "-s", &sectors_per_cluster, "-n", disk_layout::esp::LABEL], &device)?;
         esp::fill(self.paths, &device, image)?;
-        table.set_formatted(&[ESP], true);
+        let is_formatted = true;
+        table.set_formatted(&[ESP], is_formatted);
         self.store(table)?;
         self.boot_first(table);
         Ok(())
@@ -99,7 +102,8 @@ impl Writer<'_> {
                 make_file_system(kind, label, &device, None)?;
             }
         }
-        table.set_formatted(&kinds, true);
+        let is_formatted = true;
+        table.set_formatted(&kinds, is_formatted);
         self.store(table).map(drop)
     }
 
@@ -108,7 +112,8 @@ impl Writer<'_> {
         make_ext4(ext4::LEGACY_LABEL, &self.paths.at(device), None)
     }
 
-    /// A failure is only reported: the disk is complete, and can be chosen in the firmware's menu.
+    /// Puts the disk first in the firmware's boot order. A failure is only reported, because the disk can still be
+    /// chosen in the firmware's menu.
     fn boot_first(&self, table: &Table) {
         let Some(partition) = table.find(ESP) else { return };
         let entered = Variables::open(self.paths)
@@ -149,12 +154,13 @@ fn size_of(device: &Path) -> Result<u64, Error> {
     File::open(device).and_then(|mut file| file.seek(SeekFrom::End(0))).map_err(Error::at(device))
 }
 
-/// Formats a partition of this type: with XFS, unless it is too small or has to start with the files in `contents`.
+/// Formats a partition with XFS. It uses ext4 instead for STATE, for a partition that is too small for XFS, and if the
+/// file system has to start with the files in `contents`.
 pub(super) fn make_file_system(kind: Guid, label: &str, device: &Path, contents: Option<&Path>) -> Result<(), Error> {
     if kind == STATE || contents.is_some() || size_of(device)? < xfs::MIN_BYTES {
         return make_ext4(label, device, contents);
     }
-    // A volume is found by the name of its partition, which is not shortened.
+    // Truncating the label is harmless, because a volume is found by the name of its partition.
     let label = label.get(..xfs::LABEL_BYTES).unwrap_or(label);
     run("/usr/sbin/mkfs.xfs", &[&["-q", "-f", "-L", label], xfs::MKFS_ARGUMENTS].concat(), device)
 }
@@ -178,7 +184,7 @@ pub(super) fn prepare_mount(device: &Path) -> Result<&'static str, Error> {
         return Ok("xfs");
     }
     match File::options().read(true).custom_flags(O_EXCL).open(device).map(drop) {
-        // A pod still has it mounted.
+        // A pod still has the file system mounted, so it cannot be checked.
         Err(error) if error.kind() == ErrorKind::ResourceBusy => {}
         Err(error) => return Err(Error::at(device)(error)),
         Ok(()) if ext4::is_clean(&head) => {}
@@ -192,13 +198,13 @@ pub(super) fn run(program: &'static str, arguments: &[&str], device: &Path) -> R
     run_up_to(0, program, arguments, device)
 }
 
-/// Runs a program, taking exit codes up to `worst` for success.
+/// Runs a program, taking exit codes up to `max_exit_code` for success.
 #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
-fn run_up_to(worst: i32, program: &'static str, arguments: &[&str], device: &Path) -> Result<(), Error> {
+fn run_up_to(max_exit_code: i32, program: &'static str, arguments: &[&str], device: &Path) -> Result<(), Error> {
     let mut command = Command::new(program);
     command.args(arguments).arg(device);
     let output = daemon::child::run_blocking(command, TOOL_DEADLINE).map_err(Error::at(Path::new(program)))?;
-    if output.status.code().is_some_and(|code| code <= worst) {
+    if output.status.code().is_some_and(|code| code <= max_exit_code) {
         return Ok(());
     }
     let output = format!("{}: {}", output.status, String::from_utf8_lossy(&output.stderr).trim());

@@ -16,6 +16,7 @@ pub(crate) async fn status(paths: &Paths, with_routes: bool) -> io::Result<Vec<u
     let mut json = Vec::new();
     let ask = async {
         let mut stream = UnixStream::connect(paths.at(bgp_api::STATUS_SOCKET)).await?;
+        // The request is a single byte, which says whether to include the routes.
         stream.write_u8(with_routes.into()).await?;
         stream.read_to_end(&mut json).await
     };

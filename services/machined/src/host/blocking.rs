@@ -40,7 +40,7 @@ impl BlockingQueue {
         Self(Mutex::const_new(()))
     }
 
-    /// Runs `job` after the earlier jobs. If the caller is cancelled while it waits for those, `job` never starts.
+    /// Runs `job` after the earlier jobs. If the caller is cancelled while it waits for them, `job` never starts.
     pub(crate) async fn run<T: Send + 'static>(&'static self, job: impl FnOnce() -> T + Send + 'static) -> T {
         let guard = self.0.lock().await;
         task::blocking(move || {
@@ -67,7 +67,8 @@ pub(crate) async fn statvfs(path: PathBuf) -> io::Result<Statvfs> {
     Ok(DATA_DISK.run(move || nix::sys::statvfs::statvfs(&path)).await?)
 }
 
-/// Runs `work` in a task of its own, so that it finishes even if the caller is cancelled. Passes on its panic.
+/// Runs `work` in a task of its own, so that it finishes even if the caller is cancelled. A panic in `work` is
+/// propagated to the caller.
 pub(crate) async fn uncancellable<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> T {
     match tokio::spawn(task::isolated(work)).await {
         Ok(result) => result,
@@ -95,6 +96,7 @@ mod tests {
             let log = log.clone();
             move || log.send(name).unwrap()
         };
+        // `now_or_never` polls a call once and then drops it. The first job hangs until `release` is sent.
         let first = job("cancelled while running");
         assert!(HUNG.run(move || released.recv().map(|()| first())).now_or_never().is_none());
         assert!(HUNG.run(job("cancelled while waiting")).now_or_never().is_none());

@@ -1,4 +1,7 @@
-//! The machine's devices, as `device-manager` reports them or, without it, as the kernel does.
+//! Lists the machine's devices, and reviews the device classes of a new configuration.
+//!
+//! The list comes from the service `device-manager`, or from sysfs if that service is not running. A class selects
+//! devices that are offered to pods.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,7 +24,7 @@ pub(crate) async fn status(paths: &Paths) -> io::Result<Vec<DeviceStatus>> {
     ask(&paths.at(STATUS_SOCKET)).await
 }
 
-/// Returns true if `device-manager` has no arguments, as is also the case early in the boot.
+/// Returns true if `device-manager` has no arguments file, which means that it is disabled or not set up yet.
 pub(crate) fn is_switched_off(paths: &Paths) -> bool {
     node_services::SERVICES.iter().any(|spec| spec.name == "device-manager" && !paths.at(spec.args_file()).exists())
 }
@@ -32,12 +35,13 @@ async fn ask(socket: &Path) -> io::Result<Vec<DeviceStatus>> {
     Ok(serde_json::from_slice(&json)?)
 }
 
-/// Returns the tree that `device-manager` reads.
+/// Returns the directory below which `device-manager` looks for `/sys` and `/dev`.
 pub(crate) fn host_root(paths: &Paths, config: Option<&Devices>) -> PathBuf {
     paths.at(config.and_then(|own| own.extra_args.get("host-root")?.last()).map_or("/", |r| r))
 }
 
-/// Lists the devices below `root` without classes and allocations. Blocks, since drivers may ask their hardware.
+/// Lists the devices below `root` without classes and allocations. This may block, since drivers may ask their
+/// hardware.
 pub(crate) fn scan(root: &Path) -> Vec<DeviceStatus> {
     let status = |device| {
         let sensors = device_inventory::sensors(root, &device);
@@ -94,7 +98,8 @@ fn conflicts(classes: &[Class], changed: &[&Class], found: &[Device]) -> Vec<Str
     shared.into_iter().map(note).collect()
 }
 
-/// The selector `false` gets no note, since it is the way to switch a default class off.
+/// Returns a note if a class selects no device. The selector `false` gets no note, since it is the way to switch a
+/// default class off.
 fn selects_nothing(class: &Class, found: &[Device]) -> Option<String> {
     let selects = |device: &Device| class.selector.matches(device).unwrap_or(false);
     if String::from(class.selector.clone()).trim() == "false" || found.iter().any(selects) {
@@ -129,12 +134,14 @@ fn review_nics(before: &[Class], classes: &[Class], found: &[Device]) -> Result<
     Ok(found.iter().filter_map(|device| contested(classes, device)).collect())
 }
 
-/// Returns the classes in effect if the machine's network takes all NICs, and otherwise none.
+/// Returns the classes that compete with the machine's own network for NICs. They compete only if no interfaces are
+/// listed, because the machine then runs DHCP on all NICs.
 fn competing_classes(config: &Config) -> &[Class] {
     let devices = &config.machine.devices;
     if devices.enabled && config.machine.network.interfaces.is_empty() { &devices.settings.classes } else { &[] }
 }
 
+/// Returns a message if the device is a whole NIC, not a virtual function, and one of the classes selects it.
 fn contested(classes: &[Class], device: &Device) -> Option<String> {
     if device.kind != Kind::Network || device.function.is_some() || device.interfaces.is_empty() {
         return None;
@@ -181,7 +188,7 @@ mod tests {
         let listed = config(&(class("sriov") + ", network: {interfaces: [{interface: eth0, dhcp: true}]}"));
         let mut off = all.clone();
         off.machine.devices.enabled = false;
-        // The number of NICs that are named in the notes or in the error.
+        // `Ok(n)` means accepted with notes about n NICs, and `Err(n)` means rejected because of n NICs.
         for (case, old, new, expected) in [
             ("a first configuration", None, &one, Err(1)),
             ("every card", None, &all, Err(2)),
@@ -217,6 +224,7 @@ mod tests {
         let pool =
             |rest: &str| format!("{{name: a, selector: 'true', network: {{pools: [{{subnet: 10.0.2.0/24{rest}}}]}}}}");
         let conflict = "classes a and b select the same devices, which are therefore not offered: pci-0000-01-00-0";
+        // Each row has the old classes, the new configuration, and a part of the single note that is expected, if any.
         for (old, new, expected) in [
             ("", with(all, ""), None),
             (all, with(&both, ""), Some(conflict)),
@@ -253,7 +261,7 @@ mod tests {
         }
     }
 
-    /// Taking an answer that was cut short for "no devices" would hide allocations.
+    /// A truncated answer must be an error, because treating it as an empty list would hide allocations.
     #[tokio::test]
     async fn only_a_complete_answer_counts() {
         let dir = tempfile::tempdir().unwrap();

@@ -12,7 +12,7 @@ pub(crate) struct Entry {
     /// Absolute path on the machine.
     pub(crate) path: String,
     pub(crate) content: String,
-    /// Selects mode 0600 instead of 0644.
+    /// If true, the file gets mode 0600 instead of 0644.
     pub(crate) secret: bool,
 }
 

@@ -5,6 +5,7 @@ pub(crate) fn matches(pattern: &str, text: &str) -> bool {
     let Some((prefix, rest)) = pattern.split_once('*') else { return pattern == text };
     let (middle, suffix) = rest.rsplit_once('*').unwrap_or(("", rest));
     let Some(text) = text.strip_prefix(prefix).and_then(|text| text.strip_suffix(suffix)) else { return false };
+    // The parts between the stars must appear in order in the remaining text.
     middle.split('*').try_fold(text, |text, part| Some(text.split_once(part)?.1)).is_some()
 }
 

@@ -1,4 +1,4 @@
-//! Streams service logs, across rotation, and the kernel ring buffer.
+//! Streams the log files of services, following them across rotation, and the kernel's log.
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _, SeekFrom};
@@ -70,8 +70,8 @@ async fn file(path: &Path, tail_lines: usize, follow: bool, out: &Out) -> io::Re
     send_rest(path, open_at_start(path).await?, follow, out).await
 }
 
-/// Follows a log from this offset until `out` is closed, first waiting for it to exist. After an error it goes on
-/// from the log's end.
+/// Follows a log from this offset until `out` is closed, first waiting for it to exist. After an error, it resumes at
+/// the end of the log.
 pub(crate) async fn follow_from(path: PathBuf, offset: u64, out: Out) {
     let path = &path;
     let out = &out;
@@ -81,7 +81,8 @@ pub(crate) async fn follow_from(path: PathBuf, offset: u64, out: Out) {
         async move {
             daemon::fs::wait_until_exists(path).await?;
             let file = open(path, move |_| Ok(start)).await?;
-            send_rest(path, file, true, out).await
+            let keeps_following = true;
+            send_rest(path, file, keeps_following, out).await
         }
     };
     crate::host::retry::until_ok(&format!("following {}", path.display()), follow).await;
@@ -158,21 +159,22 @@ async fn drain(file: &Arc<File>, out: &Out) -> io::Result<bool> {
 /// Scans backwards for the offset of the last `lines` lines.
 fn tail_start(file: &mut File, lines: usize) -> io::Result<u64> {
     let mut end = file.metadata()?.len();
-    // A line break at the very end closes the last line rather than opening another.
-    let mut wanted = lines + 1;
-    let mut last = true;
+    // The tail starts after the line break that precedes its first line, so one extra break has to be found. If the
+    // file does not end with a line break, one fewer is needed.
+    let mut breaks_to_find = lines + 1;
+    let mut is_last_chunk = true;
     while end > 0 {
         let start = end.saturating_sub(CHUNK as u64);
         let mut chunk = vec![0; usize::try_from(end - start).unwrap_or(CHUNK)];
         file.seek(SeekFrom::Start(start))?;
         file.read_exact(&mut chunk)?;
-        if last && chunk.last() != Some(&b'\n') {
-            wanted -= 1;
+        if is_last_chunk && chunk.last() != Some(&b'\n') {
+            breaks_to_find -= 1;
         }
-        last = false;
+        is_last_chunk = false;
         for (i, _) in chunk.iter().enumerate().rev().filter(|(_, b)| **b == b'\n') {
-            wanted -= 1;
-            if wanted == 0 {
+            breaks_to_find -= 1;
+            if breaks_to_find == 0 {
                 return Ok(start + i as u64 + 1);
             }
         }
@@ -216,6 +218,7 @@ async fn kernel(follow: bool, out: &Out) -> io::Result<()> {
     }
 }
 
+/// Formats a record of /dev/kmsg as dmesg does. The record's third field is the time in microseconds, so
 /// `6,339,5140900,-;text\n SUBSYSTEM=..` becomes `[    5.140900] text`.
 fn kernel_line(record: &str) -> String {
     let (head, text) = record.split_once(';').unwrap_or(("", record));
@@ -268,7 +271,8 @@ mod tests {
         }
         for (tail_lines, expected) in [(0, "234"), (1, "4")] {
             let (sender, mut receiver) = tokio::sync::mpsc::channel(4);
-            send_file(dir.path().join("audit.log"), tail_lines, false, sender).await;
+            let follow = false;
+            send_file(dir.path().join("audit.log"), tail_lines, follow, sender).await;
             let mut text = Vec::new();
             while let Some(chunk) = receiver.recv().await {
                 text.extend(chunk.unwrap());
@@ -283,7 +287,8 @@ mod tests {
         let path = dir.path().join("x.log");
         std::fs::write(&path, "one\n").unwrap();
         let (sender, mut receiver) = tokio::sync::mpsc::channel(4);
-        tokio::spawn(send_file(path.clone(), 0, true, sender));
+        let (tail_lines, follow) = (0, true);
+        tokio::spawn(send_file(path.clone(), tail_lines, follow, sender));
         let mut next = async || String::from_utf8(receiver.recv().await.unwrap().unwrap()).unwrap();
         assert_eq!(next().await, "one\n");
         File::options().append(true).open(&path).unwrap().write_all(b"two\n").unwrap();

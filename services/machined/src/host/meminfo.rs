@@ -37,8 +37,16 @@ mod tests {
 
     #[test]
     fn fields_are_found_by_their_whole_names() {
-        let m = parse(TEXT).unwrap();
-        let found = [m.total_bytes, m.free_bytes, m.available_bytes, m.cache_bytes, m.shared_bytes, m.swap_free_bytes];
+        let memory = parse(TEXT).unwrap();
+        // The cache is the sum of Buffers, Cached and SReclaimable.
+        let found = [
+            memory.total_bytes,
+            memory.free_bytes,
+            memory.available_bytes,
+            memory.cache_bytes,
+            memory.shared_bytes,
+            memory.swap_free_bytes,
+        ];
         assert_eq!(found, [1000, 200, 600, 330, 5, 40].map(|kibibytes| kibibytes * 1024));
         for field in ["MemAvailable", "SReclaimable"] {
             assert_eq!(

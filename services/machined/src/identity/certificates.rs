@@ -22,7 +22,7 @@ pub(crate) struct Certificate {
     /// The path of its file or, for a CA, its field in the configuration.
     name: String,
     info: CertInfo,
-    /// False if its CA is merely accepted.
+    /// False if it was issued by a CA that is still trusted but no longer signs, as during a rotation.
     is_of_current_ca: bool,
 }
 
@@ -36,6 +36,7 @@ impl Certificate {
         (&self.name, self.info.not_after)
     }
 
+    /// Returns true if the certificate should be reissued now.
     pub(crate) fn is_due(&self, now: i64) -> bool {
         self.info.needs_renewal(now) || !self.is_of_current_ca
     }
@@ -50,7 +51,8 @@ pub(crate) fn issuers(config: &Config) -> Vec<(&'static str, &str)> {
     all
 }
 
-/// Lists the fields of the CAs that have a renewed certificate in `new`. That is no rotation, as the keys stay.
+/// Lists the fields of the CAs that have a renewed certificate in `new`. A renewal is not a rotation, because the key
+/// stays the same.
 pub(crate) fn renewed(old: &Config, new: &Config) -> Vec<String> {
     let pairs = issuers(old).into_iter().zip(issuers(new));
     pairs.filter(|(old, new)| pki::is_renewal(old.1, new.1)).map(|((field, _), _)| format!("{field}.crt")).collect()
@@ -132,6 +134,8 @@ mod tests {
         let own = leaves(&config, &files);
         let authorities = authorities(&config);
         assert!(own.iter().any(|certificate| certificate.name.ends_with("kubelet.conf")) && authorities.len() == 3);
+        // Days count from the time of issue. Leaf certificates last 365 days and are due after two thirds of that. CAs
+        // last 3650 days.
         for (day, is_due, of_leaves, of_authorities) in [
             (-2, true, Status::Failed, Status::Failed),
             (240, false, Status::Ok, Status::Ok),
@@ -146,6 +150,7 @@ mod tests {
             let found = (evaluate_leaves(&own, now).0, evaluate_authorities(&authorities, now).0);
             assert_eq!(found, (of_leaves, of_authorities), "day {day}");
         }
+        // Each call of `configuration` makes new CAs, so these certificates are from other CAs.
         let inherited = leaves(&configuration(), &files);
         assert!(inherited.iter().all(|certificate| certificate.is_due(pki::now())));
         assert!(evaluate_leaves(&inherited, pki::now()).1.contains("is not from the current CA"));

@@ -17,7 +17,7 @@ use rustls::server::danger::ClientCertVerifier;
 use crate::host::files::Entry;
 use crate::identity::kubeconfig;
 
-const DAYS: u32 = 365;
+const VALIDITY_DAYS: u32 = 365;
 const PKI: &str = "/etc/kubernetes/pki";
 
 /// TLS files of the machine API.
@@ -105,7 +105,7 @@ impl Identity {
         matches!(self.name, "gateway-proxy" | "watch-proxy")
     }
 
-    /// Returns the CA that should sign this identity's certificate, and the bundle of all that may.
+    /// Returns the CA that should sign this identity's certificate, and the bundle of all CAs that are trusted for it.
     pub(crate) fn authorities(self, config: &Config) -> (&str, String) {
         match self.kind {
             Kind::Machine => (&config.machine.ca_cert, config.machine.trusted_cas()),
@@ -117,7 +117,7 @@ impl Identity {
         let client = |name: String, group: &str| IssueRequest {
             common_name: name,
             organizations: vec![group.to_owned()],
-            valid_for_days: DAYS,
+            valid_for_days: VALIDITY_DAYS,
             ..IssueRequest::default()
         };
         let node_name = format!("system:node:{hostname}");
@@ -218,14 +218,17 @@ fn control_plane_files(config: &Config, keys: &ControlPlane, node: &Node) -> Res
     let cluster = &config.cluster;
     let ca = Ca::from_pem(&cluster.ca_cert, &keys.cluster_ca_key)?;
     let etcd = Ca::from_pem(&keys.etcd_ca.cert, &keys.etcd_ca.key)?;
-    let client =
-        |name: &str| IssueRequest { common_name: name.to_owned(), valid_for_days: DAYS, ..IssueRequest::default() };
+    let client = |name: &str| IssueRequest {
+        common_name: name.to_owned(),
+        valid_for_days: VALIDITY_DAYS,
+        ..IssueRequest::default()
+    };
     let account = pki::KeyPair::from_pem(&keys.service_account_key)?;
     let accepted = keys.accepted_service_account_keys.iter();
     let accepted = accepted.map(|key| Ok(pki::KeyPair::from_pem(key)?.public_pem().to_owned()));
     let accepted = accepted.collect::<Result<Vec<_>, Error>>()?;
     let mut files = vec![
-        // The certificate of ca.key alone, whereas ca.crt has all that are trusted.
+        // This file has only the certificate that belongs to ca.key, whereas ca.crt has all trusted CAs.
         Entry::public(format!("{PKI}/signing-ca.crt"), &cluster.ca_cert),
         Entry::secret(format!("{PKI}/ca.key"), &keys.cluster_ca_key),
         Entry::secret(format!("{PKI}/sa.key"), account.private_pem()),
@@ -236,7 +239,7 @@ fn control_plane_files(config: &Config, keys: &ControlPlane, node: &Node) -> Res
     files.extend(spiffe_files(keys)?);
     files.extend(pair("apiserver", &ca.issue(api_server(config, node))?));
     if let Some(dashboard) = cluster.dashboard.as_ref().filter(|dashboard| dashboard.certificate.is_none()) {
-        // The names by which people reach the API server, without those by which pods do.
+        // The dashboard gets the API server's names and addresses, except those that only work inside the cluster.
         let IssueRequest { mut dns_names, mut ips, .. } = api_server(config, node);
         dns_names.retain(|name| name != "kubernetes" && !name.starts_with("kubernetes.default"));
         dns_names.extend(dashboard.name.clone());
@@ -261,9 +264,11 @@ fn control_plane_files(config: &Config, keys: &ControlPlane, node: &Node) -> Res
     Ok(files)
 }
 
-/// Derives the CA by which aggregated API servers know the API server. It must not be the cluster CA, which signs
-/// certificates on request. It comes from a key that signs tokens, because machines hold the private keys of the
-/// accepted ones too: so it needs no secret of its own, and is rotated with that key.
+/// Derives the CA with which aggregated API servers authenticate the API server. It must not be the cluster CA, which
+/// signs certificates on request.
+///
+/// The CA is derived from the service account key, so it needs no secret of its own and is rotated with that key. This
+/// works during a rotation too, because machines also hold the private keys of the other accepted service account keys.
 pub(crate) fn front_proxy_ca(service_account_key: &str) -> Result<Ca, Error> {
     Ca::derive("front-proxy-ca", service_account_key)
 }
@@ -275,11 +280,11 @@ fn front_proxy_files(keys: &ControlPlane, client: IssueRequest) -> Result<Vec<En
     Ok(files)
 }
 
-/// The CA of pod certificates, which nothing but pods must trust. Whoever has the key that it is derived from can
-/// already act as any service account.
+/// Renders the CA for pod certificates, which only pods may trust. Deriving it from the service account key is safe,
+/// because whoever has that key can already act as any service account.
 fn spiffe_files(keys: &ControlPlane) -> Result<[Entry; 2], Error> {
     let (ca, bundle) = derived(keys, |key| Ca::derive("spiffe-ca", key))?;
-    // The signer takes the first certificate for its own.
+    // The current CA must come first, because the signer uses the first certificate of the bundle.
     let bundle = ca.cert_pem().to_owned() + &bundle.replace(ca.cert_pem(), "");
     Ok([
         Entry::public(format!("{PKI}/spiffe-ca.crt"), bundle),
@@ -287,7 +292,8 @@ fn spiffe_files(keys: &ControlPlane) -> Result<[Entry; 2], Error> {
     ])
 }
 
-/// Returns the CA for the key that signs tokens, and a bundle of it and those for the accepted keys.
+/// Derives a CA from the current service account key. Also returns a bundle with that CA and the CAs that are derived
+/// from the other accepted keys.
 fn derived(keys: &ControlPlane, derive: fn(&str) -> Result<Ca, Error>) -> Result<(Ca, String), Error> {
     let ca = derive(&keys.service_account_key)?;
     let accepted = keys.accepted_service_account_keys.iter().map(|key| Ok(derive(key)?.cert_pem().to_owned()));
@@ -328,7 +334,7 @@ fn server(common_name: &str, mut dns_names: Vec<String>, mut ips: Vec<IpAddr>) -
         dns_names,
         ips,
         usage: Usage::Server,
-        valid_for_days: DAYS,
+        valid_for_days: VALIDITY_DAYS,
     }
 }
 
@@ -337,6 +343,7 @@ fn with_loopback(mut ips: Vec<IpAddr>) -> Vec<IpAddr> {
     ips
 }
 
+/// Separates DNS names from IP addresses.
 fn split(names: &[String]) -> (Vec<String>, Vec<IpAddr>) {
     let ips = names.iter().filter_map(|n| n.parse().ok()).collect();
     (names.iter().filter(|n| n.parse::<IpAddr>().is_err()).cloned().collect(), ips)

@@ -1,7 +1,8 @@
-//! Finds the control-plane machines, even if the one that the cluster's endpoint names is dead or is this one.
+//! Finds the control-plane machines, even if the cluster's endpoint points to a machine that is down, or to this
+//! machine.
 //!
-//! There are three sources: the API servers that the machine has seen, those that the endpoint knows, and a broadcast
-//! on the segment. All give only hints: whoever uses an address verifies its certificate.
+//! There are three sources: the API servers that this machine has seen before, the API servers that the endpoint lists,
+//! and a broadcast on the local network segment. All give only hints: whoever uses an address verifies its certificate.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
 use std::time::Duration;
@@ -24,7 +25,7 @@ use crate::machine::{Machine, Paths};
 
 /// A name in the serving certificates of every control-plane machine, and of no worker.
 pub(crate) const CONTROL_PLANE_NAME: &str = "127.0.0.1";
-/// The identity for following Services that every node has.
+/// A kubeconfig that every node has, and that may read EndpointSlices.
 pub(crate) const KUBECONFIG: &str = "/etc/kubernetes/kube-proxy.conf";
 /// Time to collect the answers to a broadcast.
 pub(crate) const BROADCAST_WINDOW: Duration = Duration::from_millis(300);
@@ -34,17 +35,17 @@ const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 pub(crate) const REMEMBERED: &str = "/var/lib/corten/control-planes";
 /// The limit on the length of every list of control-plane machines. No cluster has more.
 const MAX: usize = 9;
-/// Limits the senders of broadcasts that a machine keeps. Workers that wait to join are among them.
+/// The number of senders of broadcasts that a machine remembers, such as workers that wait to join.
 const MAX_CLIENTS: usize = 64;
 const SLICE: &str = "metadata.name=kubernetes";
 
-/// Lists the API servers that the machine has seen. Those that are gone stay, because the last ones to run before an
-/// outage need not be the first to return.
+/// Lists the API servers that the machine has seen. Servers that have disappeared stay in the list, because the last
+/// ones to run before an outage need not be the first to return.
 pub(crate) fn remembered(machine: &Machine) -> Vec<IpAddr> {
     machine.membership.known_api_servers.borrow().clone()
 }
 
-/// Loads the list of [`remembered`] during the boot. Blocks.
+/// Loads the list of [`remembered`] during the boot. This does blocking I/O.
 pub(crate) fn load(machine: &Machine) {
     machine.membership.known_api_servers.send_replace(read_stored(&machine.paths));
 }
@@ -78,14 +79,15 @@ fn store(paths: &Paths, all: &[IpAddr]) {
     }
 }
 
-/// Returns the new list, if `current` has anything to add.
+/// Returns `current` followed by the remaining old addresses, cut to `limit`. Returns `None` if `current` has no new
+/// address.
 fn merged(old: &[IpAddr], current: &[IpAddr], limit: usize) -> Option<Vec<IpAddr>> {
     let gone = old.iter().filter(|ip| !current.contains(ip));
     current.iter().any(|ip| !old.contains(ip)).then(|| current.iter().chain(gone).copied().take(limit).collect())
 }
 
-/// Remembers the endpoints of the Service `kubernetes` as they change. An informer would fill the console with warnings
-/// while the API server starts.
+/// Remembers the endpoints of the Service `kubernetes` as they change. This uses a plain watch, because an informer
+/// would fill the console with warnings while the API server starts.
 pub(crate) async fn follow(machine: &Machine) -> std::convert::Infallible {
     let mut backoff = Backoff::default();
     loop {
@@ -121,6 +123,7 @@ pub(crate) async fn through_endpoint(paths: &Paths, config: &Config, limit: Dura
     };
     match timeout(limit, listed).await.ok()? {
         Ok(slices) => Some(slices.items.iter().flat_map(addresses).collect()),
+        // An error status still proves that an API server of this cluster has answered.
         Err(error) => error.status().map(|_| Vec::new()),
     }
 }
@@ -135,7 +138,8 @@ pub(crate) async fn connect(paths: &Paths, host: &str) -> Result<machine_client:
     Ok(machine_client::open_as(host, Some(CONTROL_PLANE_NAME), (*tls).clone()).await?)
 }
 
-/// Returns the datagram that asks for the members of a cluster. No answer is longer.
+/// Returns the datagram that asks for the members of a cluster. It is longer than any answer, so it cannot be used to
+/// amplify traffic.
 fn query(config: &Config) -> Vec<u8> {
     let cluster = format!("{} {}", config.cluster.name, config.cluster.endpoint);
     format!("corten {}", hex::encode(Sha256::digest(cluster))).into_bytes()
@@ -193,7 +197,9 @@ pub(crate) async fn answer<F: Future<Output = Option<IpAddr>>>(
         }
         let discovery_clients = &machine.membership.discovery_clients;
         discovery_clients.send_if_modified(|old| {
-            merged(old, &[peer.ip().to_canonical()], MAX_CLIENTS).map(|all| *old = all).is_some()
+            let Some(all) = merged(old, &[peer.ip().to_canonical()], MAX_CLIENTS) else { return false };
+            *old = all;
+            true
         });
         if let Some(address) = own().await {
             // A peer that gets no answer asks again.
@@ -211,6 +217,8 @@ mod tests {
         let ips = |last: &[u8]| last.iter().map(|n| IpAddr::from([10, 0, 0, *n])).collect::<Vec<_>>();
         let dir = tempfile::tempdir().unwrap();
         let machine = Machine::new(dir.path().to_owned());
+        // Each step has the current servers and the expected list, by their last octets. The list is limited to 9
+        // entries.
         let steps: [(&[u8], &[u8]); 4] = [
             (&[1, 2], &[1, 2]),
             (&[2], &[1, 2]),

@@ -3,8 +3,8 @@
 //! the worker.
 //!
 //! Certificates are stored in /var/lib/corten/pki, so a worker can reboot without the control plane while they are
-//! valid. The machine key is kept until a reset, because the control plane ties the node name to it: with another key
-//! it is another machine.
+//! valid. The machine key is kept until a reset, because the control plane ties the node name to that key. A worker
+//! with a new key counts as another machine.
 
 use std::collections::{HashMap, HashSet};
 use std::future::ready;
@@ -63,6 +63,7 @@ pub(crate) async fn certificates(machine: &Machine, config: &Config, node: &Node
             let (current, trusted) = identity.authorities(config);
             current == trusted || pki::is_issued_by(&issued_pair.cert_pem, current)
         };
+        // A worker that joined with an older version may lack the certificates of these newer services.
         let has = |name: &str| all.iter().any(|(identity, _)| identity.name == name);
         let is_enough = has("watch-proxy") && (has("gateway-proxy") || !config.cluster.gateway_enabled);
         if is_enough && every(&all, |info| !info.needs_renewal(now)) && all.iter().all(is_of_current_ca) {
@@ -162,7 +163,7 @@ pub(crate) fn lease_name(machine: &str) -> String {
     format!("machine-{machine}")
 }
 
-/// Returns true if a cluster has ever issued certificates to this machine, even if they are of no use now.
+/// Returns true if a cluster has ever issued certificates to this machine, even if they have expired since.
 pub(crate) fn has_joined(paths: &Paths) -> bool {
     file(paths, "ca", "crt").try_exists().unwrap_or(true)
 }
@@ -172,8 +173,8 @@ pub(crate) fn leave_request(paths: &Paths, hostname: &str) -> Result<LeaveReques
     Ok(LeaveRequest { machine_csr: pki::csr(&machine_key(paths)?, "")?, hostname: hostname.to_owned() })
 }
 
-/// Sends the request to the control-plane machines in the order in which they accept a connection, until one decides.
-/// If none does, the error is the endpoint's.
+/// Sends the request to the control-plane machines in the order in which they accept a connection, until one grants or
+/// definitely rejects it. If none does, the error from the cluster's endpoint is returned.
 async fn ask(machine: &Machine, config: &Config, node: &Node, request: JoinRequest) -> Result<JoinResponse, JoinError> {
     let paths = &machine.paths;
     files::write_all(paths, &[Entry::public(MACHINE_CA, config.machine.trusted_cas())])?;
@@ -185,6 +186,7 @@ async fn ask(machine: &Machine, config: &Config, node: &Node, request: JoinReque
     let others = stream::iter(discovery::remembered(machine)).chain(nearby).map(|ip: IpAddr| ip.to_string());
     let hosts = stream::iter([endpoint.clone()]).chain(others.filter(move |host| ready(seen.insert(host.clone()))));
     let connecting = hosts.map(|host: String| async move { (connect(paths, authenticated, node, &host).await, host) });
+    // The limit exceeds the number of hosts, so all connections are attempted at once.
     let mut connections = connecting.buffer_unordered(usize::from(u8::MAX)).boxed();
     let mut failure = JoinError::Rejected("no machine answers".to_owned());
     while let Some((connected, host)) = connections.next().await {
@@ -215,7 +217,7 @@ async fn ask(machine: &Machine, config: &Config, node: &Node, request: JoinReque
     Err(failure)
 }
 
-/// Builds the TLS settings that present the stored machine certificate, if there is one. Blocks.
+/// Builds the TLS settings that present the stored machine certificate, if there is one. This does blocking I/O.
 fn authenticated_tls(paths: &Paths) -> Option<rustls::ClientConfig> {
     let cert = file(paths, MACHINE, "crt");
     let key = file(paths, MACHINE, "key");
@@ -229,7 +231,8 @@ async fn connect(
     node: &Node,
     host: &str,
 ) -> Result<machine_client::Client, JoinError> {
-    // A worker has a certificate for its own address too, and must not be given the token.
+    // The server must have a name that only control-plane machines get. Checking its address would also accept a
+    // worker, which must not see the token.
     let name = Some(discovery::CONTROL_PLANE_NAME);
     // The request must come from one of the Node's addresses, and the kernel may prefer another one from SLAAC.
     let source = node.ips().find(IpAddr::is_ipv6);
@@ -299,7 +302,8 @@ fn load(paths: &Paths, config: &Config, node: &Node) -> Option<PerIdentity<Issue
     found.map(|(identity, issued_pair)| Some((identity, issued_pair?))).collect()
 }
 
-/// Returns true if a certificate still holds. An optional one that renewals have left out must not spoil the others.
+/// Returns true if a certificate has not expired. Expired optional certificates are skipped when loading, so that they
+/// do not make the whole set count as expired.
 fn is_unexpired(issued_pair: &Issued) -> bool {
     CertInfo::from_pem(&issued_pair.cert_pem).is_ok_and(|info| info.not_after > pki::now())
 }

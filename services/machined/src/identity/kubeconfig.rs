@@ -6,12 +6,13 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use pki::Issued;
 
-/// One of the kubeconfigs that name the machine's own API server instead of the balancer.
+/// The path of a kubeconfig that points to this machine's own API server instead of the load-balancing proxy.
 pub(crate) const OWN_SERVER: &str = "/etc/kubernetes/kube-scheduler.conf";
 
 /// Renders a kubeconfig with one context and embedded credentials.
 pub(crate) fn render(cluster: &str, user: &str, server: &str, ca_pem: &str, identity: &Issued) -> String {
-    // The credentials get this name too: of several merged files, kubectl keeps only the first entry of a name.
+    // The user entry gets this name too, so that it is unique across clusters. When kubectl merges several files, it
+    // keeps only the first entry of each name.
     let context = format!("{user}@{cluster}");
     format!(
         "apiVersion: v1\nkind: Config\ncurrent-context: {context:?}\ncontexts:\n- name: {context:?}\n  context:\n    cluster: {cluster:?}\n    user: {context:?}\n\

@@ -34,8 +34,8 @@ impl Lifecycle {
         if text(&["provisioning", "step"]) == "Joining" {
             return text(&["provisioning", "since"]).parse().map_or(Self::Ordinary, Self::Installed);
         }
-        // After the autoscaler has asked the worker to wake, two fields show that it is still awaited. Either may be
-        // cleared first: setting `spec.power` replaces the operation, and a Machine can leave its pool.
+        // Two fields show that a waking worker is still expected back, and both are checked because either can be lost.
+        // Setting `spec.power` replaces `lastOperation`, and leaving the pool clears `autoscaler`.
         let is_awaited = matches!(text(&["autoscaler", "reason"]), "Waking" | "WakeTimedOut")
             || (text(&["lastOperation", "cause"]) == "Sleep"
                 && !matches!(text(&["lastOperation", "step"]), "Succeeded" | "Cancelled"));
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_autoscaler_makes_a_sleeper() {
+    fn only_a_worker_that_the_autoscaler_powered_off_is_sleeping() {
         let operation = |cause: &str, step: &str| json!({"lastOperation": {"cause": cause, "step": step}});
         let joining = json!({"step": "Joining", "since": "1970-01-01T00:00:00Z"});
         for (status, expected) in [

@@ -1,9 +1,9 @@
-//! Signs and verifies a request to join with the machine key. This lets a worker whose certificates expired while it
-//! was powered off prove that it is the same machine.
+//! Signs a Join request with the machine key, and verifies that signature. This lets a worker whose certificates
+//! expired while it was powered off prove that it is the same machine.
 //!
-//! A bare CSR would prove nothing: whoever has seen one could send it along with their own keys for the other
-//! identities. The machine's CSR therefore has a digest of the rest of the request as its subject. Replaying a request
-//! then yields certificates only for the same keys.
+//! A bare CSR would prove nothing: whoever has seen one could send it along with their own keys for the machine's other
+//! certificates, such as the kubelet's. The machine's CSR therefore has a digest of the rest of the request as its
+//! subject. Replaying a request then yields certificates only for the same keys.
 
 use std::collections::BTreeMap;
 
@@ -20,14 +20,14 @@ pub(crate) fn sign(request: &mut JoinRequest, machine_key: &KeyPair) -> Result<(
     Ok(())
 }
 
-/// Returns the fingerprint of the machine key, provided that this key has signed this very request.
+/// Returns the fingerprint of the machine key, provided that this key has signed exactly this request.
 pub(crate) fn signer(request: &JoinRequest) -> Option<String> {
     let csr = Requested::from_pem(request.csrs.get(MACHINE)?).ok()?;
     (csr.common_name == digest(request)).then(|| pki::fingerprint(&csr.public_key_info))
 }
 
-/// Hashes all of a request but the machine's CSR and the token. This must never change, since a worker that was powered
-/// off may run any earlier version.
+/// Hashes a request, except for the machine's CSR and the token. This must never change, since a worker that was
+/// powered off may run any earlier version.
 fn digest(request: &JoinRequest) -> String {
     let others: BTreeMap<_, _> = request.csrs.iter().filter(|(name, _)| *name != MACHINE).collect();
     pki::fingerprint(json!([request.hostname, request.addresses, others]).to_string().as_bytes())

@@ -1,8 +1,9 @@
 //! The users whose credentials for the machine API are revoked.
 //!
-//! The set of names only grows, so copies merge without clocks or a quorum. Each machine keeps one on STATE and adds
-//! what the control-plane machines stream to it. It never listens to a worker, which could lock everyone out.
-//! After a start, it admits only administrators until it has caught up.
+//! The set of names only grows, so copies merge without clocks or a quorum. Each machine keeps a copy on its STATE
+//! partition, and adds the names that the control-plane machines stream to it. Names from workers are never accepted,
+//! because a worker could lock everyone out. After a start, a machine admits only administrators until it has caught
+//! up.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -23,12 +24,11 @@ use crate::host::files::{self, FileError};
 use crate::identity::discovery;
 use crate::machine::{Machine, MemberState, RevocationSync};
 
-/// One name per line.
+/// The file with the revoked names, one per line.
 pub(crate) const FILE: &str = "/var/lib/corten/revoked";
 /// The longest time for which users' calls wait at a start, while the machine asks what it has missed.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
-/// The hosts are compared this often, since the store's members change without an event here. Pings end the stream of
-/// a machine that has vanished.
+/// How often the list of control-plane machines is checked for changes, since not every change causes an event.
 const PEERS_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
 
@@ -54,7 +54,8 @@ pub(crate) async fn add(machine: &Machine, more: impl IntoIterator<Item = String
     uncancellable(STATE_WRITES.run(store)).await
 }
 
-/// Returns the task that follows the other control-plane machines. Calls wait for it from now on, even before it runs.
+/// Returns the task that follows the other control-plane machines. From now on, users' API calls wait for that task to
+/// catch up, even before it is spawned.
 pub(crate) fn follow(
     machine: Arc<Machine>,
     peers: impl Fn() -> BTreeSet<String>,
@@ -73,7 +74,8 @@ pub(crate) fn follow(
 async fn follow_all(machine: &Machine, peers: impl Fn() -> BTreeSet<String>) {
     let mut backoff = RETRY;
     while !catch_up(machine, &peers()).await {
-        if machine.revocation_sync.send_replace(RevocationSync::Stale) != RevocationSync::Stale {
+        let previous = machine.revocation_sync.send_replace(RevocationSync::Stale);
+        if previous != RevocationSync::Stale {
             tracing::info!("only administrators are admitted until the control plane has sent its revocations");
         }
         sleep(backoff.next_delay()).await;
@@ -90,6 +92,7 @@ async fn follow_all(machine: &Machine, peers: impl Fn() -> BTreeSet<String>) {
             }
         };
         tokio::select! {
+            // Without hosts, `streams` ends at once. `pending` keeps that from becoming a busy loop.
             _ = join(streams, std::future::pending::<()>()) => {}
             () = discovered => {}
         }
@@ -99,7 +102,7 @@ async fn follow_all(machine: &Machine, peers: impl Fn() -> BTreeSet<String>) {
 /// Asks all hosts for their revocations, and returns true if this machine cannot have missed any now.
 ///
 /// That needs an answer from one host that is up to date itself, or else from all hosts. Since some hosts may be gone
-/// for good, being part of a quorum of the store also suffices.
+/// for good, it also suffices that this machine is part of a quorum of the store (Corten's etcd).
 async fn catch_up(machine: &Machine, hosts: &BTreeSet<String>) -> bool {
     let has_quorum = *machine.membership.state.borrow() == MemberState::Member;
     let ask = |host| timeout(CATCH_UP_TIMEOUT, subscribe(machine, host));
@@ -150,7 +153,7 @@ async fn subscribe(machine: &Machine, host: &str) -> Result<Subscription, Failur
 async fn learn(machine: &Machine, update: RevocationsResponse) {
     let names = BTreeSet::from_iter(update.users);
     let new: Vec<String> = names.difference(&machine.revoked.borrow()).cloned().collect();
-    // Machines follow each other, so announcing a set that has not grown would never end.
+    // Machines follow each other, so announcing an unchanged set would cause an endless loop.
     if new.is_empty() {
         return;
     }

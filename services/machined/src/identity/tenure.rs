@@ -90,7 +90,8 @@ pub(crate) fn own_fingerprint(paths: &Paths) -> String {
     pki::fingerprint(&std::fs::read(paths.at("/run/machine-id")).unwrap_or_default())
 }
 
-/// Returns the Unix time at which this machine got its ID. Its kubelet may have requested certificates since.
+/// Returns the Unix time just before this machine got its ID. Certificates for its name that were issued later may be
+/// its own, and must not be revoked.
 fn machine_id_time(paths: &Paths) -> Option<i64> {
     let modified = |path| std::fs::metadata(paths.at(path)).ok()?.modified().ok();
     let time = modified("/var/lib/corten/machine-id").or_else(|| modified("/run/machine-id"))?;
@@ -118,7 +119,8 @@ pub(crate) async fn run(machine: Arc<Machine>, name: String) {
 /// Lists all tenures, claims this machine's name, and then watches. Returns when the watch ends or the machine loses
 /// its name.
 async fn follow(machine: &Machine, name: &str) -> Result<(), client::Error> {
-    // A removed member cannot write through its own API server, and so cannot take its name back.
+    // This uses the machine's own API server on purpose. A machine that was removed from the control plane cannot write
+    // through that server, and so cannot take its name back.
     let api = Client::for_server(&machine.paths.at("/etc/kubernetes/machined.conf"), OWN_API)?;
     let entry = |lease: &Value| Some((meta::name(lease).strip_prefix(PREFIX)?.to_owned(), read(lease)));
     let labelled = ListParams { label_selector: LABEL.to_owned(), ..ListParams::default() };
@@ -143,6 +145,7 @@ async fn follow(machine: &Machine, name: &str) -> Result<(), client::Error> {
     let mut events = api.watch(LEASES, Some(NAMESPACE), &params).await?;
     while let Some(event) = events.next().await.transpose()? {
         let Some((node, tenure)) = entry(&event.object) else { continue };
+        // Start over, which lists the tenures and claims the name again.
         if event.kind == WatchKind::Deleted || (node == name && !tenure.is_held_by(&own)) {
             break;
         }

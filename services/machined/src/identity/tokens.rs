@@ -31,7 +31,8 @@ const INITIAL_TOKEN_TTL: Duration = Duration::from_secs(24 * 3600);
 /// Creates the Secret for the configuration's token, once in the life of a cluster.
 pub(crate) async fn bootstrap(machine: Arc<Machine>, token: Option<String>) {
     let Some(token) = token else { return };
-    // A machine that joins a cluster, or restores one, gets the marker before this ends.
+    // Wait until this machine is an active member. If it has joined or restored an existing cluster, the marker exists
+    // by then, so no token is created.
     let _ =
         machine.membership.state.subscribe().wait_for(|member_state| member_state.inactive_reason().is_none()).await;
     let mut backoff = Backoff::default();

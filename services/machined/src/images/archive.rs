@@ -24,7 +24,7 @@ pub(super) struct Archive {
 #[derive(Debug)]
 pub(super) enum Entry {
     File(Section),
-    /// Another name for the entry at this path. `docker save` writes a repeated layer so.
+    /// Another name for the entry at this path. `docker save` uses links for repeated layers.
     Link(String),
     /// A manifest generated during the import.
     Made(Vec<u8>),
@@ -54,7 +54,7 @@ impl Archive {
         let length = file.metadata()?.len();
         let mut entries = HashMap::new();
         for entry in tar::Archive::new(&*file).entries_with_seek()? {
-            // The library's message would quote the file's bytes.
+            // The library's error is dropped, because its message would quote raw bytes of the file.
             let entry = entry.map_err(|_| ImportError::Format("it is no tar file, or a damaged one".to_owned()))?;
             let name = clean(&String::from_utf8_lossy(&entry.path_bytes()));
             let link = String::from_utf8_lossy(&entry.link_name_bytes().unwrap_or_default()).into_owned();
@@ -64,6 +64,7 @@ impl Archive {
                     return Err(ImportError::Format(format!("truncated in {name}")));
                 }
                 EntryType::Regular => Entry::File(section),
+                // The target of a symbolic link is relative to the link's directory.
                 EntryType::Symlink => Entry::Link(format!("{name}/../{link}")),
                 EntryType::Link => Entry::Link(link),
                 _ => continue,

@@ -21,7 +21,7 @@ use crate::machine::Machine;
 /// The file that holds the catalog, as an encoded [`ImageCatalogResponse`].
 const FILE: &str = "/var/lib/corten/images";
 
-/// Loads the stored catalog during the boot. Blocks.
+/// Loads the stored catalog during the boot. This does blocking I/O.
 pub(crate) fn load(machine: &Machine) {
     let read = std::fs::read(machine.paths.at(FILE)).and_then(|bytes| Ok(ImageCatalogResponse::decode(&*bytes)?));
     match read {
@@ -36,6 +36,7 @@ pub(super) fn get(machine: &Machine, name: &str) -> CatalogEntry {
     machine.images.catalog.borrow().images.get(name).cloned().unwrap_or_default()
 }
 
+/// Returns true if the catalog lists the name and the image has not been removed.
 pub(super) fn is_kept(machine: &Machine, name: &str) -> bool {
     !get(machine, name).digest.is_empty()
 }
@@ -81,6 +82,7 @@ pub(super) enum Step {
 }
 
 pub(super) fn step(own: &CatalogEntry, other: &CatalogEntry) -> Step {
+    // The digest breaks a tie between equal versions, so that all machines choose the same entry.
     if (other.version, &other.digest) <= (own.version, &own.digest) {
         Step::Ignore
     } else if other.digest == own.digest {

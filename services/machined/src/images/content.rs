@@ -30,7 +30,7 @@ pub(super) struct Descriptor {
     pub(super) platform: Option<Platform>,
 }
 
-/// An index or a manifest, with the fields of both. They are optional also because Go writes an empty list as `null`.
+/// An index or a manifest, with the fields of both. A field may be absent, or `null` as Go writes an empty list.
 #[derive(Debug, Deserialize)]
 pub(super) struct Document {
     pub(super) manifests: Option<Vec<Descriptor>>,
@@ -62,7 +62,7 @@ pub(super) struct Layer {
     pub(super) blob: Descriptor,
     /// The digest after decompression.
     pub(super) diff_id: String,
-    /// Names the layer together with all below it, as the OCI image specification defines.
+    /// Identifies the layer together with all layers below it, as the OCI image specification defines.
     pub(super) chain_id: String,
 }
 
@@ -72,7 +72,7 @@ pub(super) struct Layer {
 pub(super) struct Content {
     /// Each blob comes before the blobs that refer to it.
     pub(super) blobs: Vec<Blob>,
-    /// The platforms of which no blob is missing.
+    /// The platforms for which the archive has all blobs.
     pub(super) platforms: BTreeSet<String>,
 }
 
@@ -89,6 +89,7 @@ impl Content {
             return Err(ImportError::Format(format!("{} is nested too deeply", target.digest)));
         }
         let document: Document = archive.json(&blob_path(&target.digest))?;
+        // As in containerd, the labels end with `m.N` for a manifest, `l.N` for a layer, or `config`.
         let mut labels = BTreeMap::new();
         let mut root = None;
         let children = document.manifests.unwrap_or_default();
@@ -147,6 +148,7 @@ fn read_config(archive: &Archive, config: &Descriptor, blobs: Vec<Descriptor>) -
     let diff_ids = config["rootfs"]["diff_ids"].as_array().filter(|ids| ids.len() == blobs.len())?;
     let mut layers: Vec<Layer> = Vec::new();
     for (blob, diff_id) in blobs.into_iter().zip(diff_ids) {
+        // A layer of JSON marks an artifact, such as an attestation.
         if blob.media_type.ends_with("json") {
             return None;
         }

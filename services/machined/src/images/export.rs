@@ -33,7 +33,7 @@ pub(crate) fn export(machine: &Machine, digest: &str) -> Result<ReceiverStream<R
     tokio::spawn(task::isolated(async move {
         let tar = Tar(sender);
         if let Err(status) = write(content, entry, &tar).await {
-            // Fails only if the caller has left.
+            // Sending fails only if the client has disconnected.
             let _ = tar.0.send(Err(status)).await;
         }
     }));
@@ -71,6 +71,7 @@ async fn write(mut content: ContentClient<Channel>, image: CatalogEntry, tar: &T
         tar.send(text.into()).await?;
         tar.pad(text.len() as u64).await?;
     }
+    // A tar file ends with two blocks of zeros.
     tar.send(vec![0; 2 * BLOCK as usize]).await
 }
 

@@ -1,10 +1,10 @@
-//! Container images without a registry. This module imports archives into containerd, and keeps the imported images on
-//! all machines.
+//! Provides container images without a registry. This module imports archives into containerd, and keeps the imported
+//! images on all machines.
 //!
 //! For an import, `archive.rs` indexes the tar file, `plan.rs` decides what to store, `store.rs` stores it, and
-//! `unpack.rs` makes its snapshots, which containerd's own import would not sync to the disk. `catalog.rs` records the
-//! result. In `replication.rs` each machine follows the catalogs of the control-plane machines, and fetches what it
-//! lacks from their `export.rs`.
+//! `unpack.rs` unpacks the layers into snapshots. containerd's own import is not used, because it would not sync the
+//! snapshots to the disk. `catalog.rs` records the result. In `replication.rs` each machine follows the catalogs of the
+//! control-plane machines, and fetches what it lacks from their `export.rs`.
 
 mod archive;
 mod catalog;
@@ -108,7 +108,7 @@ pub(crate) async fn run(machine: Arc<Machine>, peers: impl Fn() -> BTreeSet<Stri
     replication::follow(&machine, peers).await;
 }
 
-/// Writes an incoming archive to an unnamed temporary file, which not even a power cut leaves behind.
+/// Writes an incoming archive to an unnamed temporary file, so that nothing is left behind even after a power cut.
 ///
 /// # Errors
 /// The stream fails, or the disk cannot be written.
@@ -154,9 +154,10 @@ async fn keep(machine: Arc<Machine>, archive: Archive, images: Vec<Image>, origi
         if kept.iter().any(|name| version(name) < catalog::get(&machine, name).version) {
             continue;
         }
+        // With `no_keep`, only the names that are in the catalog already are updated there.
         kept.retain(|name| origin != Origin::Administrator { no_keep: true } || catalog::is_kept(&machine, name));
-        // The names by digest that the import adds are not pinned, so that an image can be collected once its tag
-        // points to another.
+        // The import also adds names of the form `NAME@DIGEST`. These are not pinned, so that an image can be
+        // garbage-collected once its tag points to another image.
         let mut pinned: BTreeSet<String> = image.records().into_keys().collect();
         pinned.retain(|name| kept.contains(name) || catalog::is_kept(&machine, name));
         store.import(&archive, &image, &pinned).await?;

@@ -1,7 +1,7 @@
 //! An HTTP client for a Tang key server, which helps to recover a disk's key but never learns it.
 //!
-//! The crate `disk-keys` has the cryptography, which needs no verified TLS. The functions here block, like all work on
-//! disks.
+//! The crate `disk-keys` has the cryptography, which is secure even though the server's TLS certificate is not
+//! verified. The functions here do blocking I/O, like all work on disks.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ pub(crate) enum Error {
     Offline,
 }
 
-/// Makes a new secret. Returns it with the LUKS token from which [`recover`] gets it back.
+/// Makes a new secret. Returns it with the LUKS token from which [`recover`] can get the secret back.
 pub(super) fn bind(server: &KeyServer) -> Result<(Secret, Value), Error> {
     let advertisement = Handle::current().block_on(ask(Method::GET, format!("{}/adv", server.url), String::new()))?;
     Ok(tang::bind(&advertisement, &server.url, &server.thumbprint)?)

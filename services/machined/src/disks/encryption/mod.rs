@@ -1,8 +1,10 @@
-//! Encrypts STATE and DATA when they are formatted, and unlocks them for PID 1 to mount.
+//! Encrypts the partitions STATE (the configuration) and DATA when they are formatted, and unlocks them for PID 1 to
+//! mount.
 //!
-//! Each partition is a LUKS2 volume with a key of its own, and both have the same slots: for the TPM, for a key server
-//! and for a passphrase. One secret must open both, so that nobody can pair the owner's DATA with a STATE of his own.
-//! Crate `disk-keys` has the cryptography.
+//! Each partition is a LUKS2 volume with a key of its own, and both have the same key slots: for the TPM, for a key
+//! server and for a passphrase. One secret must open both, so that an attacker cannot combine the owner's DATA with a
+//! forged STATE. A LUKS token in the header says how to get a slot's secret from the TPM or the key server. The crate
+//! `disk-keys` has the cryptography.
 
 mod key_server;
 
@@ -28,14 +30,15 @@ use crate::host::files;
 use crate::machine::{Machine, Paths};
 
 const TPM_DEVICE: &str = "/dev/tpmrm0";
-/// The reason why the TPM did not give its key at this boot.
+/// A file with the reason why the TPM did not release its key at this boot.
 const TPM_ERROR_FILE: &str = "/run/corten/tpm-fault";
-/// The identities of the first volumes that this boot has seen.
+/// A file that identifies the first encrypted disk that this boot has seen.
 const FIRST_SEEN: &str = "/run/corten/encrypted-volumes";
-/// The first contents of STATE, while it is being formatted.
+/// A temporary directory with the files that a new STATE starts with.
 const SEED: &str = "/run/corten/new-state";
 
-/// Partition type, label and mapping of each volume.
+/// The partition type, label and device-mapper name of each volume. All pairs in this module have the same order: STATE
+/// is at index 0, and DATA at index 1.
 const VOLUMES: [(Guid, &str, &str); 2] = [(STATE, "STATE", STATE_MAPPING), (DATA, "DATA", DATA_MAPPING)];
 
 #[derive(Debug, thiserror::Error)]
@@ -137,18 +140,19 @@ pub(crate) async fn unlock(machine: &Arc<Machine>, key_source: KeySource) -> Res
             return mount(paths);
         }
         let volumes = Volumes::find(machine)?;
-        let (keys, opener) = match key_source {
+        let (keys, secret_name) = match key_source {
             KeySource::Tokens { is_online } => volumes.open_with_tokens(paths, is_online)?,
             KeySource::Passphrase { passphrase, reseal } => {
-                let keys = volumes.open(None, &passphrase, "the passphrase")?;
+                let opened = volumes.open(None, &passphrase, "the passphrase")?;
                 if reseal {
-                    volumes.reseal(paths, &keys.0[0])?;
+                    let state_key = &opened.0[0];
+                    volumes.reseal(paths, state_key)?;
                 }
-                keys
+                opened
             }
         };
         map_both(paths, &volumes.partitions, &keys)?;
-        machine.stages.done("unlock", format!("with {opener}"));
+        machine.stages.done("unlock", format!("with {secret_name}"));
         mount(paths)
     })
     .await
@@ -167,9 +171,12 @@ impl Volumes {
     fn find(machine: &Machine) -> Result<Volumes, Error> {
         let paths = &machine.paths;
         let (disk, mut table) = encrypted_disk(paths).ok_or(EncryptionError::NoDisk)?;
-        // The kernel does not fall back to the backup table, so a torn primary one has to be rewritten.
+        // The kernel does not fall back to the backup table, so a disk without partitions has a damaged primary table,
+        // which must be rewritten.
         if disk.partitions.is_empty() {
-            Writer { paths, disk: &disk, report: &|step| machine.console_info(step) }.adopt(&mut table, false)?;
+            let is_boot_medium = false;
+            Writer { paths, disk: &disk, report: &|step| machine.console_info(step) }
+                .adopt(&mut table, is_boot_medium)?;
         }
         let partitions = partitions(&disk, &table)?;
         let headers = [read_header(paths, &partitions[0])?, read_header(paths, &partitions[1])?];
@@ -177,15 +184,16 @@ impl Volumes {
         Ok(Volumes { partitions, headers })
     }
 
-    fn open(&self, kind: Option<&str>, secret: &Secret, opener: &'static str) -> Result<Opened, EncryptionError> {
+    fn open(&self, kind: Option<&str>, secret: &Secret, secret_name: &'static str) -> Result<Opened, EncryptionError> {
         let both = || Some([self.headers[0].open(kind, secret)?, self.headers[1].open(kind, secret)?]);
-        Ok((both().ok_or(EncryptionError::WrongKey(opener))?, opener))
+        Ok((both().ok_or(EncryptionError::WrongKey(secret_name))?, secret_name))
     }
 
     fn open_with_tokens(&self, paths: &Paths, is_online: bool) -> Result<Opened, Error> {
         let mut errors = Vec::new();
         if let Some(token) = self.headers[0].token(tpm::TOKEN) {
             let wrong = EncryptionError::WrongKey("the TPM's key");
+            // A key that did not fit is not unsealed again, or the restart below would repeat forever.
             let is_known_wrong = tpm_error(paths) == Some(wrong.to_string());
             let secret = if is_known_wrong { Err(wrong) } else { unseal(paths, token) };
             let is_unsealed = secret.is_ok();
@@ -195,7 +203,8 @@ impl Volumes {
             }
             files::replace(&paths.at(TPM_ERROR_FILE), errors.concat().as_bytes(), WriteOptions::PUBLIC)?;
             if is_unsealed {
-                // A thief may have copied the token to his own disk, so that his pods find the secret in this process.
+                // The TPM released a secret that does not open this disk. A thief may have copied the token to another
+                // disk in order to read the secret from this process later, so a restart clears the memory.
                 super::restart(paths)?;
                 return Err(EncryptionError::NoKey(errors).into());
             }
@@ -231,7 +240,8 @@ impl Volumes {
     }
 }
 
-/// Refuses a second disk within a boot, since its passphrase would give access to what the first one's key has opened.
+/// Fails if this boot has already seen another encrypted disk. Otherwise, an attacker could swap disks and use their
+/// own passphrase to get access to the volumes that the first disk's key has opened.
 fn require_same(paths: &Paths, identity: &str) -> Result<(), Error> {
     match fs::read_to_string(paths.at(FIRST_SEEN)) {
         Ok(first) if first == identity => Ok(()),
@@ -258,7 +268,8 @@ pub(crate) async fn check_unchanged(machine: &Arc<Machine>, wanted: Option<Encry
     .await
 }
 
-/// Keeps whatever runs from now on from unsealing a disk's key, whether or not this machine's own disk has one.
+/// Makes the TPM refuse to unseal disk keys for the rest of this boot. This is done even if the machine's own disk is
+/// not encrypted, because another disk may be.
 ///
 /// # Errors
 /// The TPM does not extend its PCR. The boot must not go on.
@@ -291,7 +302,7 @@ fn is_mapped(paths: &Paths, name: &str) -> bool {
     !crate::machine::in_namespace() && dm::find(&paths.at("/sys/block"), name).is_some()
 }
 
-/// Removes the mappings of a format during which machined was killed.
+/// Removes the volumes' mappings, such as those left over if machined was killed while formatting.
 pub(super) fn close(paths: &Paths) -> Result<(), Error> {
     let mut mapped = VOLUMES.iter().filter(|(_, _, name)| is_mapped(paths, name));
     Ok(mapped.try_for_each(|(_, _, name)| dm::remove(name))?)
@@ -310,7 +321,7 @@ pub(crate) fn close_unless_mounted(paths: &Paths) -> Result<(), Error> {
     Ok(())
 }
 
-/// Finds the encrypted disk; of several, the one that the machine has booted from, as PID 1 does.
+/// Finds the encrypted disk. If there are several, it prefers the one that the machine has booted from, as PID 1 does.
 fn encrypted_disk(paths: &Paths) -> Option<(block::Disk, Table)> {
     let usable = inventory::devices(paths).into_iter().filter(|disk| !disk.read_only && !disk.is_optical());
     let encrypted = usable.filter_map(|disk| {
@@ -338,7 +349,7 @@ fn read_header(paths: &Paths, partition: &block::Partition) -> Result<Header, Er
 }
 
 fn map(name: &str, partition: &block::Partition, key: &VolumeKey) -> Result<PathBuf, Error> {
-    // Without udev, nothing can be asked of device-mapper before it is loaded.
+    // Without udev, nothing loads the kernel module on demand.
     run("/usr/sbin/modprobe", &[], Path::new("dm-crypt"))?;
     let (sectors, parameters) = luks::mapping(&partition.device, partition.size, key);
     Ok(dm::create(name, &dm::Table { sectors, target: "crypt", parameters: &parameters, read_only: false })?)
@@ -388,7 +399,8 @@ fn unseal(paths: &Paths, token: &Value) -> Result<Secret, EncryptionError> {
 fn bind(server: &KeyServer) -> Result<Slot, EncryptionError> {
     let bound = key_server::bind(server);
     let (secret, token) = bound.map_err(|error| EncryptionError::KeyServer(server.url.clone(), error))?;
-    if recover(&token, true)? != secret {
+    let is_online = true;
+    if recover(&token, is_online)? != secret {
         return Err(EncryptionError::WrongKey("the key server's key"));
     }
     Ok(Slot { secret, token: Some(token) })

@@ -20,7 +20,7 @@ const END_BYTES: u64 = 132 * 1024;
 /// `O_DIRECT` needs a buffer whose address is a multiple of this.
 const ALIGNMENT: usize = 4096;
 
-/// Examines a disk and its partitions. Blocks.
+/// Examines a disk and its partitions. This does blocking I/O.
 ///
 /// Partitions are read through the whole disk, because the kernel refuses to reread the table while a partition is
 /// open. The reads use `O_DIRECT`, because the disk's page cache does not see what was written through a partition.
@@ -79,6 +79,7 @@ fn gpt(table: &Table, number: Option<u32>, facts: &mut Facts) {
 
 /// Like [`gpt`], for an MBR.
 fn mbr(head: &[u8], number: Option<u32>, facts: &mut Facts) {
+    // An MBR ends with this signature, and has the disk's ID at byte 440.
     if head.get(510..512) != Some(b"\x55\xaa") {
         return;
     }
@@ -112,11 +113,13 @@ fn format(ends: &Ends) -> Facts {
         let bits = bytes(at..at + 16).try_into().map_or(0, u128::from_be_bytes);
         if bits == 0 { String::new() } else { Guid(bits).to_string() }
     };
+    // FAT has a 4-byte volume ID at `at`, which is shown as two halves, followed by an 11-byte label.
     let fat = |at: usize| {
         let id = [at + 2..at + 4, at..at + 2].map(|half| little_endian_hex(bytes(half))).join("-").to_uppercase();
         (id, Some(text(at + 4..at + 15)).filter(|label| label != "NO NAME").unwrap_or_default())
     };
     let none = || (String::new(), String::new());
+    // The numbers are the byte offsets of the UUID and the label in each format's superblock.
     let (kind, usage, (id, label)) = match name {
         "ext4" => (name, "filesystem", (uuid(1024 + 104), text(1024 + 120..1024 + 136))),
         "xfs" => (name, "filesystem", (uuid(32), text(108..120))),
@@ -124,7 +127,7 @@ fn format(ends: &Ends) -> Facts {
         "vfat" => (name, "filesystem", fat(if bytes(82..87) == b"FAT32" { 67 } else { 39 })),
         "iso9660" => (name, "filesystem", (String::new(), ends.iso_label().unwrap_or_default().to_owned())),
         "swap" => (name, "other", (uuid(1036), text(1052..1068))),
-        // Only LUKS2 has a label.
+        // Only LUKS2 has a label. Byte 7 holds the version.
         "LUKS" => ("crypto_LUKS", "crypto", (text(168..208), text(if bytes(7..8) == [2] { 24..72 } else { 0..0 }))),
         "LVM" => ("LVM2_member", "raid", none()),
         "Linux RAID" => ("linux_raid_member", "raid", none()),

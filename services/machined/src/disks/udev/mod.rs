@@ -1,5 +1,5 @@
-//! Stands in for udev, which Corten does not run, for block devices. It maintains the links in `/dev/disk` and the
-//! records in `/run/udev/data`, on which storage drivers such as Rook and Longhorn rely.
+//! Corten does not run udev, so this module does udev's work for block devices. It maintains the links in `/dev/disk`
+//! and the records in `/run/udev/data`, on which storage drivers such as Rook and Longhorn rely.
 //!
 //! [`sysfs`] describes a device from what the kernel knows, without opening it. [`contents`] reads the device, on a
 //! thread for each disk, since a disk on the network may never answer. [`record`] turns both into files.
@@ -39,7 +39,7 @@ const RETRY: Duration = Duration::from_secs(10);
 type Found = BTreeMap<String, Facts>;
 
 pub(crate) async fn run(machine: Arc<Machine>) {
-    // A node that shares its host's kernel sees the host's devices, which are not its business.
+    // A node that shares its host's kernel sees the host's devices, which it must not touch.
     if !machine.owns_kernel {
         return std::future::pending().await;
     }
@@ -113,12 +113,14 @@ impl State {
                 self.due.insert(name.clone());
             }
         }
+        // Forget the contents of a disk that has been replaced by another with the same name.
         let sequence = |disks: &BTreeMap<String, Disk>, name: &str| disks.get(name).map(|disk| disk.sequence.clone());
         self.found.retain(|name, _| sequence(&now, name) == sequence(&self.disks, name));
         self.disks = now;
     }
 
-    /// Returns the disks to read now. One that is still being read stays due.
+    /// Returns the disks to read now, and marks them as being read. A disk whose previous read has not finished stays
+    /// due.
     fn take_due(&mut self) -> Vec<Disk> {
         let mut taken = Vec::new();
         self.due.retain(|name| {
@@ -172,7 +174,7 @@ impl Writes {
                     Err(Errno::EAGAIN) => break,
                     events => events?,
                 };
-                // An event without a name is an overflow of the queue.
+                // An event without a name means that the queue has overflowed, so any disk may have been written.
                 let has_event =
                     |name: &str| events.iter().any(|event| event.name.as_ref().is_none_or(|node| node == name));
                 let hit = disks.values().filter(|disk| disk.devices().any(|device| has_event(&device.name)));
@@ -191,13 +193,14 @@ fn leftovers(paths: &Paths) -> BTreeMap<String, File> {
         entries.map(|entry| format!("{directory}/{}", entry.file_name().display())).collect::<Vec<_>>()
     };
     let links = names("/dev/disk").into_iter().flat_map(|directory| names(&directory));
+    // The records of block devices have names that start with `b`.
     let records =
         names(record::DIRECTORY).into_iter().filter(|path| path.starts_with(&format!("{}/b", record::DIRECTORY)));
     links.chain(records).map(|path| (path, File::Record(String::new()))).collect()
 }
 
-/// Brings the files in line with `wanted`, replacing each atomically. A failure concerns a single name, such as a label
-/// that is too long, so it is logged and not retried.
+/// Creates, updates and removes files until they match `wanted`, replacing each atomically. A failure concerns a single
+/// name, such as a label that is too long, so it is logged and not retried.
 fn publish(paths: &Paths, published: &mut BTreeMap<String, File>, wanted: BTreeMap<String, File>) {
     for path in published.keys().filter(|path| !wanted.contains_key(*path)) {
         if let Err(error) = daemon::fs::remove_if_exists(&paths.at(path)) {

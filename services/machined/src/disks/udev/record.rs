@@ -61,6 +61,7 @@ pub(super) fn files(disk: &Disk, found: Option<&Found>) -> Vec<(String, File)> {
 
 /// Renders a record. It is never empty and has no `=` in a value, because ceph-volume fails on either.
 fn text(facts: &Facts) -> String {
+    // In udev's database, a line with `S:` is a link and a line with `E:` is a property.
     let links = facts.links.iter().map(|link| format!("S:disk/{link}\n"));
     let clean = |value: &str| value.replace('=', "\\x3d").replace(char::is_control, "_");
     let properties = facts.properties.iter().map(|(key, value)| format!("E:{key}={}\n", clean(value)));

@@ -47,7 +47,7 @@ impl Disk {
     }
 }
 
-/// Lists all block devices by name. Blocks.
+/// Lists all block devices by name. This does blocking I/O.
 pub(super) fn disks(paths: &Paths) -> BTreeMap<String, Disk> {
     let entries = fs::read_dir(paths.at("/sys/block")).into_iter().flatten().flatten();
     let disks = entries.filter_map(|entry| disk(&entry.path().canonicalize().ok()?));
@@ -60,7 +60,7 @@ fn disk(directory: &Path) -> Option<Disk> {
     let whole = device(directory)?;
     let below = fs::read_dir(directory).ok()?.flatten().filter(|entry| entry.path().join("partition").exists());
     let mut partitions: Vec<Device> = below.filter_map(|entry| device(&entry.path())).collect();
-    partitions.sort_by(|character, other| character.name.cmp(&other.name));
+    partitions.sort_by(|left, right| left.name.cmp(&right.name));
     let mut facts = Facts::default();
     match whole.name.trim_end_matches(|character: char| character.is_ascii_digit()) {
         "dm-" => mapping(directory, &mut facts),
@@ -72,12 +72,12 @@ fn disk(directory: &Path) -> Option<Disk> {
     let path = path_id(directory).unwrap_or_default();
     facts.set("ID_PATH", &path);
     facts.link("by-path", &path);
-    // Without udev, the owners of these devices remove them without waiting for readers. That would fail while machined
-    // has one open.
+    // Without udev, programs remove their device-mapper and loop devices without waiting for readers. The removal would
+    // fail if machined had the device open.
     let is_removed_at_will =
         whole.name.starts_with("dm-") || text(directory, "loop/backing_file").contains("/local-storage/");
     Some(Disk {
-        // An empty CD drive reports a made-up size.
+        // CD drives (`sr`) are never read, because an empty one reports a made-up size.
         may_be_read: whole.bytes > 0 && !is_removed_at_will && !whole.name.starts_with("sr"),
         sector_size: text(directory, "queue/logical_block_size").parse().unwrap_or(UNIT),
         sequence: text(directory, "diskseq"),
@@ -91,7 +91,8 @@ fn device(directory: &Path) -> Option<Device> {
     let bytes = |file| Some(text(directory, file).parse::<u64>().ok()?.saturating_mul(UNIT));
     let partition = text(directory, "partition").parse().ok().zip(bytes("start"));
     Some(Device {
-        name: last(directory).replace('!', "/"),
+        // sysfs writes a slash in a device's name as `!`.
+        name: file_name(directory).replace('!', "/"),
         numbers: Some(text(directory, "dev")).filter(|numbers| !numbers.is_empty())?,
         bytes: bytes("size")?,
         partition: partition.map(|(number, start)| Partition { number, start }),
@@ -103,7 +104,7 @@ fn text(directory: &Path, file: &str) -> String {
     String::from_utf8_lossy(&fs::read(directory.join(file)).unwrap_or_default()).trim().to_owned()
 }
 
-fn last(path: &Path) -> &str {
+fn file_name(path: &Path) -> &str {
     path.file_name().and_then(|name| name.to_str()).unwrap_or_default()
 }
 
@@ -126,7 +127,7 @@ fn mapping(directory: &Path, facts: &mut Facts) {
         }
     }
     if uuid.starts_with("LVM-") {
-        // LVM joins the parts with a dash, and doubles those within them.
+        // LVM joins the names of the group, volume and layer with a dash, and doubles any dash within a name.
         let marked = name.replace("--", "\0");
         for (key, part) in ["DM_VG_NAME", "DM_LV_NAME", "DM_LV_LAYER"].into_iter().zip(marked.split('-')) {
             facts.set(key, &part.replace('\0', "-"));
@@ -145,6 +146,7 @@ fn nvme(directory: &Path, facts: &mut Facts) {
     identify(facts, "nvme", &sanitize(&wwid));
     if !model.is_empty() && !serial.is_empty() {
         let name = sanitize(&format!("{model} {serial}"));
+        // As in udev, the first namespace also gets a link without its number.
         if number == "1" {
             identify(facts, "nvme", &name);
         }
@@ -159,6 +161,7 @@ fn scsi(directory: &Path, facts: &mut Facts) {
     let name = |bytes: Option<&[u8]>| sanitize(&String::from_utf8_lossy(bytes.unwrap_or_default()));
     let vendor = sanitize(&text(directory, "device/vendor"));
     let model = sanitize(&text(directory, "device/model"));
+    // Page 0x80 has the serial number, 0x83 the designators and 0x89 the ATA identification. Each has a 4-byte header.
     let serial = name(page("80").get(4..));
     facts.set("ID_BUS", "scsi");
     facts.set("ID_VENDOR", &vendor);
@@ -170,7 +173,8 @@ fn scsi(directory: &Path, facts: &mut Facts) {
         facts.set("ID_WWN", &format!("0x{}", number.get(..16).unwrap_or(&number)));
         facts.link("by-id", &format!("wwn-0x{number}"));
     }
-    // ATA has the whole model in words 27 to 46 of its identification, with their bytes swapped.
+    // The ATA identification starts at byte 60 of its page. It has the full model name in its bytes 54 to 93, with each
+    // pair of bytes swapped.
     if vendor == "ATA"
         && let Some(words) = page("89").get(60 + 54..60 + 94)
     {
@@ -179,7 +183,7 @@ fn scsi(directory: &Path, facts: &mut Facts) {
         facts.set("ID_MODEL", &model);
         return identify(facts, "ata", &format!("{model}_{serial}"));
     }
-    // The first digit is the type of the designator.
+    // The ID starts with a digit for the type of the designator. Type 0 is vendor-specific, and is read from the page.
     let id = match (wwid.split_once('.'), page("83").get(4..)) {
         (Some(("naa", rest)), _) => format!("3{rest}"),
         (Some(("eui", rest)), _) => format!("2{rest}"),
@@ -192,21 +196,22 @@ fn scsi(directory: &Path, facts: &mut Facts) {
 
 /// Builds the disk's name in `by-path`. Returns `None` for unsupported transports, such as SAS, Fibre Channel and USB.
 fn path_id(directory: &Path) -> Option<String> {
-    let is_numbered = |path: &Path, prefix| last(path).strip_prefix(prefix).is_some_and(|n| n.parse::<u32>().is_ok());
+    let is_numbered =
+        |path: &Path, prefix| file_name(path).strip_prefix(prefix).is_some_and(|n| n.parse::<u32>().is_ok());
     let above = |prefix| directory.ancestors().find(|path| is_numbered(path, prefix));
     // HOST:CHANNEL:TARGET:LUN for SCSI.
-    let address: Vec<&str> = last(directory.parent()?.parent()?).split(':').collect();
+    let address: Vec<&str> = file_name(directory.parent()?.parent()?).split(':').collect();
     if let (Some(session), [.., lun]) = (above("session"), address.as_slice()) {
         return iscsi_path(session, lun.parse().ok()?);
     }
     let is_pci = |path: &&Path| fs::read_link(path.join("subsystem")).is_ok_and(|bus| bus.ends_with("pci"));
     let controller = directory.ancestors().find(is_pci)?;
-    let pci = format!("pci-{}", last(controller));
+    let pci = format!("pci-{}", file_name(controller));
     let between = directory.strip_prefix(controller).ok()?.to_string_lossy();
     match (above("ata"), address.as_slice()) {
         _ if ["usb", "end_device-", "rport-", "mmc"].iter().any(|mark| between.contains(mark)) => None,
         (Some(port), [_, _, target, _]) => {
-            Some(format!("{pci}-ata-{}.{target}", text(port, &format!("ata_port/{}/port_no", last(port)))))
+            Some(format!("{pci}-ata-{}.{target}", text(port, &format!("ata_port/{}/port_no", file_name(port)))))
         }
         // udev counts the SCSI hosts of each controller from 0, and few controllers have more than one.
         (None, [_, channel, target, lun]) => Some(format!("{pci}-scsi-0:{channel}:{target}:{lun}")),
@@ -216,11 +221,12 @@ fn path_id(directory: &Path) -> Option<String> {
 }
 
 fn iscsi_path(session: &Path, lun: u64) -> Option<String> {
-    let target = text(session, &format!("iscsi_session/{}/targetname", last(session)));
-    let connection = format!("connection{}:0", last(session).strip_prefix("session")?);
+    let target = text(session, &format!("iscsi_session/{}/targetname", file_name(session)));
+    let connection = format!("connection{}:0", file_name(session).strip_prefix("session")?);
     let attribute = |file: &str| text(session, &format!("{connection}/iscsi_connection/{connection}/{file}"));
     let address = attribute("persistent_address");
     let port = attribute("persistent_port");
+    // udev writes a LUN above 255 in the hexadecimal form of SCSI's 8-byte addressing.
     let lun =
         if lun < 256 { lun.to_string() } else { format!("0x{:04x}{:04x}00000000", lun & 0xffff, lun >> 16 & 0xffff) };
     (!target.is_empty() && !address.is_empty())

@@ -25,7 +25,8 @@ impl Root {
         Self { temporary: directory, paths }
     }
 
-    /// Adds a disk of 320 MiB at `location` in /sys/devices. The paths of `files` are relative to it.
+    /// Adds a disk of 320 MiB at `location` in /sys/devices. `CARD` in the location stands for the PCI controller. The
+    /// paths of `files` are relative to the disk's directory.
     fn add(&self, location: &str, files: &[(&str, &str)]) -> Disk {
         let directory = self.paths.at("/sys/devices").join(location.replace("CARD", CONTROLLER));
         for (file, text) in [("dev", "8:0\n"), ("size", "655360\n")].iter().chain(files) {
@@ -53,11 +54,13 @@ fn links_have_the_names_of_udev() {
         ("../../../../connection3:0/iscsi_connection/connection3:0/persistent_port", "3260\n"),
         ("device/wwid", "naa.6001405a\n"),
     ];
+    // The page 0x83 of this disk has one vendor-specific designator, "d1".
     let qemu = [
         ("device/vendor", "QEMU  \n"),
         ("device/model", "QEMU HARDDISK\n"),
         ("device/vpd_pg83", "\0s\0\x06\x02\0\0\x02d1"),
     ];
+    // The ATA model name "Big Disk" is at byte 114 of the page, with each pair of bytes swapped.
     let identification = format!("{:114}{:40}", "", "iB giDks");
     let ata = [
         ("device/vendor", "ATA\n"),

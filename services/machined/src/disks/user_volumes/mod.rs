@@ -1,7 +1,7 @@
 //! Formats and mounts the disks of `machine.volumes`. PID 1 unmounts them at shutdown, like all of /var.
 //!
 //! The mount points are in a read-only tmpfs, and each exists only while its volume is mounted. A pod that needs a
-//! missing volume therefore waits, instead of writing to DATA.
+//! missing volume therefore waits, instead of writing to the system disk.
 
 mod plan;
 #[cfg(test)]
@@ -30,7 +30,7 @@ use crate::machine::{Machine, Paths};
 use plan::{Observed, Step};
 
 const ROOT: &str = "/var/mnt";
-/// The names of the configured volumes that have been mounted at least once, one per line.
+/// A file with the names of the configured volumes that have been mounted at least once, one per line.
 const KNOWN: &str = "/var/lib/corten/volumes";
 const NO_DEVICES: MsFlags = MsFlags::MS_NOSUID.union(MsFlags::MS_NODEV);
 
@@ -41,7 +41,7 @@ pub(crate) struct Outcome {
     pub(crate) failures: Vec<String>,
     /// The disks that the machine had at the time.
     pub(crate) devices: Vec<block::Disk>,
-    /// True if a volume waits for a disk that a pod has or may have.
+    /// True if a volume waits for a disk that is, or may be, allocated to a pod.
     pub(crate) awaits_release: bool,
 }
 
@@ -59,11 +59,12 @@ pub(crate) struct Preview {
     pub(crate) removes: bool,
 }
 
-/// Brings the mounts in line with the latest configuration. A volume that fails does not stop the others.
+/// Mounts and unmounts volumes to match the latest configuration. A volume that fails does not stop the others.
 pub(crate) async fn converge(machine: &Arc<Machine>, config: watch::Receiver<Arc<Config>>) -> Outcome {
     let devices = inventory::list_devices(&machine.paths).await;
     let work = move |machine: &Machine| {
-        // Read only now, so that a caller that had to wait cannot bring an earlier configuration back.
+        // The configuration is read inside the job, so that a caller that had to wait cannot bring an earlier
+        // configuration back.
         let config = config.borrow().clone();
         apply(machine, &config)
     };
@@ -71,14 +72,16 @@ pub(crate) async fn converge(machine: &Arc<Machine>, config: watch::Receiver<Arc
     Outcome { devices, ..outcome }
 }
 
-/// Asks which devices pods have under the running configuration. Returns `None` if that stays unknown.
+/// Asks `device-manager` which devices are allocated to pods. Returns `None` if it does not answer although the running
+/// configuration may offer disks to pods.
 ///
-/// At boot no pod runs yet, and `device-manager` starts none with a disk that the machine has taken meanwhile.
+/// Early in the boot, `device-manager` counts as switched off. That is safe, because no pod runs yet, and it later
+/// refuses to hand out a disk that the machine uses.
 async fn allocations(paths: &Paths, running: Option<&Config>) -> Option<Vec<DeviceStatus>> {
     if crate::host::devices::is_switched_off(paths) {
         return Some(Vec::new());
     }
-    // No default class offers disks.
+    // The default device classes offer no disks, so only configured classes can.
     let may_offer_disks = running.is_some_and(|config| !config.machine.devices.settings.classes.is_empty());
     crate::host::devices::status(paths).await.ok().or_else(|| (!may_offer_disks).then(Vec::new))
 }
@@ -97,7 +100,7 @@ async fn steps<'a>(
 }
 
 /// Describes what `new` would do to the volumes that differ from `old`, or refuses it. `old` is `None` for a first
-/// configuration. A disk that is missing is no reason to refuse, as it may be plugged in later.
+/// configuration. A missing disk is not an error, as it may be plugged in later.
 ///
 /// # Errors
 /// The disks cannot be read, or a new volume selects one that it may not use.
@@ -113,6 +116,7 @@ pub(crate) async fn preview(machine: &Arc<Machine>, old: Option<&Config>, new: &
     }
     let disks = super::list(machine).await?;
     let known = STATE_READS.with_paths(&machine.paths, read_known).await?;
+    // A disk that is about to become the system disk cannot hold a volume.
     let system = super::plan::for_configuration(&disks, new.machine.install.as_ref(), String::new());
     let reserved = system.ok().map(|(disk, _)| disk);
     let steps = steps(&machine.paths, old, volumes, &disks, reserved, &known).await;
@@ -149,7 +153,8 @@ fn apply(machine: &Machine, config: &Config) -> Result<Outcome, Error> {
     for name in known.clone().iter().filter(|name| !volumes.iter().any(|volume| volume.name == **name)) {
         if mounted.contains(&root.join(name)) {
             // Pods that use the volume keep it until they end.
-            mount::unmount(&root.join(name), true)?;
+            let lazy = true;
+            mount::unmount(&root.join(name), lazy)?;
             edit(&root, || fs::remove_dir(root.join(name)))?;
         }
         known.remove(name);
@@ -181,9 +186,11 @@ fn set_up(machine: &Machine, name: &str, step: &Step<'_>, known: &mut BTreeSet<S
         Step::Create(_) => writer.partition_for_volume(name)?,
         Step::Reuse(_, table) => Table::clone(table),
     };
-    // The kernel does not fall back to the backup table, so a torn primary one has to be rewritten.
+    // The kernel does not fall back to the backup table, so a disk without partitions has a damaged primary table,
+    // which must be rewritten.
     if matches!(step, Step::Reuse(..)) && disk.block.partitions.is_empty() {
-        writer.adopt(&mut table, false)?;
+        let is_boot_medium = false;
+        writer.adopt(&mut table, is_boot_medium)?;
     }
     if !table.is_formatted(VOLUME) {
         writer.format(&mut table)?;

@@ -1,4 +1,5 @@
-//! Decides which disk holds each user volume, and whether it may be formatted. Pure.
+//! Decides which disk holds each user volume (an entry of `machine.volumes`), and whether it may be formatted. This
+//! module does no I/O.
 
 use std::collections::BTreeSet;
 
@@ -27,7 +28,7 @@ pub(super) struct Observed<'a, 'k> {
     pub(super) reserved: Option<&'a Disk>,
     /// Names of the volumes that this machine has mounted before.
     pub(super) known: &'k BTreeSet<String>,
-    /// The devices with their allocations; `None` if pods may have disks, but nobody tells which.
+    /// The devices with their allocations; `None` if pods may have disks but `device-manager` does not answer.
     pub(super) devices: Option<&'k [DeviceStatus]>,
 }
 
@@ -69,7 +70,7 @@ fn check_allocations(step: &Step<'_>, devices: Option<&[DeviceStatus]>) -> Resul
     Err(Error::Allocated { disk: disk.to_string(), device: status.device.name.clone(), holders: holders.join(", ") })
 }
 
-/// Returns `None` if the volume has yet to be made.
+/// Looks for the disk that already holds a volume. Returns `None` if the volume has yet to be created.
 fn existing<'a>(volume: &Volume, observed: &Observed<'a, '_>) -> Option<Result<Step<'a>, Error>> {
     let all: Vec<_> = observed.disks.iter().filter_map(|disk| Some((disk, table_of(disk, volume)?))).collect();
     let selected: Vec<_> = all.iter().copied().filter(|(disk, _)| fits(disk, &volume.disk)).collect();
@@ -78,13 +79,14 @@ fn existing<'a>(volume: &Volume, observed: &Observed<'a, '_>) -> Option<Result<S
             Some(Err(unsuitable(disk, "is the system disk")))
         }
         (&[(disk, table)], _) | (_, &[(disk, table)]) => Some(Ok(Step::Reuse(disk, table))),
-        // Another disk in its place would erase something, or pass an empty volume off as the old one.
+        // A volume that was mounted before is never recreated. That could erase another disk, and pods would mistake
+        // the empty volume for the old one.
         ([], _) => observed.known.contains(&volume.name).then_some(Err(Error::VolumeLost)),
         _ => Some(Err(Error::SameVolume(listed(all.iter().map(|(disk, _)| *disk))))),
     }
 }
 
-/// Chooses a disk among those for which `reason` has no objection.
+/// Chooses the disk for a new volume. `reason` returns why a disk cannot be used, or `None` if it can.
 fn new<'a>(
     volume: &Volume,
     disks: &'a [Disk],
@@ -98,7 +100,8 @@ fn new<'a>(
         ([], None) => select(disks, &volume.disk)?,
         _ => return Err(Error::SeveralMatch { selector: volume.disk.to_string(), disks: listed(free) }),
     };
-    // NVMe namespaces and the bays of an enclosure can share a serial number.
+    // `wipe` needs a selector that matches only one disk. Even a serial number may not, since NVMe namespaces and the
+    // bays of an enclosure can share one.
     if volume.wipe && matching().count() > 1 {
         return Err(Error::SeveralMatch { selector: volume.disk.to_string(), disks: listed(matching()) });
     }
@@ -157,8 +160,9 @@ mod tests {
         }
     }
 
-    /// The disks, the volumes, the known volumes, and the steps. A disk `volume-a` holds the volume `a`. With a
-    /// disk whose name ends with `unknown`, device-manager does not answer.
+    /// Each row has the names of the disks (see [`disk`]), the configured volumes (see [`volume`]), the volumes that
+    /// were mounted before, and the expected step or error for each volume. A disk's name may end with `reserved`
+    /// (about to become the system disk), `lent` (allocated to a pod) or `unknown` (device-manager does not answer).
     const CASES: &[(&str, &str, &str, &[&str])] = &[
         ("data blank", "a=blank", "", &["formats blank"]),
         ("data booted blank", "a=*", "", &["formats blank"]),
@@ -199,7 +203,7 @@ mod tests {
 
     #[test]
     fn a_volume_erases_only_what_it_asks_for_and_only_once() {
-        for (names, wanted, known, want) in CASES {
+        for (names, wanted, known, expected) in CASES {
             let disks: Vec<Disk> = names.split(' ').map(disk).collect();
             let volumes: Vec<Volume> = wanted.split(' ').map(volume).collect();
             let reserved = disks.iter().find(|disk| disk.serial.ends_with("reserved"));
@@ -207,14 +211,17 @@ mod tests {
             let controllers: Vec<DeviceStatus> = disks.iter().map(controller).collect();
             let devices = (!names.ends_with("unknown")).then_some(controllers.as_slice());
             let observed = Observed { disks: &disks, reserved, known, devices };
-            for (step, want) in decide(&volumes, &observed).iter().zip(*want) {
+            for (step, expected) in decide(&volumes, &observed).iter().zip(*expected) {
                 let got = match step {
                     Ok(step @ (Step::Create(disk) | Step::Reuse(disk, _))) => {
                         format!("{} {}", if step.formats().is_some() { "formats" } else { "keeps" }, disk.serial)
                     }
                     Err(error) => error.to_string(),
                 };
-                assert!(if step.is_ok() { got == *want } else { got.contains(want) }, "{names}, {wanted}: {got}");
+                assert!(
+                    if step.is_ok() { got == *expected } else { got.contains(expected) },
+                    "{names}, {wanted}: {got}"
+                );
             }
         }
     }

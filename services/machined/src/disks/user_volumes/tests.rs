@@ -1,4 +1,4 @@
-//! Tests of the question to `device-manager`, over a real socket.
+//! Tests that `device-manager` is asked, over a real socket, whether a pod has a disk before the disk is formatted.
 
 use std::fs::{self, File};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::machine::{Machine, Paths};
 
 const DISK: &str = "/dev/nvme8n1";
 
-/// Gives the machine a blank disk and the arguments of `device-manager`.
+/// Gives the machine a blank disk of 128 MiB, and the arguments file that marks `device-manager` as enabled.
 fn prepare(paths: &Paths) {
     for (file, text) in [
         ("/sys/block/nvme8n1/size", "262144"),
@@ -55,6 +55,7 @@ async fn device_manager_is_asked_before_a_disk_is_formatted() {
     let disk = DiskSelector { serial: Some("S1".into()), ..DiskSelector::default() };
     let mut new = plain.clone();
     new.machine.volumes.push(Volume { name: "a".into(), disk, wipe: false });
+    // `offering` has a device class that offers disks to pods, and `plain` has none. `None` means no answer at all.
     for (running, answer, expected) in [
         (&offering, Some(held(DISK)), "is in use by pod default/db"),
         (&offering, Some(held("/dev/nvme9n1")), "formats /dev/nvme8n1"),
