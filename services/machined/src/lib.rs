@@ -1,17 +1,19 @@
 //! The machine daemon. Applies the machine configuration: network, certificates, service arguments and joining. Serves
 //! the machine API on port 50000.
 //!
-//! Owns /var/lib/corten, /etc/kubernetes and /run/corten. Must never supervise processes (it asks PID 1), use the
-//! Kubernetes API except for machines and administrators, or lose a working configuration: an invalid new one
-//! is refused and leaves the stored one intact.
+//! machined owns /var/lib/corten, /etc/kubernetes and /run/corten. It follows three rules:
+//!
+//! - It never supervises processes, but asks PID 1 to do so.
+//! - It uses the Kubernetes API only to manage machines and to serve administrators.
+//! - It never loses a working configuration. An invalid configuration is refused, and the stored one stays intact.
 //!
 //! Nothing may block an async worker. Calls that can wait for a disk or the kernel go through `host/blocking.rs`.
 //!
-//! Start reading at `boot/mod.rs` and `subsystems/table.rs`. Each directory uses only those below it:
+//! Start reading at `boot/mod.rs` and `subsystems/table.rs`. Each directory uses only those below it in this table:
 //!
 //! | directory | contents |
 //! |---|---|
-//! | `boot/` | the order of the start; unlocking, maintenance mode, sources of a first configuration |
+//! | `boot/` | the boot sequence; unlocking the disk, maintenance mode, sources of a first configuration |
 //! | `api/` | the machine API: authorization, and one file per RPC |
 //! | `status/` | health checks, metrics and the dashboard |
 //! | `subsystems/` | network, time, services and whatever else follows the configuration |
@@ -19,7 +21,7 @@
 //! | `storage/` | listing, backing up, restoring and moving the volumes of `local-storage` |
 //! | `config/` | the stored configuration and its changes: try mode, staging, fallback |
 //! | `identity/`, `disks/` | certificates and joining; partitions, encryption and the ESP |
-//! | `host/`, `machine/` | files, logs and sockets; the state that all share |
+//! | `host/`, `machine/` | files, logs and sockets; the state that all modules share |
 
 mod api;
 mod boot;

@@ -33,6 +33,10 @@ use crate::identity::credentials::{self, MACHINE_CA, Node};
 use crate::machine::Machine;
 use crate::subsystems::services::{self, args};
 
+/// The value of the argument `cgroup_v2` of `args::files`, as on a real machine.
+const CGROUP_V2: bool = true;
+
+/// Generates a control-plane configuration for a new cluster. Returns its text and its machine CA.
 pub(crate) fn document() -> (String, Ca) {
     let machine = Ca::generate("corten").unwrap();
     let cluster = Ca::generate("kubernetes").unwrap();
@@ -70,9 +74,10 @@ pub(crate) fn keys(config: &Config) -> &machine_config::ControlPlane {
     keys
 }
 
+/// Renders all files by path, and checks that only certificates and public keys are readable by everyone.
 fn all_files(config: &Config) -> BTreeMap<String, String> {
     let mut entries = credentials::own_files(config, keys(config), &node(), "").unwrap();
-    entries.extend(args::files(config, &node(), true));
+    entries.extend(args::files(config, &node(), CGROUP_V2));
     for entry in &entries {
         let is_public = [".crt", ".pub"].iter().any(|end| entry.path.ends_with(end));
         assert_eq!(entry.secret, !is_public, "{}", entry.path);
@@ -135,6 +140,7 @@ fn required_files_exist_with_correct_identity() {
         let crt = text.lines().find_map(|l| l.trim().strip_prefix("client-certificate-data: ")).unwrap();
         let info = CertInfo::from_pem(&String::from_utf8(STANDARD.decode(crt).unwrap()).unwrap()).unwrap();
         assert_eq!((info.common_name.as_str(), info.organizations.join(",").as_str()), (user, group), "{name}");
+        // Port 6443 is the local API server, and 7445 is machined's proxy to any API server.
         let port =
             if user == "system:kube-controller-manager" || user == "system:kube-scheduler" { 6443 } else { 7445 };
         assert!(text.contains(&format!("server: \"https://127.0.0.1:{port}\"")), "{name}");
@@ -180,7 +186,7 @@ fn arguments_follow_the_configuration() {
     }
     assert!(args("kube-scheduler").ends_with('\n'));
     let worker = Config { role: machine_config::Role::Worker, ..config };
-    let files = crate::subsystems::services::args::files(&worker, &node(), true);
+    let files = crate::subsystems::services::args::files(&worker, &node(), CGROUP_V2);
     let announcer = files.iter().find(|entry| entry.path.ends_with("args/metal-controller-manager")).unwrap();
     let expected = "--kubeconfig=/etc/kubernetes/announcer.conf\n--node-name=n1\n--announce-only\n";
     assert_eq!(announcer.content, expected, "a worker needs no pools");
@@ -191,7 +197,7 @@ fn every_service_of_the_role_gets_its_arguments() {
     let control_plane = configuration();
     let worker = Config { role: Role::Worker, ..control_plane.clone() };
     for (config, target) in [(control_plane, Target::ControlPlane), (worker, Target::Worker)] {
-        let files = args::files(&config, &node(), true);
+        let files = args::files(&config, &node(), CGROUP_V2);
         for spec in node_services::SERVICES {
             let is_on = spec.target <= target && spec.switch.is_none_or(node_services::Switch::is_on_by_default);
             let expected = is_on && !matches!(spec.args, node_services::Args::None);
@@ -244,13 +250,13 @@ fn network_settings_reach_their_services() {
     ] {
         assert!(files[file].contains(part), "{file}: {}", files[file]);
     }
-    let worker = args::files(&Config { role: Role::Worker, ..config }, &node(), true);
+    let worker = args::files(&Config { role: Role::Worker, ..config }, &node(), CGROUP_V2);
     assert!(worker.iter().all(|file| !file.path.ends_with("metal-controller-manager")));
 }
 
 #[test]
 fn a_node_with_an_ipv6_node_ip_listens_in_both_families() {
-    let files = args::files(&configuration(), &Node { secondary_ip: "fd00::5".parse().ok(), ..node() }, true);
+    let files = args::files(&configuration(), &Node { secondary_ip: "fd00::5".parse().ok(), ..node() }, CGROUP_V2);
     for (file, part) in [
         ("/run/corten/args/kubelet", "--node-ip=10.0.2.15,fd00::5\n"),
         ("/run/corten/args/kube-apiserver", "--bind-address=::\n"),
@@ -285,6 +291,7 @@ fn the_signer_of_pod_certificates_finds_its_own_ca_during_a_rotation() {
     let config = config::check("c", &document().0).unwrap();
     let pair =
         [keys(&config).service_account_key.clone(), pki::service_account_key().unwrap().private_pem().to_owned()];
+    // The CA's key must match the certificate whichever of the two service account keys is the signing key.
     for [signing, accepted] in [[0, 1], [1, 0]].map(|order| order.map(|at| pair[at].clone())) {
         let mut keys = keys(&config).clone();
         (keys.service_account_key, keys.accepted_service_account_keys) = (signing, vec![accepted]);
@@ -516,6 +523,7 @@ async fn a_control_plane_without_data_waits_for_one_bootstrap() {
     assert_eq!(crate::subsystems::membership::first_target(&served.machine, &running).await, Target::Worker);
     let waits = admin.store_members(StoreRequest {}).await.unwrap_err();
     assert!(waits.message().contains("cortenctl bootstrap -n 10.0.2.15"), "{waits}");
+    // This directory marks the machine as having store data.
     std::fs::create_dir_all(served.machine.paths.at("/var/lib/store/member")).unwrap();
     assert_eq!(crate::subsystems::membership::first_target(&served.machine, &running).await, Target::ControlPlane);
     let refused = admin.bootstrap(BootstrapRequest {}).await.unwrap_err();
@@ -551,6 +559,7 @@ async fn a_busy_machine_is_not_taken_for_an_absent_one() {
     let (slow, listener) = listen().await;
     let address = served.address;
     tokio::spawn(async move {
+        // This relay acts as a busy machine: it answers only after the probe's connect timeout has passed.
         tokio::time::sleep(std::time::Duration::from_secs(2)).await;
         while let Ok((mut client, _)) = listener.accept().await {
             let mut server = tokio::net::TcpStream::connect(address).await.unwrap();
@@ -648,6 +657,7 @@ fn worker_certificates_carry_own_name_and_addresses() {
         let serves = info.dns_names.is_empty() || (info.dns_names == ["w1"] && info.ips == [own]);
         assert!(serves, "{name}: {:?} {:?}", info.dns_names, info.ips);
     }
+    // An older worker may request fewer certificates, but the certificate `machine` is required.
     csrs.remove("pod-network");
     let older = api::join::sign(&config, keys(&config), "w1", &[own], &csrs).unwrap();
     assert!(older.len() == csrs.len() && !older.contains_key("pod-network"), "{:?}", older.keys());
@@ -707,7 +717,7 @@ async fn maintenance_mode_accepts_only_configuration() {
     let dir = tempfile::tempdir().unwrap();
     let machine = Arc::new(Machine::new(dir.path().to_owned()));
     fake_init(&machine.paths.at(init_api::SOCKET));
-    // The API server is asked about the generated encryption settings.
+    // Applying a configuration runs kube-apiserver to check the encryption settings, so a stub must exist.
     std::fs::create_dir_all(machine.paths.at("/usr/bin")).unwrap();
     std::os::unix::fs::symlink("/bin/true", machine.paths.at("/usr/bin/kube-apiserver")).unwrap();
     machine.phase.send_replace(crate::machine::Phase::Maintenance(String::new()));
@@ -744,7 +754,7 @@ async fn a_request_that_outlasts_maintenance_mode_is_refused() {
     machine.phase.send_replace(crate::machine::Phase::Maintenance(String::new()));
     let mut guard = Guard::new(Api::maintenance(machine.clone(), config::ConfigError::None).0);
     let (finish, finished) = tokio::sync::oneshot::channel::<()>();
-    // An empty message, after which the client keeps the request open.
+    // Five zero bytes are an empty gRPC message. The client then keeps the request open until `finish` is dropped.
     let body = http_body_util::BodyExt::with_trailers("\0".repeat(5), async { finished.await.ok().and(None) });
     let request =
         |rpc: &str, body| http::Request::post(format!("/corten.machine.v1.MachineService/{rpc}")).body(body).unwrap();

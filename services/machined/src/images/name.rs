@@ -14,6 +14,7 @@ pub(super) struct Reference {
 impl Reference {
     /// Parses a reference of the form `[HOST/]PATH[:TAG][@DIGEST]`.
     pub(super) fn parse(text: &str) -> Result<Self, ImportError> {
+        // The first component is a registry only if it is `localhost`, or cannot be a Docker Hub user's name.
         let is_host =
             |first: &str| first.contains(['.', ':']) || first == "localhost" || first.contains(char::is_uppercase);
         let (host, rest) = text.split_once('/').filter(|(first, _)| is_host(first)).unwrap_or(("docker.io", text));
@@ -27,7 +28,8 @@ impl Reference {
         Ok(Self { repository: format!("{host}/{library}{path}"), tag, digest })
     }
 
-    /// Lists the names under which containerd stores this reference. None of them has both a tag and a digest.
+    /// Lists the names under which containerd stores this reference: one for the tag, and one for the digest. A
+    /// reference that has neither gets the tag `latest`.
     pub(super) fn names(&self) -> Vec<String> {
         let tag = self.tag.as_deref().or(self.digest.is_none().then_some("latest"));
         let tagged = tag.map(|tag| format!("{}:{tag}", self.repository));
@@ -40,11 +42,12 @@ impl Reference {
     }
 }
 
+/// Splits `text` at the first `separator`. The second part is `None` if there is no separator.
 fn split_off(text: &str, separator: char) -> (&str, Option<String>) {
     text.split_once(separator).map_or((text, None), |(front, back)| (front, Some(back.to_owned())))
 }
 
-/// Returns true if the text has only the characters of a tag.
+/// Returns true if the text could be a tag or one component of a repository path.
 pub(super) fn is_word(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
 }

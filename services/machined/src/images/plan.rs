@@ -20,7 +20,8 @@ pub(super) struct Plan {
     pub(super) refused: Vec<String>,
 }
 
-/// An image to import. `target` is its top index or manifest, and `root` is the manifest for this machine.
+/// An image to import. `target` is its top-level index or manifest, and `root` describes the manifest and the layers
+/// for this machine's platform.
 #[derive(Debug)]
 pub(super) struct Image {
     pub(super) target: Descriptor,
@@ -43,17 +44,20 @@ impl Image {
     }
 }
 
-/// Plans the import of all images. An image without a name gets `fallback`, or a generated name if that is empty.
+/// Plans the import of all images. An image without a name is called `fallback`, or gets a generated name if `fallback`
+/// is empty.
 pub(super) fn plan(archive: &mut Archive, fallback: &str) -> Result<Plan, ImportError> {
     let mut images = Vec::new();
+    // The names of the images that cannot run here, each with the platforms that the archive has for it.
     let mut foreign: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for (target, names) in listed(archive)? {
         let mut content = Content::default();
-        let root = content.add(archive, &target, 0)?;
+        let nesting_depth = 0;
+        let root = content.add(archive, &target, nesting_depth)?;
         let mut references = names.iter().map(|name| Reference::parse(name)).collect::<Result<Vec<_>, _>>()?;
         // An unnamed entry without a platform is an attestation or a signature, and needs no name.
         if references.is_empty() && !content.platforms.is_empty() {
-            references.push(made_name(&target, fallback)?);
+            references.push(generate_name(&target, fallback)?);
         }
         match root {
             Some(root) => images.push(Image { target, content, root, references }),
@@ -64,7 +68,8 @@ pub(super) fn plan(archive: &mut Archive, fallback: &str) -> Result<Plan, Import
             }
         }
     }
-    // If several images have the same name, the one with the best platform gets it, and among equals the last.
+    // If several images have the same name, the image with the best platform (the lowest rank) gets the name. The sort
+    // is stable, so reversing first makes the archive's last image win a tie.
     images.reverse();
     images.sort_by_key(|image| image.root.rank);
     let mut taken = BTreeSet::new();
@@ -90,7 +95,8 @@ fn listed(archive: &mut Archive) -> Result<Vec<(Descriptor, Vec<String>)>, Impor
     let tags = |image: &Saved| image.repo_tags.clone().unwrap_or_default();
     if archive.has("index.json") {
         let index: Document = archive.json("index.json")?;
-        // Some tools write both formats, but not all names to both.
+        // Some tools write both index.json and manifest.json, but not all names to both. The entries of the two files
+        // are matched by the path of the image's config blob.
         let named = |target: Descriptor| {
             let manifest: serde_json::Value = archive.json(&blob_path(&target.digest))?;
             let config = manifest["config"]["digest"].as_str().map(blob_path);
@@ -113,9 +119,10 @@ fn annotation<'a>(target: &'a Descriptor, key: &str) -> Option<&'a String> {
 }
 
 /// Builds the name of an image for which the archive gives at most a tag.
-fn made_name(target: &Descriptor, fallback: &str) -> Result<Reference, ImportError> {
-    let own = format!("localhost/import-{:.12}", target.digest.rsplit(':').next().unwrap_or_default());
-    let mut reference = Reference::parse(if fallback.is_empty() { &own } else { fallback })?;
+fn generate_name(target: &Descriptor, fallback: &str) -> Result<Reference, ImportError> {
+    // `{:.12}` keeps the first 12 hex digits of the digest, like a short image ID.
+    let generated = format!("localhost/import-{:.12}", target.digest.rsplit(':').next().unwrap_or_default());
+    let mut reference = Reference::parse(if fallback.is_empty() { &generated } else { fallback })?;
     if reference.tag.is_none() && reference.digest.is_none() {
         reference.tag = annotation(target, REF_NAME).cloned();
         reference.digest = reference.tag.is_none().then(|| target.digest.clone());

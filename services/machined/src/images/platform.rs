@@ -13,8 +13,8 @@ pub(super) struct Platform {
 }
 
 impl Platform {
-    /// Returns the platform's name, normalized as by containerd's `platforms.Normalize`. An image that names no
-    /// platform is taken to be for this machine's.
+    /// Returns the platform's name, normalized as by containerd's `platforms.Normalize`. A missing OS defaults to
+    /// Linux, and a missing architecture to this machine's.
     pub(super) fn name(&self) -> String {
         let os = if self.os.is_empty() { "linux" } else { &self.os };
         let architecture = match self.architecture.as_str() {
@@ -24,6 +24,7 @@ impl Platform {
             "i386" => "386",
             other => other,
         };
+        // An architecture's default variant is left out of the name.
         match (architecture, self.variant.as_deref().unwrap_or_default()) {
             (_, "") | ("amd64", "v1") | ("arm64", "v8" | "8") | ("arm", "v7" | "7") => format!("{os}/{architecture}"),
             (_, variant) => format!("{os}/{architecture}/{variant}"),
@@ -33,6 +34,7 @@ impl Platform {
 
 /// Ranks a platform as containerd's `platforms.Only` does, with 0 for the best; `None` if the machine cannot run it.
 pub(super) fn rank(name: &str) -> Option<usize> {
+    // The 32-bit architectures that this CPU can also run, in order of preference.
     let older: &[&str] = match arch::NATIVE.oci {
         "amd64" => &["386"],
         "arm64" => &["arm/v8", "arm", "arm/v6", "arm/v5"],
@@ -43,7 +45,7 @@ pub(super) fn rank(name: &str) -> Option<usize> {
 }
 
 /// Like [`rank`], for a manifest that is not in an index. containerd runs such a manifest even if its variant is higher
-/// than the machine's, so that ranks last.
+/// than the machine's (such as `amd64/v3`), so that platform is accepted with the worst rank.
 pub(super) fn rank_alone(name: &str) -> Option<usize> {
     rank(name).or_else(|| rank(name.rsplit_once('/')?.0).map(|_| usize::MAX))
 }

@@ -10,18 +10,19 @@ use super::store::Store;
 use super::{ImportError, catalog, exclusively, shipped};
 use crate::machine::Machine;
 
-/// Removes an image with all its names, and records the removal in the catalog, from which other machines replicate it.
+/// Removes an image with all its names. The removal is recorded in the catalog, so that other machines replicate it.
 pub(crate) async fn remove(machine: &Arc<Machine>, reference: &str) -> Result<Image, ImportError> {
-    exclusively(machine, whole(machine.clone(), reference.to_owned())).await
+    exclusively(machine, remove_with_all_names(machine.clone(), reference.to_owned())).await
 }
 
-async fn whole(machine: Arc<Machine>, reference: String) -> Result<Image, ImportError> {
+async fn remove_with_all_names(machine: Arc<Machine>, reference: String) -> Result<Image, ImportError> {
     let mut store = Store::connect(&machine.paths.containerd());
     let image = store.find(&reference).await?.ok_or_else(|| ImportError::NotFound(reference.clone()))?;
     let shipped_names = shipped::names(&machine).await?;
     if names(&image).any(|name| shipped_names.contains(name)) {
         return Err(ImportError::Shipped(reference));
     }
+    // A catalog entry without a digest records a removal. Only imported names are in the catalog, not pulled ones.
     let removed = |name| CatalogEntry { version: catalog::next_version(&machine, name), ..CatalogEntry::default() };
     let kept = names(&image).filter(|name| catalog::is_kept(&machine, name));
     let entries = kept.map(|name| (name.clone(), removed(name))).collect();
@@ -31,8 +32,8 @@ async fn whole(machine: Arc<Machine>, reference: String) -> Result<Image, Import
     Ok(image)
 }
 
-/// Removes one name of an image, and the image itself unless it is kept under another name. The caller must hold the
-/// lock `Images::changes`.
+/// Removes one name of an image. The image itself is removed too, unless it was imported or shipped under another name.
+/// The name of a shipped image is left alone. The caller must hold the lock `Images::changes`.
 pub(super) async fn name(machine: &Machine, name: &str) -> Result<(), ImportError> {
     let mut store = Store::connect(&machine.paths.containerd());
     let shipped_names = shipped::names(machine).await?;

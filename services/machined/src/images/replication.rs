@@ -1,7 +1,8 @@
-//! Replicates the imported images of the control-plane machines. This machine streams the catalog of each, fetches the
-//! images that it lacks, and repeats the removals. So a machine that is new or was offline misses nothing.
+//! Replicates the imported images of the control-plane machines. Each of them has a catalog, which lists the latest
+//! import or removal of every image name. This machine streams these catalogs, fetches the images that it lacks, and
+//! repeats the removals. So a machine that is new or was offline misses nothing.
 //!
-//! It never replicates from a worker, which could otherwise choose the code that runs on other machines.
+//! Images are never replicated from a worker, which could otherwise choose the code that runs on other machines.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -28,18 +29,20 @@ const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(
 /// Free space that a fetch needs, in multiples of the image's size: for the archive, its blobs and their files.
 const SPACE_FACTOR: u64 = 4;
 
+/// Catalog entries by image name.
 type Entries = HashMap<String, CatalogEntry>;
 
-/// Follows the catalogs of the hosts that `sources` returns, and asks it again whenever the API servers change.
+/// Follows the catalogs of the hosts that `sources` returns. `sources` is called again whenever the API servers change.
 pub(crate) async fn follow(machine: &Arc<Machine>, sources: impl Fn() -> BTreeSet<String>) {
     let mut api_servers = machine.membership.api_servers.subscribe();
     loop {
         let hosts = sources();
         let streams = join_all(hosts.iter().map(|host| follow_one(machine, host)));
-        let discovered = async { while api_servers.changed().await.is_ok() && sources() == hosts {} };
+        let hosts_changed = async { while api_servers.changed().await.is_ok() && sources() == hosts {} };
         tokio::select! {
+            // Without hosts, `streams` finishes at once. `pending` keeps the loop from spinning in that case.
             _ = join(streams, std::future::pending::<()>()) => {}
-            () = discovered => {}
+            () = hosts_changed => {}
         }
     }
 }
@@ -81,13 +84,15 @@ async fn subscribe(machine: &Arc<Machine>, host: &str) -> Result<(), Failure> {
 /// Adopts all entries of `theirs` that are newer than this machine's. Returns a message for each failure.
 async fn converge(machine: &Arc<Machine>, client: &mut Client, theirs: &Entries) -> Vec<String> {
     let _guard = machine.images.replicating.lock().await;
-    // Wait for uploads in progress, since cortenctl may be sending the same images to this machine.
+    // Wait for uploads in progress, since cortenctl may be sending the same images to this machine. Each upload holds a
+    // receiver of this channel.
     machine.images.uploads.closed().await;
     let mut problems = Vec::new();
     // Removals come first, since they free disk space.
     if let Err(error) = exclusively(machine, note_and_remove(machine.clone(), theirs.clone())).await {
         problems.push(error.to_string());
     }
+    // Grouped by digest, so that an image with several names is fetched only once.
     let mut missing: BTreeMap<String, Entries> = BTreeMap::new();
     for (name, entry) in theirs {
         if catalog::step(&catalog::get(machine, name), entry) == Step::Fetch {
@@ -111,6 +116,7 @@ async fn note_and_remove(machine: Arc<Machine>, theirs: Entries) -> Result<(), I
         let own = catalog::get(&machine, &name);
         match catalog::step(&own, &entry) {
             Step::Note => {
+                // The image stays as it is, and only its version advances.
                 noted.insert(name, CatalogEntry { version: entry.version, ..own });
             }
             Step::Remove => {

@@ -1,5 +1,5 @@
-//! Imports the container images that ship with the operating system, such as the pod sandbox's, into containerd at each
-//! boot. They are pinned, and cannot be removed.
+//! Imports the container images that ship with the operating system, such as the pause image, into containerd at each
+//! boot. They are pinned, so the kubelet never garbage-collects them, and they cannot be removed.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -14,6 +14,8 @@ use super::{ImportError, read};
 use crate::machine::Machine;
 
 const DIRECTORY: &str = "/usr/share/corten/images";
+/// How often an import is retried after a transient error. With the backoff, this allows about two minutes.
+const RETRIES: u32 = 60;
 
 fn archives(machine: &Machine) -> BTreeSet<PathBuf> {
     let files = std::fs::read_dir(machine.paths.at(DIRECTORY)).into_iter().flatten().flatten();
@@ -54,7 +56,7 @@ pub(crate) async fn import_shipped(machine: &Machine) {
 /// Retries transient errors: containerd creates its socket before loading its plugins and sends no readiness event.
 async fn import_with_retry(socket: &Path, archive: &Path) -> Result<Vec<String>, ImportError> {
     let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
-    for _ in 0..60 {
+    for _ in 0..RETRIES {
         match import(socket, archive).await {
             Err(error) if error.is_transient() => {
                 tracing::debug!("{}: {error}", archive.display());
@@ -69,7 +71,8 @@ async fn import_with_retry(socket: &Path, archive: &Path) -> Result<Vec<String>,
 async fn import(socket: &Path, path: &Path) -> Result<Vec<String>, ImportError> {
     let (archive, plan) = read(File::open(path)?.into(), String::new()).await?;
     for image in &plan.images {
-        Store::connect(socket).import(&archive, image, &image.names()).await?;
+        let pinned = image.names();
+        Store::connect(socket).import(&archive, image, &pinned).await?;
     }
     Ok(plan.images.iter().flat_map(Image::names).collect())
 }

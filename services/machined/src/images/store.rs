@@ -1,4 +1,4 @@
-//! Writes an image to containerd, under a lease that prevents garbage collection until it has its names.
+//! Writes an image to containerd. A lease protects the content from garbage collection until the image has its names.
 
 use std::collections::BTreeSet;
 use std::io::Read;
@@ -31,10 +31,10 @@ use super::plan::Image;
 use super::unpack::unpack;
 
 const CHUNK: usize = 1024 * 1024;
-/// Time for CRI to learn of a new name.
+/// The timeout for containerd's CRI plugin to learn of a new image name.
 const FOUND_WITHIN: Duration = Duration::from_secs(60);
 
-/// Keeps the kubelet from collecting an image.
+/// The key and value of the label that keeps the kubelet from garbage-collecting an image.
 const PINNED: (&str, &str) = ("io.cri-containerd.pinned", "pinned");
 
 /// Label that makes a leaked lease expire.
@@ -75,7 +75,8 @@ impl Store {
         let request = CreateRequest { id: lease.clone(), labels: [(EXPIRES.to_owned(), end)].into() };
         self.leases.create(in_namespace(request)).await.map_err(|s| failed("failed to create a lease", s))?;
         let result = self.write(archive, image, pinned, &lease).await;
-        // The images now reference the content. After a failure it should be collected.
+        // The lease is no longer needed: after a success the image records protect the content, and after a failure the
+        // content should be garbage-collected.
         let _ = self.leases.delete(in_namespace(DeleteRequest { id: lease, sync: false })).await;
         result
     }
@@ -86,7 +87,8 @@ impl Store {
         Ok(found.map_err(|status| failed(&format!("failed to look up {reference}"), status))?.into_inner().image)
     }
 
-    /// Waits for CRI, which learns of names in the background and announces nothing.
+    /// Polls until the CRI plugin finds the image under all its names, and reports it as pinned if `is_pinned` is set.
+    /// The plugin learns of new names in the background, and sends no event.
     pub(super) async fn wait_until_found(&mut self, image: &Image, is_pinned: bool) -> Result<(), ImportError> {
         let deadline = tokio::time::Instant::now() + FOUND_WITHIN;
         let mut backoff = Backoff::new(Duration::from_millis(5), Duration::from_secs(1));
@@ -150,20 +152,20 @@ impl Store {
         lease: &str,
     ) -> Result<(), ImportError> {
         for blob in &image.content.blobs {
-            self.blob(archive, blob, lease).await?;
+            self.write_blob(archive, blob, lease).await?;
         }
         let unpacked = unpack(&self.channel, &image.root, lease).await;
         unpacked.map_err(|status| failed(&format!("failed to unpack {}", image.root.config), status))?;
-        // The pinned ones first, or the kubelet could collect the image in between.
+        // The pinned names are created first, or the kubelet could garbage-collect the image before it is pinned.
         let mut records = Vec::from_iter(image.records());
         records.sort_by_key(|(name, _)| !pinned.contains(name));
         for (name, target) in records {
-            self.name(&name, target.into(), pinned.contains(&name)).await?;
+            self.set_name(&name, target.into(), pinned.contains(&name)).await?;
         }
         Ok(())
     }
 
-    async fn blob(&mut self, archive: &Archive, blob: &Blob, lease: &str) -> Result<(), ImportError> {
+    async fn write_blob(&mut self, archive: &Archive, blob: &Blob, lease: &str) -> Result<(), ImportError> {
         let digest = &blob.digest;
         let (sender, receiver) = mpsc::channel(2);
         let reader = archive.open(&blob_path(digest))?;
@@ -183,7 +185,8 @@ impl Store {
         }
     }
 
-    /// Adds the references of a blob that was there before, as an index with fewer platforms may be.
+    /// Adds the labels that protect a blob's children from garbage collection, for a blob that containerd already has.
+    /// For example, an index may have been imported before with fewer platforms.
     async fn label(&mut self, blob: &Blob) -> Result<(), ImportError> {
         // An empty mask would remove all labels.
         if blob.labels.is_empty() {
@@ -205,14 +208,16 @@ impl Store {
         if committed { Ok(()) } else { Err(Status::aborted("the content was not committed")) }
     }
 
-    async fn name(&mut self, name: &str, target: Descriptor, pinned: bool) -> Result<(), ImportError> {
+    /// Creates the image record `name`, or points the existing record at `target`.
+    async fn set_name(&mut self, name: &str, target: Descriptor, pinned: bool) -> Result<(), ImportError> {
         let labels = if pinned { [(PINNED.0.to_owned(), PINNED.1.to_owned())].into() } else { Default::default() };
         let stored = StoredImage { name: name.to_owned(), labels, target: Some(target), ..StoredImage::default() };
         let created = self.images.create(in_namespace(CreateImageRequest { image: Some(stored.clone()) })).await;
         match created {
             Ok(_) => Ok(()),
             Err(status) if status.code() == Code::AlreadyExists => {
-                // This drops CRI's own label too, without which it registers the ID of the new target.
+                // Replacing all labels also drops the label with which the CRI plugin marks an image as known. The
+                // plugin then registers the ID of the new target.
                 let mask = FieldMask { paths: vec!["target".to_owned(), "labels".to_owned()] };
                 let request = UpdateImageRequest { image: Some(stored), update_mask: Some(mask) };
                 self.images
@@ -233,7 +238,7 @@ impl From<&content::Descriptor> for Descriptor {
     }
 }
 
-/// Streams a blob as write requests. Only the last one commits, so a truncated blob is never stored.
+/// Streams a blob as write requests. Only the last request commits, so a truncated blob is never stored.
 fn feed(
     mut reader: impl Read,
     blob: &Blob,

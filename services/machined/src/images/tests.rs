@@ -8,13 +8,15 @@ use super::content::{blob_path, digest};
 use super::name::Reference;
 use super::*;
 
+/// This machine's architecture. The tests use `s390x` as an architecture that cannot run here.
 const OWN: &str = arch::NATIVE.oci;
 
-/// The files of an OCI layout.
+/// The files of an OCI layout, each as its path and its content.
 #[derive(Default)]
 struct Layout(Vec<(String, String)>);
 
 impl Layout {
+    /// Adds a blob, and returns its descriptor.
     fn blob(&mut self, content: &Value) -> Value {
         let text = content.to_string();
         let digest = digest(text.as_bytes());
@@ -22,6 +24,8 @@ impl Layout {
         json!({"digest": digest, "size": text.len()})
     }
 
+    /// Adds a manifest with two layers, whose diff IDs are `a` and `b`, and returns its descriptor. Unless `has_layers`
+    /// is set, the layers' blob is missing from the layout.
     fn manifest(&mut self, architecture: &str, has_layers: bool) -> Value {
         let layer = if has_layers { self.blob(&json!(1)) } else { Self::default().blob(&json!(2)) };
         let config = self.blob(&json!({"architecture": architecture, "rootfs": {"diff_ids": ["a", "b"]}}));
@@ -30,6 +34,8 @@ impl Layout {
         manifest
     }
 
+    /// Packs the layout into an archive, and plans its import. `tops` has the name and descriptor of each entry of
+    /// index.json.
     fn plan(&self, tops: &[(&str, &Value)], fallback: &str) -> Result<Plan, ImportError> {
         let named = |(name, top): &(&str, &Value)| {
             let annotations = json!({"org.opencontainers.image.ref.name": name});
@@ -69,35 +75,41 @@ fn names_are_normalized_like_containerd() {
 #[test]
 fn only_the_own_platform_of_an_index_must_be_whole() {
     let mut layout = Layout::default();
-    let [own, torn_own, other, torn_other] =
+    let [own, incomplete_own, other, incomplete_other] =
         [(OWN, true), (OWN, false), ("s390x", true), ("s390x", false)].map(|(a, whole)| layout.manifest(a, whole));
+    // The index lists this manifest, but the archive does not contain it.
     let absent_own = json!({"digest": digest(b""), "size": 0, "platform": own["platform"]});
     let mut plan = |children: [&Value; 2]| {
         let index = layout.blob(&json!({"manifests": children}));
         layout.plan(&[("a.io/b:1", &index)], "")
     };
-    let image = plan([&torn_other, &own]).unwrap().images.remove(0);
+    let image = plan([&incomplete_other, &own]).unwrap().images.remove(0);
+    // The chain ID of the second layer is the digest of both diff IDs.
     assert_eq!(image.root.layers[1].chain_id, digest(b"a b"));
+    // There is a record for the tag, for the index's digest and for the manifest's digest.
     assert_eq!(image.records().len(), 3);
     assert_eq!(Vec::from_iter(image.content.platforms), [format!("linux/{OWN}")]);
-    assert!(plan([&other, &torn_own]).unwrap_err().to_string().ends_with("is missing"));
+    assert!(plan([&other, &incomplete_own]).unwrap_err().to_string().ends_with("is missing"));
     assert!(plan([&other, &absent_own]).unwrap_err().to_string().ends_with("only for linux/s390x"));
 }
 
 #[test]
 fn each_entry_is_named_or_refused() {
     let mut layout = Layout::default();
-    let own = layout.manifest(OWN, true);
-    let other = layout.manifest("s390x", true);
+    let has_layers = true;
+    let own = layout.manifest(OWN, has_layers);
+    let other = layout.manifest("s390x", has_layers);
     let config = layout.blob(&json!({}));
     let artifact = layout.blob(&json!({"config": config, "layers": null}));
     let hash = own["digest"].as_str().unwrap();
+    // Each row has the entries of index.json, the fallback name, the imported name, and the number of refused images.
     for (tops, fallback, name, refused) in [
         (vec![("a.io/b:1", &own), ("a.io/b:1", &other), ("", &artifact)], "x", "a.io/b:1".to_owned(), 0),
         (vec![("a.io/b:1", &own), ("a.io/c:1", &other), ("a.io/d:1", &artifact)], "", "a.io/b:1".to_owned(), 2),
         (vec![("v1", &own)], "a.io/b", "a.io/b:v1".to_owned(), 0),
         (vec![("v1", &own)], "a.io/b:2", "a.io/b:2".to_owned(), 0),
         (vec![("", &own)], "a.io/b", format!("a.io/b@{hash}"), 0),
+        // The generated name has the 12 hex digits that follow `sha256:`.
         (vec![("v1", &own)], "", format!("localhost/import-{}:v1", &hash[7..19]), 0),
     ] {
         let plan = layout.plan(&tops, fallback).unwrap();
@@ -112,6 +124,8 @@ fn the_later_change_wins() {
         let platforms = vec![format!("linux/{architecture}")];
         CatalogEntry { version, digest: digest.to_owned(), platforms, ..CatalogEntry::default() }
     };
+    // `own` and `other` are the (version, digest) of one name in this machine's catalog and in another machine's.
+    // Version 0 is an unknown name, and an empty digest is a removal. `architecture` is that of the other's image.
     for (own, other, architecture, expected) in [
         ((0, ""), (1, "a"), OWN, Step::Fetch),
         ((1, "b"), (2, "a"), OWN, Step::Fetch),

@@ -1,7 +1,8 @@
-//! Unpacks the layers of an imported image, and has them on the disk before containerd records them.
+//! Unpacks the layers of an imported image, and syncs them to the disk before containerd records them as snapshots.
 //!
-//! containerd would unpack them at the first use, without a sync. A power cut soon after that leaves empty files in a
-//! snapshot that it never checks again. With the sandbox's image, no pod would ever start.
+//! containerd would unpack the layers at their first use, without a sync. A power cut soon afterwards would leave empty
+//! files in a snapshot that containerd never checks again. If that happened to the pause image, no pod would ever
+//! start.
 
 use cri_api::containerd::services::content::v1::content_client::ContentClient;
 use cri_api::containerd::services::content::v1::{Info, UpdateRequest};
@@ -17,13 +18,14 @@ use tonic::{Code, Status};
 
 use super::content::{Layer, RootFs};
 
-/// As in containerd's configuration.
+/// Must match the snapshotter in containerd's configuration.
 const SNAPSHOTTER: &str = "overlayfs";
 
-/// A snapshot that is left unfinished goes with the lease.
+/// Creates a snapshot for each layer. An unfinished snapshot is garbage-collected when `lease` ends.
 pub(super) async fn unpack(channel: &Channel, root: &RootFs, lease: &str) -> Result<(), Status> {
     let Some(top) = root.layers.last() else { return Ok(()) };
-    // First, so that a snapshot of another image stays even if that image is removed meanwhile.
+    // This label protects the snapshots from garbage collection. It is set first, so that a snapshot that is shared
+    // with another image stays even if that image is removed meanwhile.
     let label = format!("containerd.io/gc.ref.snapshot.{SNAPSHOTTER}");
     let update_mask = Some(prost_types::FieldMask { paths: vec![format!("labels.{label}")] });
     let info = Info { digest: root.config.clone(), labels: [(label, top.chain_id.clone())].into(), ..Info::default() };
@@ -36,6 +38,7 @@ pub(super) async fn unpack(channel: &Channel, root: &RootFs, lease: &str) -> Res
     Ok(())
 }
 
+/// Unpacks a layer on top of the snapshot `parent`, unless the layer's snapshot already exists.
 async fn extract(channel: &Channel, layer: &Layer, parent: &str, lease: &str) -> Result<(), Status> {
     let mut snapshots = SnapshotsClient::new(channel.clone());
     let name = layer.chain_id.clone();
@@ -49,7 +52,8 @@ async fn extract(channel: &Channel, layer: &Layer, parent: &str, lease: &str) ->
     let mounts = snapshots.prepare(in_lease(prepare, lease)).await?.into_inner().mounts;
     let apply = ApplyRequest { diff: Some((&layer.blob).into()), mounts, sync_fs: true };
     let applied = DiffClient::new(channel.clone()).apply(in_lease(apply, lease)).await?.into_inner().applied;
-    // Images share snapshots by name, so a false ID would replace the files of another image.
+    // Images share snapshots, whose names derive from the diff IDs. A forged diff ID could therefore replace the files
+    // of another image.
     if applied.is_none_or(|applied| applied.digest != layer.diff_id) {
         return Err(Status::invalid_argument(format!("{} does not unpack to {}", layer.blob.digest, layer.diff_id)));
     }

@@ -1,5 +1,5 @@
 //! Tracks the addresses from which other machines of the cluster have recently called the machine API. The firewall
-//! admits these addresses, which lets a machine through while it has no Node yet, or has a new address.
+//! admits these addresses, so that it does not block a machine that has no Node yet or whose address has changed.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -31,8 +31,8 @@ struct Calls {
 impl Callers {
     /// Registers a call from `address`. The call counts as unfinished until the result is dropped.
     pub(crate) fn add(&self, address: IpAddr) -> Arc<()> {
-        let mut calls = self.calls.lock();
-        let calls = calls.entry(address).or_insert_with(|| {
+        let mut by_address = self.calls.lock();
+        let calls = by_address.entry(address).or_insert_with(|| {
             self.added.notify_one();
             Calls { last_began: Instant::now(), unfinished: Arc::default() }
         });
@@ -42,9 +42,9 @@ impl Callers {
 
     /// Forgets the addresses that have neither a recent nor an unfinished call, and lists the others.
     pub(crate) fn sweep(&self) -> Vec<IpAddr> {
-        let mut calls = self.calls.lock();
-        calls.retain(|_, calls| calls.last_began.elapsed() < LINGER || Arc::strong_count(&calls.unfinished) > 1);
-        calls.keys().copied().collect()
+        let mut by_address = self.calls.lock();
+        by_address.retain(|_, calls| calls.last_began.elapsed() < LINGER || Arc::strong_count(&calls.unfinished) > 1);
+        by_address.keys().copied().collect()
     }
 }
 
@@ -56,6 +56,7 @@ mod tests {
     async fn an_address_is_kept_for_a_minute_or_as_long_as_its_call() {
         let callers = Callers::default();
         let [short, long] = [1, 2].map(|last| IpAddr::from([10, 0, 0, last]));
+        // The first call finishes at once, while the second call lasts until `stream` is dropped.
         callers.add(short);
         let stream = callers.add(long);
         assert_eq!(callers.sweep().len(), 2);

@@ -1,4 +1,4 @@
-//! The machine's recent events, in a ring in memory.
+//! The machine's recent events, in a ring buffer in memory.
 //!
 //! Times count from boot, so that they stay right when the clock is stepped.
 
@@ -51,7 +51,7 @@ impl Events {
 #[derive(Debug, Default)]
 pub(crate) struct Ring {
     events: VecDeque<Event>,
-    /// The number of events ever recorded, which serves readers as a position.
+    /// The number of events ever recorded. A reader remembers this number as its position, to ask for later events.
     end: usize,
 }
 
@@ -66,7 +66,8 @@ impl Ring {
 
     /// Returns the last `count` events by time, and the position after them.
     pub(crate) fn tail(&self, count: usize) -> (Vec<Event>, usize) {
-        // The events of services are recorded late, some of them after a restart of machined.
+        // The ring is not sorted by time: the events of services are copied from PID 1's log after they happen, and
+        // again after a restart of machined.
         let mut events = Vec::from(self.events.clone());
         events.sort_by_key(|event| event.since_boot);
         (events.split_off(events.len().saturating_sub(count)), self.end)
@@ -90,11 +91,13 @@ mod tests {
     #[test]
     fn the_oldest_events_give_way_and_readers_notice() {
         let events = Events::default();
+        // The events are numbered from 0, and the first two are overwritten.
         (0..CAPACITY + 2).for_each(|number| events.record(Kind::Boot, &number.to_string()));
         let ring = events.0.borrow();
         assert_eq!(messages(ring.tail(usize::MAX))[0], "2");
         assert_eq!(messages(ring.tail(2)), ["1000", "1001"]);
         assert_eq!(ring.tail(0), (Vec::new(), CAPACITY + 2));
+        // Each pair is a reader's position and the number of events that the reader gets.
         for (position, count) in [(1, None), (2, Some(CAPACITY)), (CAPACITY + 1, Some(1)), (CAPACITY + 2, Some(0))] {
             assert_eq!(ring.since(position).map(|(events, _)| events.len()), count, "{position}");
         }
@@ -105,6 +108,7 @@ mod tests {
         let events = Events::default();
         events.record(Kind::Warning, &"€".repeat(MAX_MESSAGE_BYTES));
         events.record_at(Duration::ZERO, Kind::Service, "one\ntwo");
+        // "€" takes three bytes, so 333 of them fit into the limit.
         assert_eq!(messages(events.0.borrow().tail(2)), ["one; two".to_owned(), "€".repeat(333)]);
     }
 }

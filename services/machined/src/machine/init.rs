@@ -9,10 +9,10 @@ use linux::process::PidFd;
 use machine_api::v1::Service;
 use tokio::sync::watch;
 
-/// Time to wait for a service to exit. init sends SIGKILL sooner.
+/// The timeout for a service to exit. It is longer than the time after which PID 1 sends SIGKILL.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Opens a new connection for each call, so that no failure outlasts one.
+/// The client. It opens a new connection for each call, so a broken connection affects only one call.
 #[derive(Debug, Clone)]
 pub(crate) struct Init {
     socket: PathBuf,
@@ -40,7 +40,8 @@ impl Init {
     pub(crate) async fn stop(&self, name: &str) -> Result<(), Error> {
         self.call(Request::ServiceStop(name.to_owned())).await?;
         let Some(pid) = process_of(&self.call(Request::ServiceList).await?, name) else { return Ok(()) };
-        // The service has exited if its PID is gone or has been reused.
+        // The service has exited if its PID is gone. The PID could also have been reused before the pidfd was opened,
+        // so PID 1 is asked again whether the service still has this PID.
         let Ok(running) = PidFd::open(pid) else { return Ok(()) };
         if process_of(&self.call(Request::ServiceList).await?, name) != Some(pid) {
             return Ok(());
@@ -68,6 +69,7 @@ impl Init {
     }
 }
 
+/// Converts a service to the form of the machine API, in which `pid` and `since_ms` are 0 unless it is running.
 fn service(service: init_api::Service) -> Service {
     let state = service.state.name().to_owned();
     let (pid, since_ms, detail) = match service.state {

@@ -32,7 +32,7 @@ pub(crate) struct Machine {
     pub(crate) role: OnceLock<&'static str>,
     /// The names of the users whose credentials for the machine API are refused.
     pub(crate) revoked: watch::Sender<BTreeSet<String>>,
-    /// The holders of node names, as far as a control-plane machine has learned them.
+    /// For each node name, the machine that is entitled to it, as far as this control-plane machine knows.
     pub(crate) tenures: watch::Sender<HashMap<String, Tenure>>,
     pub(crate) revocation_sync: watch::Sender<RevocationSync>,
     pub(crate) network: watch::Sender<NetworkSummary>,
@@ -43,7 +43,8 @@ pub(crate) struct Machine {
     pub(crate) time: watch::Sender<TimeResponse>,
     pub(crate) clock_jump: watch::Sender<Option<ClockJump>>,
     pub(crate) trial: watch::Sender<TrialBoot>,
-    /// False under the namespace driver and in tests, where the kernel and its clock are those of the host.
+    /// False in unit tests and when the machine is simulated in Linux namespaces. The kernel and its clock then belong
+    /// to the host, and must not be changed.
     pub(crate) owns_kernel: bool,
 }
 
@@ -55,13 +56,13 @@ pub(crate) struct ClockJump {
     pub(crate) at: std::time::Duration,
 }
 
-/// The state of this boot's trial, which follows an upgrade.
+/// The state of the trial boot: the first boot after an upgrade, which is rolled back unless the machine is healthy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TrialBoot {
-    /// The boot is no trial, or no longer.
+    /// This is a normal boot, or the trial is over.
     None,
     Running,
-    /// The slot is marked good, but the watchdogs are still armed.
+    /// The new system is marked as good, but the watchdogs are still armed.
     Passed,
 }
 
@@ -88,11 +89,11 @@ impl RevocationSync {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Phase {
     Booting,
-    /// Waiting for a key of the encrypted disk, for this reason.
+    /// Waiting for a key of the encrypted disk. The text gives the reason.
     Locked(String),
-    /// Waiting for a configuration, for this reason.
+    /// Waiting for a configuration. The text gives the reason.
     Maintenance(String),
-    /// A worker that keeps trying to get its certificates, with the last error.
+    /// A worker is still trying to get its certificates. The text is the last error.
     Joining(String),
     Running,
 }
@@ -115,7 +116,7 @@ pub(crate) struct Images {
     pub(crate) changes: Mutex<()>,
     /// Held while another machine's catalog is replicated, so that an image is fetched from only one machine.
     pub(crate) replicating: Mutex<()>,
-    /// Has a receiver for each import by an administrator that is under way.
+    /// Each upload by an administrator holds a receiver, so `closed()` waits until no upload is in progress.
     pub(crate) uploads: watch::Sender<()>,
 }
 
@@ -123,20 +124,22 @@ pub(crate) struct Images {
 #[derive(Debug, Default)]
 pub(crate) struct Membership {
     pub(crate) state: watch::Sender<MemberState>,
-    /// Held while the store's data or membership changes. Counts the changes by administrators, so that a decision
-    /// from before one of them can be discarded.
+    /// Held while the data or the members of the store (Corten's etcd) change. The number counts the changes by
+    /// administrators, so that a decision that was made before such a change can be discarded.
     pub(crate) changes: Mutex<u64>,
-    /// Held for writing during a bootstrap, so that one on another machine can see it.
+    /// Held for writing while this machine bootstraps the cluster, so that another machine that attempts the same can
+    /// detect the conflict.
     pub(crate) bootstrapping: RwLock<()>,
     /// The last machines that have sent a discovery query for this cluster.
     pub(crate) discovery_clients: watch::Sender<Vec<IpAddr>>,
-    /// The addresses of the API servers that the machine has seen. `identity::discovery` keeps a copy on STATE.
+    /// The addresses of the API servers that the machine has seen. `identity::discovery` keeps a copy on the STATE
+    /// partition.
     pub(crate) known_api_servers: watch::Sender<Vec<IpAddr>>,
     /// Wakes the task that reconciles the membership.
     pub(crate) wake: Notify,
     /// Tells the firewall that the record of the members has changed.
     pub(crate) recorded: Notify,
-    /// Changes with the endpoints of the Service `kubernetes`.
+    /// Notifies its receivers when the endpoints of the Service `kubernetes` change.
     pub(crate) api_servers: watch::Sender<()>,
 }
 
@@ -155,7 +158,7 @@ pub(crate) enum MemberState {
 }
 
 impl MemberState {
-    /// Returns the reason why the machine runs no control plane; `None` if it does.
+    /// Returns the reason why the machine runs no control plane, or `None` if nothing prevents it.
     pub(crate) fn inactive_reason(&self) -> Option<&str> {
         match self {
             Self::Unconfirmed | Self::Member => None,
@@ -213,13 +216,15 @@ impl Machine {
         self.events.record(Kind::Notice, text);
     }
 
-    /// Returns true if PID 1 does not run the service, because it has a switch and no arguments.
+    /// Returns true if the service is optional and switched off. PID 1 runs an optional service only while its
+    /// arguments file exists.
     pub(crate) fn is_switched_off(&self, spec: &node_services::Spec) -> bool {
         spec.switch.is_some() && !self.paths.at(spec.args_file()).exists()
     }
 }
 
-/// Returns true under the namespace driver, where the kernel, its command line and the disks are those of the host.
+/// Returns true if the machine is simulated in Linux namespaces by the test driver. The kernel, its command line and
+/// the disks then belong to the host.
 pub(crate) fn in_namespace() -> bool {
     std::env::var("CORTEN_DRIVER").is_ok_and(|driver| driver == "namespace")
 }
@@ -240,12 +245,12 @@ impl Paths {
         self.at("/var/lib/corten/config.yaml")
     }
 
-    /// Path of the name under which the machine has last run as a member.
+    /// Returns the path of the file with the hostname that the machine last had as a member of the cluster.
     pub(crate) fn stored_hostname(&self) -> PathBuf {
         self.at("/var/lib/corten/hostname")
     }
 
-    /// Reads the name at [`Self::stored_hostname`]. Blocks.
+    /// Reads the name at [`Self::stored_hostname`]. This call blocks the thread.
     pub(crate) fn read_hostname(&self) -> Option<String> {
         std::fs::read_to_string(self.stored_hostname()).ok()
     }

@@ -24,7 +24,8 @@ pub(crate) struct Reports {
 /// The progress of a subsystem in applying the configuration.
 #[derive(Debug, Default)]
 pub(crate) struct SubsystemStatus {
-    /// The last generation that it has acted on, like `status.observedGeneration` of a Kubernetes object.
+    /// The last generation of the configuration that the subsystem has acted on, like `status.observedGeneration` of a
+    /// Kubernetes object.
     pub(crate) observed_generation: Option<u64>,
     /// One line for each setting that is not in effect, with the reason.
     pub(crate) problems: Vec<String>,
@@ -32,8 +33,10 @@ pub(crate) struct SubsystemStatus {
 
 #[derive(Debug)]
 pub(crate) struct FirewallStatus {
+    /// The settings whose rules are loaded in the kernel.
     pub(crate) in_force: machine_config::Firewall,
     pub(crate) since: std::time::Instant,
+    /// True once the cluster's Nodes have been listed, so that the rules admit their addresses.
     pub(crate) knows_nodes: bool,
 }
 
@@ -43,7 +46,7 @@ pub(crate) enum Holder {
     Undecided,
     ThisMachine,
     Other(Ipv4Addr),
-    /// This machine cannot take part, for this reason.
+    /// This machine cannot take part in electing the holder. The text gives the reason.
     Unknown(String),
 }
 
@@ -58,10 +61,10 @@ impl fmt::Display for Holder {
     }
 }
 
-/// The state of one destination of snapshots.
+/// The state of one destination for snapshots of the store (Corten's etcd).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Backup {
     pub(crate) newest: Option<Timestamp>,
-    /// The reason why the snapshot that is due is missing, or old ones remain.
+    /// The error that kept a scheduled snapshot from being saved, or old snapshots from being deleted.
     pub(crate) failure: Option<String>,
 }

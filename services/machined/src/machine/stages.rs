@@ -1,4 +1,4 @@
-//! machined's part of the boot report, with times in milliseconds since boot.
+//! Records when each of machined's boot stages ended, in milliseconds since boot, for the boot report.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -19,12 +19,14 @@ impl Stages {
 
     /// Records a completed stage.
     pub(crate) fn done(&self, name: &str, detail: impl Into<String>) {
-        self.add(name, detail.into(), true);
+        let ok = true;
+        self.add(name, detail.into(), ok);
     }
 
     /// Records a failed stage. The boot continues.
     pub(crate) fn failed(&self, name: &str, detail: impl Into<String>) {
-        self.add(name, detail.into(), false);
+        let ok = false;
+        self.add(name, detail.into(), ok);
     }
 
     fn add(&self, name: &str, detail: String, ok: bool) {

@@ -1,7 +1,9 @@
-//! Draws the dashboard on the machine's display, on the second virtual terminal. The first keeps PID 1's messages.
+//! Draws the dashboard on the machine's display, on the second virtual terminal. The first terminal keeps PID 1's
+//! messages.
 //!
-//! The kernel prints at the cursor of the terminal in front. The cursor therefore stays in a scrolling region below the
-//! picture, where kernel messages do no harm and a panic is still visible. The sequences are in console_codes(4).
+//! The kernel prints its messages at the cursor of the active terminal. The cursor therefore stays in a scrolling
+//! region below the dashboard, where kernel messages do no harm and a panic is still visible. The escape sequences are
+//! described in console_codes(4).
 
 use std::convert::Infallible;
 use std::fs::File;
@@ -20,8 +22,11 @@ use crate::status::summary::{self, Log};
 const TERMINAL: &str = "/dev/tty2";
 /// The terminal's content, which starts with its numbers of rows and columns (vcs(4)).
 const CONTENT: &str = "/dev/vcsa2";
+/// Switches to the second terminal.
 const SHOW_DASHBOARD: &str = "\x1b[12;2]";
+/// Switches to the first terminal.
 const SHOW_MESSAGES: &str = "\x1b[12;1]";
+/// The height of the scrolling region for kernel messages.
 const KERNEL_ROWS: usize = 4;
 const INTERVAL: Duration = Duration::from_secs(5);
 
@@ -37,7 +42,7 @@ pub(crate) async fn run(machine: &Machine) -> Infallible {
 }
 
 async fn refresh(machine: &Machine) -> io::Result<Infallible> {
-    // The first seconds belong to the boot.
+    // Leave the boot messages on the display for the first seconds.
     tokio::time::sleep(INTERVAL).await;
     let mut screen = Screen::open()?;
     loop {
@@ -57,7 +62,7 @@ struct Screen {
 
 impl Screen {
     fn open() -> io::Result<Self> {
-        // Scroll Lock stops the terminal, and must not stop machined with it.
+        // Writes are non-blocking, because Scroll Lock stops the terminal's output and would otherwise stall machined.
         let flags = OFlag::O_NOCTTY | OFlag::O_NONBLOCK;
         let mut terminal = File::options().write(true).custom_flags(flags.bits()).open(TERMINAL)?;
         // Keys are not echoed in raw mode.
@@ -82,7 +87,8 @@ impl Screen {
                 [vec![prepare], dashboard::update(&[], &lines)].concat()
             }
         };
-        // The kernel does not print in the middle of a short write.
+        // Each sequence is a short write of its own, which a kernel message cannot interrupt. If the terminal is
+        // stopped, `shown` stays `None`, so the next call redraws everything.
         match sequences.iter().try_for_each(|sequence| self.terminal.write_all(sequence.as_bytes())) {
             Ok(()) => self.shown = Some((size, lines)),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}

@@ -1,4 +1,4 @@
-//! Turns PID 1's log of the services into events.
+//! Turns PID 1's log of service starts and exits into machine events.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,8 @@ use crate::host::logs;
 use crate::machine::Machine;
 use crate::machine::events::Kind;
 
-/// Records the starts and exits of services since boot, including those of an earlier machined.
+/// Records the starts and exits of services. The log is read from offset 0, so this includes everything since boot,
+/// even if machined has restarted.
 pub(crate) async fn run(machine: Arc<Machine>) {
     let (out, mut chunks) = mpsc::channel(1);
     tokio::spawn(task::lasting("service event log", logs::follow_from(machine.paths.at(SERVICE_EVENTS), 0, out)));
@@ -31,6 +32,7 @@ fn complete_lines(partial: &mut Vec<u8>, chunk: &[u8]) -> Vec<String> {
     String::from_utf8_lossy(partial.drain(..end).as_slice()).lines().map(str::to_owned).collect()
 }
 
+/// Parses a line of the form `MILLISECONDS_SINCE_BOOT TEXT`.
 fn parse(line: &str) -> Option<(Duration, &str)> {
     let (millis, text) = line.split_once(' ')?;
     Some((Duration::from_millis(millis.parse().ok()?), text))

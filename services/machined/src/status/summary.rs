@@ -1,4 +1,4 @@
-//! Gathers what the dashboard shows. It runs every few seconds, so it reads only a few small files.
+//! Gathers what the dashboard shows. The dashboard refreshes every few seconds, so only a few small files are read.
 
 use std::fs::{self, File};
 use std::io::{Read as _, Seek as _, SeekFrom};
@@ -14,12 +14,12 @@ use crate::host::blocking::DATA_DISK;
 use crate::machine::{Machine, Paths, Phase};
 
 const LOG: &str = "/var/log/services/machined.log";
-/// Enough to fill a large terminal.
+/// How much of the log's end is read. This is enough to fill a large terminal.
 const LOG_BYTES: u64 = 8 * 1024;
-/// A shorter sample, in hundredths of a second per CPU, is mostly noise.
+/// The minimum interval between CPU samples, in clock ticks of 10 ms. A shorter interval would be mostly noise.
 const MIN_TICKS: u64 = 100;
 
-/// The summary leaves out the disk's usage and the log rather than wait longer for a disk that hangs.
+/// If the data disk does not answer within this time, the summary leaves out the disk's usage and the log.
 const DISK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The lines of machined's log that a reader may see.
@@ -79,10 +79,10 @@ pub(crate) async fn collect(machine: &Machine, log: Log) -> Result<SummaryRespon
 }
 
 impl Sample {
-    /// Takes a new sample from /proc/stat (proc_stat(5)), unless this one is too recent.
+    /// Takes a new sample from /proc/stat (proc_stat(5)). Returns `self` if too little time has passed since `self`.
     fn next(self, stats: Option<&KernelStats>) -> Self {
         let Some(KernelStats { total: ticks, cpu_time, .. }) = stats else { return self };
-        // The time of guests is part of `user` and `nice` already.
+        // The CPU time of virtual machines (`guest`) is not added, because `user` and `nice` already include it.
         let busy = ticks.user
             + ticks.nice
             + ticks.system
@@ -108,7 +108,7 @@ fn memory() -> Option<Usage> {
     Some(Usage { used_bytes: total_bytes.saturating_sub(memory.available_bytes), total_bytes })
 }
 
-/// Returns `None` for the tmpfs that stands in until DATA is mounted.
+/// Returns the usage of the DATA partition, or `None` while a tmpfs is still mounted in its place.
 #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 fn data(path: &Path) -> Option<Usage> {
     let stat = statfs(path).ok().filter(|stat| stat.filesystem_type() != TMPFS_MAGIC)?;
@@ -122,10 +122,12 @@ fn tail(path: &Path) -> std::io::Result<String> {
     let mut bytes = Vec::new();
     let start = file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(LOG_BYTES)))?;
     file.take(LOG_BYTES).read_to_end(&mut bytes)?;
+    // The first line is probably incomplete, unless reading began at the start of the file.
     Ok(String::from_utf8_lossy(&bytes).split_inclusive('\n').skip(usize::from(start > 0)).collect())
 }
 
-/// Selects lines, and drops the date and the module from each to leave more space for its message.
+/// Selects the lines that `log` allows, and shortens each from `TIMESTAMP LEVEL MODULE: MESSAGE` to `HH:MM:SS LEVEL
+/// MESSAGE`. Lines in another format are shown only with `Log::Everything`.
 fn log_lines(text: &str, log: Log) -> Vec<String> {
     let shorten = |line: &str| {
         let (time, rest) = line.split_once(' ')?;
@@ -150,10 +152,15 @@ mod tests {
     #[test]
     fn the_cpu_share_is_that_since_the_last_sample() {
         let mut sample = Sample { busy: 0, total: 0, percent: 0 };
+        // The ticks are user, nice, system, idle, iowait, irq, softirq, steal, guest and guest_nice.
         for (ticks, percent) in [
+            // 200 of 1000 ticks are busy.
             ("100 0 100 700 100 0 0 0 50 0", 20),
+            // Only 90 ticks have passed, which is too few for a new sample.
             ("190 0 100 700 100 0 0 0 50 0", 20),
+            // 150 of the 200 ticks since the first row are busy.
             ("250 0 100 750 100 0 0 0 50 0", 75),
+            // A file that cannot be parsed leaves the sample unchanged.
             ("", 75),
         ] {
             let text = format!("cpu  {ticks}\ncpu0 1 1 1 1\ncpu1 1 1 1 1\nintr 5\nctxt 1\nbtime 1\nprocesses 1\n");

@@ -1,8 +1,8 @@
 //! Lists, backs up, restores and moves the volumes of the service `local-storage`, on behalf of `cortenctl volumes`.
 //!
-//! machined only writes a request into a PersistentVolumeClaim or a LocalVolume, and follows its progress.
-//! `local-storage` does the work. An operation therefore outlasts both the caller and machined, and repeating a call
-//! resumes waiting for the operation in progress.
+//! machined only writes a request into a PersistentVolumeClaim or a LocalVolume (the custom resource for a volume on a
+//! node's disk), and follows the progress. `local-storage` does the work. An operation therefore continues if the
+//! caller or machined exits, and repeating a call resumes waiting for the operation in progress.
 
 mod error;
 mod objects;

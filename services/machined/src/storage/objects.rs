@@ -95,7 +95,7 @@ pub(super) async fn find(
     }
 }
 
-/// Returns the name of the LocalVolume of a PersistentVolume, unless it belongs to another driver.
+/// Returns the name of the LocalVolume behind a PersistentVolume, or `None` if another CSI driver provides the volume.
 pub(super) fn handle(persistent_volume: &Value) -> Option<&str> {
     let csi = &persistent_volume["spec"]["csi"];
     if csi["driver"] == DRIVER { csi["volumeHandle"].as_str() } else { None }
@@ -109,6 +109,7 @@ pub(super) fn is_ready(node: &Value) -> bool {
 
 /// Returns true if a pod uses the claim, by name or as a generic ephemeral volume.
 pub(super) fn uses(pod: &Value, claim: &str) -> bool {
+    // Kubernetes names the claim of an ephemeral volume `POD-VOLUME`.
     let ephemeral = |volume: &Value| format!("{}-{}", str_at(pod, &["metadata", "name"]), str_at(volume, &["name"]));
     items(pod, &["spec", "volumes"]).iter().any(|volume| {
         volume["persistentVolumeClaim"]["claimName"] == claim

@@ -78,6 +78,7 @@ impl Operation {
                     .await?
             }
         };
+        // Without a selected node, nothing is provisioned until a pod is scheduled, so there is nothing to wait for.
         let has_node = claim["metadata"]["annotations"][SELECTED_NODE].is_string();
         let backup = if has_node { backup } else { None };
         let Some(backup) = backup else {
@@ -90,8 +91,8 @@ impl Operation {
         self.wait(stage).await
     }
 
-    /// Waits until the LocalVolume `name` has replaced the claim's old volume. If its node lacks the space, it is
-    /// deleted.
+    /// Waits until the LocalVolume `name` has replaced the claim's old volume. The new LocalVolume is deleted again if
+    /// its node lacks the space.
     async fn replace(&self, name: &str) -> Result<String, Error> {
         let stage = || async {
             let new = self.volume(name).await?;
@@ -115,7 +116,7 @@ impl Operation {
         outcome
     }
 
-    /// Deletes the pods that use the claim but are bound to another node than `node`, which has the volume now.
+    /// Deletes the pods that use the claim on other nodes, now that the volume is on `node`.
     async fn delete_stranded_pods(&self, node: &str) -> Result<(), Error> {
         let state = self.observe().await?;
         for plan::StrandedPod { pod, is_node_gone } in plan::stranded(&state, node) {

@@ -1,8 +1,8 @@
 //! Decides how a backup, a restore or a move of a volume is started, and when it is finished. This module does no I/O.
 //!
 //! A claim that has a volume is restored or moved by creating a new LocalVolume whose `spec.replaces` names the old
-//! one. `local-storage` fills it from a backup, and then switches the claim over. A claim without a volume only gets an
-//! annotation that names the backup.
+//! LocalVolume. `local-storage` fills the new volume from a backup, switches the claim over, and clears
+//! `spec.replaces`. A claim without a volume only gets an annotation that names the backup.
 
 use apimachinery::quantity::Quantity;
 use apimachinery::tree::{items, str_at};
@@ -42,7 +42,7 @@ pub(super) enum Stage {
     Done(String),
 }
 
-/// Returns the volume of which to request a backup.
+/// Returns the claim's volume, or an error if that volume cannot be backed up now.
 pub(super) fn back_up(state: &ClaimState) -> Result<&LocalVolume, Error> {
     // A move makes a backup request of its own, which must not be overwritten.
     if let Some(other) = replacement(state, claim(state)?) {
@@ -63,9 +63,13 @@ pub(super) fn move_to(state: &ClaimState, node: &str) -> Result<Start, Error> {
     if let Some(there) = current.filter(|volume| volume.spec.node_name == node && !volume.is_lost()) {
         return Ok(Start::Resume(there.metadata.name.clone()));
     }
-    replace(state, back_up(state)?, node, None, 0)
+    // A move copies the data through a backup, so the volume must meet the conditions for a backup.
+    let old = back_up(state)?;
+    let min_bytes = 0;
+    replace(state, old, node, None, min_bytes)
 }
 
+/// Plans a restore into the claim `name`, which need not exist. `about` has the backup's size and format.
 pub(super) fn restore(state: &ClaimState, name: &Claim, request: &Restore, about: &About) -> Result<Start, Error> {
     if request.backup.namespace != name.namespace {
         return Err(Error::OtherNamespace(request.backup.namespace.clone()));
@@ -108,8 +112,8 @@ fn claim(state: &ClaimState) -> Result<&Value, Error> {
     if claim["metadata"]["deletionTimestamp"].is_null() { Ok(claim) } else { Err(Error::ClaimDeleted) }
 }
 
-/// Finds the volume that is replacing the claim's. It is also matched by the claim's UID, because the claim briefly has
-/// no PersistentVolume during the switch.
+/// Finds the new volume of a restore or move in progress. Such a volume either replaces the claim's current volume or
+/// refers to the claim's UID. The UID is needed because the claim briefly has no PersistentVolume during the switch.
 fn replacement<'a>(state: &'a ClaimState, claim: &Value) -> Option<&'a LocalVolume> {
     let bound = state.bound().map(|volume| &volume.metadata.name);
     state.volumes.iter().filter(|volume| !volume.metadata.is_terminating()).find(|volume| {
@@ -118,13 +122,14 @@ fn replacement<'a>(state: &'a ClaimState, claim: &Value) -> Option<&'a LocalVolu
     })
 }
 
-/// Builds the LocalVolume that replaces `old` on `node`. Without a `source`, it gets a last backup of `old`.
+/// Builds the LocalVolume that replaces `old` on `node`. Without a `source`, the new volume is filled from a final
+/// backup of `old`.
 fn replace(
     state: &ClaimState,
     old: &LocalVolume,
     node: &str,
     source: Option<Source>,
-    bytes: u64,
+    min_bytes: u64,
 ) -> Result<Start, Error> {
     if !state.is_ready(node) {
         return Err(Error::NodeNotReady(node.to_owned()));
@@ -136,7 +141,7 @@ fn replace(
         node_name: node.to_owned(),
         claim_ref: old.spec.claim_ref.clone(),
         layout: old.spec.layout.clone(),
-        bytes: old.spec.bytes.max(old.status.bytes).max(bytes),
+        bytes: old.spec.bytes.max(old.status.bytes).max(min_bytes),
         source,
         replaces: Some(old.metadata.name.clone()),
         ..Spec::default()
@@ -165,6 +170,7 @@ fn new_claim(state: &ClaimState, name: &Claim, request: &Restore, about: &About)
 }
 
 fn claim_patch(state: &ClaimState, claim: &Value, request: &Restore, about: &About) -> Result<Value, Error> {
+    // Fails if the claim's class cannot restore a backup.
     own_class(state, claim["spec"]["storageClassName"].as_str())?;
     if provisioned(&state.volumes, claim).is_some_and(|volume| !holds(volume, &request.backup)) {
         return Err(Error::OtherContent);
@@ -178,8 +184,8 @@ fn claim_patch(state: &ClaimState, claim: &Value, request: &Restore, about: &Abo
     Ok(json!({"metadata": {"resourceVersion": version, "annotations": annotations(request)}}))
 }
 
-/// Returns the name of the given or the default StorageClass, provided that it makes image volumes of `local-storage`.
-/// Any other class would ignore the backup, and provide an empty volume.
+/// Returns the name of the given or the default StorageClass, provided that the class makes volumes of `local-storage`
+/// that are backed by image files. Any other class would ignore the backup, and provide an empty volume.
 fn own_class<'a>(state: &'a ClaimState, name: Option<&'a str>) -> Result<&'a str, Error> {
     let name = name.or(newest_class(state.classes.iter().filter(|class| is_default_class(class)))).unwrap_or_default();
     let has_images = |class: &Value| class["provisioner"] == DRIVER && class["parameters"]["type"] != "directory";
@@ -196,6 +202,7 @@ fn quantity(bytes: u64) -> String {
     Quantity::from_bytes(i64::try_from(bytes).unwrap_or(i64::MAX)).to_string()
 }
 
+/// Finds the volume that was provisioned for a claim, whether or not the claim is bound yet.
 fn provisioned<'a>(volumes: &'a [LocalVolume], claim: &Value) -> Option<&'a LocalVolume> {
     volumes.iter().find(|volume| {
         claim["metadata"]["uid"] == volume.spec.claim_ref.uid.as_str() && !volume.metadata.is_terminating()
@@ -216,7 +223,7 @@ fn is_running(pod: &Value) -> bool {
         || init_containers.iter().any(|container| container["state"]["running"].is_object())
 }
 
-/// A pod that is bound to another node than its volume.
+/// A pod that is bound to a node that does not have the pod's volume.
 pub(super) struct StrandedPod<'a> {
     pub(super) pod: &'a Value,
     /// True if the pod's node is down, so that no kubelet would confirm its deletion.
@@ -226,6 +233,7 @@ pub(super) struct StrandedPod<'a> {
 /// Lists the pods that can never get the volume, now that it is on `node`.
 pub(super) fn stranded<'a>(state: &'a ClaimState, node: &str) -> Vec<StrandedPod<'a>> {
     let is_finished = |pod: &Value| matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
+    // A pod with an empty node name is not scheduled yet, and can still follow the volume.
     let elsewhere = state.pods.iter().filter(|pod| !["", node].contains(&node_of(pod)) && !is_finished(pod));
     elsewhere.map(|pod| StrandedPod { pod, is_node_gone: !state.is_ready(node_of(pod)) }).collect()
 }

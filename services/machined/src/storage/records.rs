@@ -1,5 +1,5 @@
-//! Lists the volumes of `local-storage` on this machine's disks, from the record file beside each. This needs no API
-//! server, so it also works while the cluster is down.
+//! Lists the volumes of `local-storage` on this machine's disks, from the record file in each volume's directory. This
+//! needs no API server, so it also works while the cluster is down.
 
 use std::io;
 use std::path::Path;
@@ -17,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns the volumes whose records can be read, and a message for each failure.
 pub(crate) async fn read(paths: &Paths) -> VolumesResponse {
-    // A queue of its own, since the disk of a user volume may hang while all others work.
+    // Scans have their own queue of blocking calls, so that a hung disk under /var/mnt does not hold up other work.
     static SCANS: BlockingQueue = BlockingQueue::new();
     let scanned = tokio::time::timeout(TIMEOUT, SCANS.with_paths(paths, scan)).await;
     scanned.unwrap_or_else(|_| VolumesResponse {
@@ -44,7 +44,7 @@ fn scan(paths: &Paths) -> VolumesResponse {
     found
 }
 
-/// Lists a directory in order. A missing one is empty, and any other error is added to `failures`.
+/// Lists a directory, sorted by name. A missing directory counts as empty, and any other error is added to `failures`.
 fn names(directory: &Path, failures: &mut Vec<String>) -> Vec<String> {
     let name = |entry: io::Result<std::fs::DirEntry>| Ok(entry?.file_name().to_string_lossy().into_owned());
     let listed = std::fs::read_dir(directory).and_then(|entries| entries.map(name).collect::<io::Result<Vec<_>>>());

@@ -12,6 +12,7 @@ use crate::machine::Machine;
 
 const BACKUP: &str = "n1/shop/data/old/20260102T030405Z";
 
+/// A change to the initial state.
 type Change = fn(&mut ClaimState);
 
 fn backup() -> BackupId {
@@ -32,6 +33,7 @@ fn problem(reason: Reason) -> Option<Problem> {
     Some(Problem { reason, message: "trouble".to_owned() })
 }
 
+/// Builds the initial state and applies `change`. The nodes `n1` and `n2` are Ready, and the node `down` is not.
 fn claim_state(change: Change) -> ClaimState {
     let conditions = |ready| json!([{"type": "Ready", "status": ready}]);
     let node = |name, ready| json!({"metadata": {"name": name}, "status": {"conditions": conditions(ready)}});
@@ -54,6 +56,7 @@ fn claim(state: &mut ClaimState) -> &mut Value {
     state.claim.as_mut().unwrap()
 }
 
+/// Puts the volume and a running pod on the node that is down.
 fn node_lost(state: &mut ClaimState) {
     state.volumes[0].spec.node_name = "down".to_owned();
     state.pods.push(pod("down", "Running"));
@@ -65,6 +68,7 @@ fn unbound(state: &mut ClaimState) {
     state.volumes.clear();
 }
 
+/// Adds a restore in progress: the volume `new` on `n2` is replacing `old`.
 fn under_way(state: &mut ClaimState) {
     let mut new = volume("new", "n2");
     new.spec.replaces = Some("old".to_owned());
@@ -72,7 +76,8 @@ fn under_way(state: &mut ClaimState) {
     state.volumes.push(new);
 }
 
-/// Asserts that a description of the outcome contains each of the space-separated `parts`.
+/// Asserts that a description of the outcome contains each of the space-separated `parts`. The description is the
+/// error, or the kind of write followed by its JSON without quotation marks.
 fn assert_starts(outcome: Result<Start, Error>, parts: &str) {
     let found = match outcome {
         Ok(Start::CreateClaim(object)) => format!("claim {object}"),
@@ -90,6 +95,7 @@ fn stage(outcome: Result<Stage, Error>) -> String {
 
 #[test]
 fn a_restore_fits_the_state_of_the_claim() {
+    // Each row has the change, the requested node, and the expected parts. The backup has 2 GiB, and `old` has 1 GiB.
     let table: &[(Change, Option<&str>, &str)] = &[
         (|_| {}, None, "volume generateName:pv- nodeName:n1 replaces:old bytes:2147483648 format:xfs backup:n1/shop"),
         (|_| {}, Some("down"), "NodeNotReady"),
@@ -116,6 +122,7 @@ fn a_restore_fits_the_state_of_the_claim() {
         (|state| state.claim = None, Some("n2"), "claim selected-node:n2"),
         (|state| (state.claim, state.classes[0]["provisioner"]) = (None, "other".into()), None, "ForeignClass(local)"),
         (unbound, None, "patch restore-from:n1/shop"),
+        // The claim is not bound yet, but already has a volume that was not made from the backup.
         (|state| drop(claim(state)["spec"]["volumeName"].take()), None, "OtherContent"),
         (
             |state| {
@@ -139,6 +146,7 @@ fn a_restore_fits_the_state_of_the_claim() {
 
 #[test]
 fn a_move_needs_an_idle_image_on_a_node_that_is_up() {
+    // Each row has the change, the node to move to, and the expected parts.
     let table: &[(Change, &str, &str)] = &[
         (|_| {}, "n2", "volume nodeName:n2 replaces:old bytes:1073741824"),
         (|_| {}, "n1", "resume old"),
@@ -167,6 +175,8 @@ fn a_move_needs_an_idle_image_on_a_node_that_is_up() {
 
 #[test]
 fn only_pods_that_cannot_get_the_volume_are_deleted() {
+    // The volume is now on `n2`. `None` means that the pod stays, and `Some` says whether the deleted pod's node is
+    // gone.
     for (node, phase, expected) in [
         ("n1", "Pending", Some(false)),
         ("n1", "Running", Some(false)),
@@ -191,6 +201,8 @@ fn only_pods_that_cannot_get_the_volume_are_deleted() {
 
 #[test]
 fn a_backup_fails_only_by_an_attempt_after_its_request() {
+    // The request "ours" was made in generation 2. Each row has the status: the observed generation, the last completed
+    // request, and the last failure.
     for (observed, request, failure, expected) in [
         (1, "earlier", Some("old"), "Waiting(waiting for n1"),
         (2, "earlier", None, "Waiting(backing up"),

@@ -9,7 +9,8 @@ use crate::machine::Machine;
 
 pub(super) async fn check(machine: &Machine, running: &Running) -> Option<Verdict> {
     running.config.machine.network.bgp.as_ref()?;
-    let json = crate::host::bgp::status(&machine.paths, false).await;
+    let with_routes = false;
+    let json = crate::host::bgp::status(&machine.paths, with_routes).await;
     Some(match json.and_then(|json| Ok(serde_json::from_slice(&json)?)) {
         Ok(status) => evaluate(&status),
         Err(error) => (Status::Warning, error.to_string()),

@@ -1,7 +1,7 @@
 //! The health check `capacity`, which warns before a growing cluster runs out of pod CIDRs, Service addresses, file
 //! descriptors or neighbour table entries.
 //!
-//! It never fails. Whatever it cannot count is left out, since other checks report why.
+//! The check never fails. A resource that cannot be counted is left out, since other checks report the cause.
 
 use std::time::Duration;
 
@@ -17,6 +17,8 @@ use crate::config::Running;
 use crate::identity::tokens::KUBECONFIG;
 use crate::machine::{Machine, Paths};
 
+/// Usage is compared in parts per million (ppm), so that resources with less than 1 % usage can still be ranked.
+const PPM_PER_PERCENT: u128 = 10_000;
 const WARN_AT_PERCENT: u128 = 80;
 /// Shorter than the timeout of a health check, after which the check would count as failed.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -27,8 +29,9 @@ const SERVICE_CIDRS: Resource = Resource::new("networking.k8s.io", "v1", "servic
 #[derive(Clone, Copy)]
 struct Family {
     name: &'static str,
+    /// The length of an address.
     bits: u8,
-    /// The controller manager's default for a node's pod CIDR.
+    /// The controller manager's default for the prefix length of a node's pod CIDR.
     node_mask_size: u8,
     /// The neighbour table's file in /proc/net/stat.
     neighbours: &'static str,
@@ -76,7 +79,7 @@ fn evaluate(mut all: Vec<Usage>, overlaps: Vec<String>) -> Option<Verdict> {
         }
     };
     all.sort_by_key(|usage| std::cmp::Reverse(per_million(usage)));
-    let scarce = all.iter().filter(|usage| per_million(usage) >= WARN_AT_PERCENT * 10_000);
+    let scarce = all.iter().filter(|usage| per_million(usage) >= WARN_AT_PERCENT * PPM_PER_PERCENT);
     let warnings = scarce.map(|usage| format!("{}: {}", text(usage), usage.remedy)).chain(overlaps);
     Some(worst(warnings.map(|warning| (Status::Warning, warning)), text(all.first()?)))
 }
@@ -119,8 +122,8 @@ async fn service_addresses(api: &Client, ranges: &[IpNet]) -> Option<Vec<Usage>>
         let used = if !is_dual_stack {
             total
         } else {
-            // The server gives no count for a label selector, so this needs a full list. It is skipped while even the
-            // total of both families is below the threshold.
+            // The API server gives no count for a label selector, so counting one family needs a full list. The list is
+            // skipped while even the total of both families is below this family's warning threshold.
             if limit == 0 || total * 100 / WARN_AT_PERCENT < limit {
                 continue;
             }
@@ -138,7 +141,7 @@ async fn service_addresses(api: &Client, ranges: &[IpNet]) -> Option<Vec<Usage>>
     Some(all)
 }
 
-/// Counts the objects of a resource by listing only one.
+/// Counts the objects of a resource cheaply, by listing one object and adding `remainingItemCount`.
 async fn count(api: &Client, resource: Resource<'_>) -> Option<u128> {
     let page = api.get_raw(&format!("{}?limit=1", resource.path(None, None, None))).await.ok()?;
     let remaining = page["metadata"]["remainingItemCount"].as_u64().unwrap_or_default();
@@ -153,6 +156,7 @@ fn node_mask_size(flags: &ExtraArgs, family: Family) -> u8 {
 /// Counts how many blocks of size `prefix_len` fit into those `networks` that are of this family.
 fn blocks(networks: &[IpNet], family: Family, prefix_len: u8) -> u128 {
     let own = networks.iter().filter(|network| network.max_prefix_len() == family.bits);
+    // The exponent is capped at 64, so that a huge IPv6 range cannot overflow the arithmetic.
     own.map(|network| 1 << prefix_len.saturating_sub(network.prefix_len()).min(64)).sum()
 }
 
@@ -174,8 +178,8 @@ async fn descriptors(machine: &Machine) -> Option<Vec<Usage>> {
     Some(services.iter().filter_map(usage).collect())
 }
 
-/// Advises on a service that is running out of descriptors. The limit has no setting of its own: PID 1 derives it from
-/// the service's sizing.
+/// Returns the advice for a service that is running out of file descriptors. The limit cannot be set directly: PID 1
+/// derives it from the load that the service is sized for.
 fn more_descriptors(service: &str) -> String {
     match service {
         "kube-apiserver" => "add control planes, or give this one more memory".to_owned(),
@@ -191,6 +195,7 @@ fn neighbours(paths: &Paths, family: Family) -> Option<Usage> {
     let limit = read(format!("/proc/sys/{}", sysctl.replace('.', "/")))?;
     Some(Usage {
         what: format!("{} neighbour entries", family.name),
+        // The first column below the header line is the number of entries, in hexadecimal.
         used: u128::from_str_radix(statistics.lines().nth(1)?.split_whitespace().next()?, 16).ok()?,
         limit: limit.trim().parse().ok()?,
         remedy: format!("raise {sysctl} in machine.sysctls"),
@@ -204,6 +209,8 @@ mod tests {
     #[test]
     fn pod_cidrs_are_counted_over_all_subnets_of_a_family() {
         let subnets = ["10.244.0.0/16", "fd00::/56", "10.8.0.0/22"].map(|subnet| subnet.parse().unwrap());
+        // The flag is set to 25, and the expected counts are for IPv4 and IPv6. The flag `v` is unrelated, so the IPv4
+        // subnets hold 256 + 4 blocks of the default size /24. They hold twice as many of the size /25.
         for (flag, expected) in [("v", [260, 256]), ("node-cidr-mask-size-ipv4", [520, 256])] {
             let flags = ExtraArgs::from([(flag.to_owned(), vec!["25".to_owned()])]);
             assert_eq!(FAMILIES.map(|family| blocks(&subnets, family, node_mask_size(&flags, family))), expected);

@@ -18,7 +18,7 @@ use crate::machine::{ClockJump, Machine};
 /// Smaller steps disturb neither leases nor certificates.
 const SMALLEST_JUMP: SignedDuration = SignedDuration::from_secs(1);
 const JUMP_SHOWN_FOR: Duration = Duration::from_secs(3600);
-/// The year 2200, in seconds since 1970.
+/// The year 2200, in seconds since 1970. A timer with this deadline never expires.
 const NEVER: i64 = 7_258_118_400;
 
 pub(super) async fn check(machine: &Machine) -> Option<Verdict> {
@@ -28,18 +28,19 @@ pub(super) async fn check(machine: &Machine) -> Option<Verdict> {
 fn evaluate(time: &TimeResponse, jump: Option<ClockJump>, now: Duration) -> Verdict {
     let jumped = jump.map(|jump| (jump.by, now.saturating_sub(jump.at))).filter(|(_, age)| *age < JUMP_SHOWN_FOR);
     let jumped = jumped.map(|(by, age)| format!("{} {} s ago", describe(by), age.as_secs()));
-    let (unsynchronized, fine) = match time.state() {
+    let (unsynchronized, ok_reason) = match time.state() {
         TimeState::Disabled => (None, "synchronization is disabled".to_owned()),
         TimeState::Synchronized => (None, format!("synchronized with {}", time.server)),
         TimeState::Observing => (None, "set by the host".to_owned()),
         _ if time.error.is_empty() => (Some("not synchronized yet".to_owned()), String::new()),
         _ => (Some(format!("not synchronized: {}", time.error)), String::new()),
     };
-    worst(jumped.into_iter().chain(unsynchronized).map(|reason| (Status::Warning, reason)), fine)
+    worst(jumped.into_iter().chain(unsynchronized).map(|reason| (Status::Warning, reason)), ok_reason)
 }
 
 fn describe(by: SignedDuration) -> String {
     let direction = if by.is_negative() { "back" } else { "forward" };
+    // Adding half a second rounds to the nearest second.
     let seconds = (by.abs() + SignedDuration::from_millis(500)).as_secs();
     format!("the clock jumped {direction} by {:#}", SignedDuration::from_secs(seconds))
 }
@@ -55,12 +56,13 @@ async fn record_jumps(machine: &Machine) -> io::Result<()> {
     let flags = TimerSetTimeFlags::TFD_TIMER_ABSTIME | TimerSetTimeFlags::TFD_TIMER_CANCEL_ON_SET;
     timer.set(Expiration::OneShot(TimeSpec::new(NEVER, 0)), flags)?;
     let cancelled = daemon::fs::register(timer.as_fd().try_clone_to_owned()?, Interest::READABLE)?;
-    // Slewing changes both clocks alike, so only a jump moves their difference.
+    // Gradual adjustment by NTP affects the wall clock and the time since boot alike, so only a jump changes their
+    // difference.
     let boot_time = || Timestamp::now() - linux::clock::since_boot();
     let mut before = boot_time();
     loop {
         cancelled.readable().await?.clear_ready();
-        // Fails with ECANCELED, and so acknowledges the cancellation.
+        // The read fails with ECANCELED. Its only purpose is to acknowledge the cancellation.
         let _ = nix::unistd::read(&timer, &mut [0; 8]);
         let by = boot_time().duration_since(before);
         before += by;
@@ -77,6 +79,7 @@ mod tests {
 
     #[test]
     fn a_jump_is_named_for_an_hour() {
+        // `by` is the size of the jump and `at` its time since boot, in seconds. The check runs 4000 s after boot.
         let jump = |by, at| Some(ClockJump { by: SignedDuration::from_secs(by), at: Duration::from_secs(at) });
         for (state, error, jump, status, reason) in [
             (TimeState::Disabled, "", None, Status::Ok, "synchronization is disabled"),

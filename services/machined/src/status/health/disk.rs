@@ -16,11 +16,11 @@ use crate::machine::Machine;
 
 const DATA: &str = "/var";
 const PROBE: &str = "/var/lib/.latency-probe";
-/// The kubelet evicts pods at 10 %.
+/// The share of free space or inodes below which the check warns. The kubelet evicts pods at 10 % of free space.
 const LOW_PERCENT: u64 = 15;
-/// Too little for an image layer or a compaction of the store.
+/// With less free space, the disk counts as full: there is no room for an image layer or a compaction of etcd.
 const FULL_BYTES: u64 = 128 * MIB;
-/// Ten times what etcd's guide allows a store's disk at the 99th percentile.
+/// The latency from which a synced write is slow. It is ten times etcd's recommended limit for the 99th percentile.
 pub(super) const SLOW: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone, Copy)]
@@ -53,7 +53,7 @@ fn evaluate_space(bytes: Free, inodes: Free) -> Verdict {
 }
 
 pub(super) async fn latency(machine: &Machine) -> Option<Verdict> {
-    // Held by the thread, so that a disk that hangs costs only one.
+    // The probing thread holds this lock, even after the check times out. A hung disk thus blocks only one thread.
     static PROBING: Mutex<()> = Mutex::const_new(());
     let guard = PROBING.lock().await;
     let path = machine.paths.at(PROBE);
@@ -67,7 +67,7 @@ pub(super) async fn latency(machine: &Machine) -> Option<Verdict> {
 /// Returns the median time of three synced writes.
 #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 fn probe(path: &Path) -> io::Result<Duration> {
-    // The block is kept, since a full disk would have no other.
+    // The file is overwritten and never truncated or deleted, since a full disk could not allocate a new block.
     let file = File::options().write(true).create(true).truncate(false).open(path)?;
     let mut times = [Duration::ZERO; 3];
     for time in &mut times {
@@ -95,6 +95,7 @@ mod tests {
 
     #[test]
     fn a_lack_of_space_or_inodes_is_named() {
+        // The first two columns are the free MiB out of 10,000, and the free inodes out of 1,000.
         for (mebibytes, inodes, status, reason) in [
             (5000, 500, Status::Ok, "free"),
             (1000, 500, Status::Warning, "nearly full"),

@@ -1,5 +1,5 @@
-//! The health check `fallback`. It warns if the machine has undone a change of its configuration by itself, because it
-//! was unreachable afterwards.
+//! The health check `fallback`. It warns if the machine has automatically reverted a change of its configuration,
+//! because the change made the machine unreachable.
 
 use super::{Status, Verdict};
 use crate::machine::Machine;

@@ -1,5 +1,5 @@
-//! The health check `firewall`. It fails if the configured rules are not in force, so that neither a configuration on
-//! trial nor an upgrade is accepted without them.
+//! The health check `firewall`. It fails if the configured rules are not in force, so that an upgrade or a
+//! configuration in try mode is rolled back if it leaves the machine without its firewall.
 
 use std::time::Instant;
 
@@ -12,6 +12,7 @@ pub(super) async fn check(machine: &Machine, running: &Running) -> Option<Verdic
     if let Some(problem) = firewall::problem(machine) {
         return Some((Status::Failed, problem));
     }
+    // There is no verdict if no firewall is configured.
     running.config.machine.network.firewall.as_ref()?;
     let (status, reason) = if !trial::has_passed(machine, &running.config, Instant::now()) {
         (Status::Failed, "the rules are not in force yet")

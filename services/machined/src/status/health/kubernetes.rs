@@ -23,7 +23,8 @@ pub(super) async fn api_server(machine: &Machine, running: &Running) -> Option<V
     })
 }
 
-/// Reduces the output of /readyz to its first failures. Any other text stays as it is.
+/// Reduces the output of /readyz to its first few failures, which are the lines marked `[-]`. Text without such lines
+/// is returned unchanged.
 fn failed_checks(text: &str) -> String {
     const SHOWN: usize = 3;
     let failed: Vec<&str> = text.lines().filter_map(|line| Some(line.split_once("[-]")?.1)).collect();
@@ -58,7 +59,8 @@ pub(super) async fn node(machine: &Machine, running: &Running) -> Findings {
     vec![(None, verdict)]
 }
 
-/// Recognizes containerd's reason. The kubelet separates its problems with commas, and [`worst`] with semicolons.
+/// Returns true if a missing CNI plugin is the only problem in `reason`. Several problems would be separated by commas
+/// (from the kubelet) or semicolons (from [`worst`]).
 fn lacks_only_a_network(reason: &str) -> bool {
     reason.contains("NetworkPluginNotReady") && !reason.contains([',', ';'])
 }

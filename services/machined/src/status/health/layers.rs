@@ -1,5 +1,6 @@
-//! The health check `layers`. Each driver layer is a subject of its own, so that a layer that already failed before an
-//! upgrade does not hide the failure of another.
+//! The health check `layers`. A layer is an optional image, such as a driver, that is mounted on top of the operating
+//! system. Each layer gets its own verdict, so that a layer that already failed before an upgrade does not hide a new
+//! failure of another layer.
 
 use machine_api::v1::LayerState;
 

@@ -1,4 +1,5 @@
-//! The health check `membership`, which looks at this machine's member of the store and at the other members.
+//! The health check `membership`, which looks at the members of the store (Corten's etcd). A problem of this machine's
+//! member is a failure, and a problem of another member is a warning.
 
 use machine_api::v1::StoreMember;
 use machine_config::Role;
@@ -42,6 +43,7 @@ fn evaluate(cluster: &Cluster, url: &str) -> Verdict {
             problems.push((status, format!("{} is down or cut off", name(member))));
         }
     }
+    // An even number of voters needs a larger quorum than the odd number below it, and tolerates no more failures.
     if voters.is_multiple_of(2) {
         problems.push((
             Status::Warning,
@@ -57,7 +59,8 @@ mod tests {
 
     #[test]
     fn each_weakness_is_named() {
-        // Healthy voters, dead voters and learners; the first is this machine.
+        // `kinds` has one letter per member: `v` is a healthy voter, `d` a voter that is down, and `l` a learner. The
+        // members are named m0, m1 and so on, and m0 is this machine. All have the peer URL `u`.
         for (kinds, has_quorum, url, status, reason) in [
             ("vvv", true, "u", Status::Ok, "3 of 3 voters are healthy"),
             ("vvd", true, "u", Status::Warning, "m2 is down or cut off"),

@@ -1,5 +1,6 @@
-//! The machine's health checks, with one file for each area. A check gives a verdict, that is, a status with its
-//! reason. A check that covers several things, such as services, gives a verdict for each of these subjects.
+//! The machine's health checks, with one file for each area. A check gives a verdict: a status with its reason. A check
+//! that covers several things, such as services, gives a separate verdict for each. The thing that such a verdict is
+//! about is called its subject.
 //!
 //! A check only observes, and must work while the things that it looks at are down.
 
@@ -41,13 +42,14 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) const SERVICES: &str = "services";
 pub(crate) const LAYERS: &str = "layers";
-/// The subject of the check `node` while the Node lacks only a pod network that the administrator has to install.
+/// The subject that the check `node` reports if the Node's only problem is that the administrator has not installed a
+/// CNI plugin yet.
 pub(crate) const CNI: &str = "cni";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Check {
     pub(crate) name: &'static str,
-    /// The service that the verdict is about; `None` if it is about all that the check covers.
+    /// The service or other item that the verdict is about; `None` if the verdict applies to the whole check.
     pub(crate) subject: Option<String>,
     pub(crate) status: Status,
     pub(crate) reason: String,
@@ -65,7 +67,7 @@ type Verdict = (Status, String);
 /// The verdicts of one check, each with its subject.
 type Findings = Vec<(Option<String>, Verdict)>;
 
-/// Runs all checks that apply to the machine, at once.
+/// Runs all checks that apply to the machine, concurrently.
 pub(crate) async fn check(machine: &Machine, running: &Running) -> Vec<Check> {
     let checks: Vec<(&'static str, BoxFuture<Findings>)> = vec![
         (SERVICES, Box::pin(services::check(machine, running))),
@@ -106,7 +108,7 @@ fn without_subjects<'a>(check: impl Future<Output = Option<Verdict>> + Send + 'a
     Box::pin(check.map(|verdict| verdict.into_iter().map(|verdict| (None, verdict)).collect()))
 }
 
-/// Gives each check one line, whatever the number of its subjects.
+/// Merges the verdicts of each check into one line. The verdicts of a check must be adjacent in `checks`.
 pub(crate) fn report(checks: &[Check]) -> Vec<HealthCheck> {
     let line = |same: &[Check]| {
         let (status, reason) = worst(same.iter().map(|check| (check.status, check.reason.clone())), "");
@@ -115,10 +117,11 @@ pub(crate) fn report(checks: &[Check]) -> Vec<HealthCheck> {
     checks.chunk_by(|one, next| one.name == next.name).map(line).collect()
 }
 
-/// Combines problems into the worst status with all reasons. Without any, the verdict is OK for the reason `fine`.
-fn worst(problems: impl IntoIterator<Item = Verdict>, fine: impl Into<String>) -> Verdict {
+/// Combines problems into one verdict with the worst status and all reasons. If there are no problems, the verdict is
+/// OK with `ok_reason`.
+fn worst(problems: impl IntoIterator<Item = Verdict>, ok_reason: impl Into<String>) -> Verdict {
     let (statuses, reasons): (Vec<Status>, Vec<String>) = problems.into_iter().unzip();
-    statuses.into_iter().max().map_or_else(|| (Status::Ok, fine.into()), |status| (status, reasons.join("; ")))
+    statuses.into_iter().max().map_or_else(|| (Status::Ok, ok_reason.into()), |status| (status, reasons.join("; ")))
 }
 
 #[cfg(test)]

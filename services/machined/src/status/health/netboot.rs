@@ -16,6 +16,7 @@ pub(super) async fn check(machine: &Machine, running: &Running) -> Option<Verdic
     Some(evaluate(&json, machine.paths.at(CLIENTS_FILE).exists()))
 }
 
+/// `has_clients` is true if the file that lists the machines to boot exists.
 fn evaluate(json: &[u8], has_clients: bool) -> Verdict {
     match serde_json::from_slice(json).map(|status: netboot_api::Status| status.error) {
         Err(_) => (Status::Warning, "netboot has not started".to_owned()),

@@ -1,5 +1,6 @@
-//! The health check `rules`. A service that runs may still fail to program the kernel's rules for NetworkPolicies or
-//! Services. Such a service keeps a marker file while it has changes pending, and this check fails if one is too old.
+//! The health check `rules`. A running daemon may still fail to program the kernel's rules for NetworkPolicies or
+//! Services. Each such daemon keeps a marker file while it has changes pending, and this check fails if a marker file
+//! is too old.
 
 use std::time::Duration;
 

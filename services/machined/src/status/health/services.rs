@@ -19,6 +19,7 @@ pub(super) async fn check(machine: &Machine, running: &Running) -> Findings {
         Ok(other) => return vec![(None, (Status::Failed, format!("unexpected reply from init: {other:?}")))],
         Err(error) => return vec![(None, (Status::Failed, error.to_string()))],
     };
+    // Boot targets are ordered, and a machine runs the services of its own target and of all lower targets.
     let target = args::target(&running.config);
     services.retain(|service| SERVICES.iter().any(|spec| spec.name == service.name && spec.target <= target));
     let finding = |service: &Service| Some((Some(service.name.clone()), problem(service, linux::clock::since_boot())?));
@@ -52,6 +53,7 @@ mod tests {
 
     #[test]
     fn every_state_has_a_reason() {
+        // `since_ms` is the service's start time since boot. The check runs 100 s after boot.
         let running = |since_ms| State::Running { pid: 9, since_ms };
         for (state, restarts, status, reason) in [
             (running(99_000), 0, Status::Ok, "fine"),

@@ -13,8 +13,10 @@ use crate::config::Running;
 use crate::machine::Machine;
 use crate::subsystems::membership::peers;
 
-/// The share of the quota from which the check warns. It leaves time to act before the API server rejects new Events.
+/// The share of the quota at which the check starts to warn. The API server rejects new Events from
+/// `STORE_PERCENT_FOR_EVENTS`, so the margin leaves time to act.
 const WARN_AT_PERCENT: i64 = STORE_PERCENT_FOR_EVENTS - 10;
+const MIB: i64 = 1 << 20;
 
 /// Gives no verdict on a member that does not answer, since the check `membership` reports that.
 pub(super) async fn check(machine: &Machine, running: &Running) -> Option<Verdict> {
@@ -31,7 +33,7 @@ fn evaluate(status: &StatusResponse, sync: Duration) -> Verdict {
     let percent = status.db_size.saturating_mul(100).checked_div(status.db_size_quota).unwrap_or_default();
     let uses = match status.db_size_quota {
         0 | i64::MAX => "it has no quota".to_owned(),
-        quota => format!("it uses {percent} % of its quota of {} MiB", quota >> 20),
+        quota => format!("it uses {percent} % of its quota of {} MiB", quota / MIB),
     };
     let size = if percent >= WARN_AT_PERCENT {
         let remedy = "delete objects, or raise quota-backend-bytes in cluster.etcd.extraArgs on every control plane";
@@ -54,15 +56,15 @@ mod tests {
 
     #[test]
     fn alarms_slow_syncs_and_lack_of_space_are_named() {
-        for (errors, millis, db_size, status, reason) in [
-            (vec![], 2, 59 << 20, Status::Ok, "synced in 2.0 ms; it uses 59 % of its quota of 100 MiB"),
-            (vec![], 2, 60 << 20, Status::Warning, "Events are refused from 70 %: delete objects"),
+        for (errors, sync_millis, db_size, status, reason) in [
+            (vec![], 2, 59 * MIB, Status::Ok, "synced in 2.0 ms; it uses 59 % of its quota of 100 MiB"),
+            (vec![], 2, 60 * MIB, Status::Warning, "Events are refused from 70 %: delete objects"),
             (vec![], 300, 0, Status::Warning, "too slow for the store"),
             (vec!["alarm:NOSPACE".to_owned()], 2, 0, Status::Failed, "NOSPACE"),
         ] {
             let verdict = evaluate(
-                &StatusResponse { errors, db_size, db_size_quota: 100 << 20, ..StatusResponse::default() },
-                Duration::from_millis(millis),
+                &StatusResponse { errors, db_size, db_size_quota: 100 * MIB, ..StatusResponse::default() },
+                Duration::from_millis(sync_millis),
             );
             assert!(verdict.0 == status && verdict.1.contains(reason), "{verdict:?}");
         }

@@ -1,4 +1,5 @@
-//! Decides which health checks keep an upgrade from being marked good during its trial boot.
+//! Decides which health checks block an upgrade's trial: the first boot of the new system, which is rolled back unless
+//! the machine is healthy.
 //!
 //! Checks that already failed before the upgrade are recorded as known failures. They are ignored during the trial,
 //! since they say nothing about the new system.
@@ -29,8 +30,8 @@ fn blockers(checks: &[Check], known_failures: &[String]) -> Vec<String> {
     new.map(|check| format!("{}: {}", check.name, check.reason)).collect()
 }
 
-/// Lists the keys of the checks that keep failing before an upgrade. A check must fail in every round to be listed, or
-/// one lost request would let a broken system pass its trial.
+/// Lists the keys of the checks that keep failing before an upgrade. A check must fail in every round to be listed.
+/// Otherwise, one lost request would make the trial ignore that check, and a broken system could pass.
 pub(crate) async fn persistent_failures<F: Future<Output = Vec<Check>>>(mut check: impl FnMut() -> F) -> Vec<String> {
     let mut persistent = failure_keys(&check().await);
     for _ in 1..ROUNDS {

@@ -19,7 +19,8 @@ pub(super) async fn check(machine: &Machine) -> Option<Verdict> {
     })
 }
 
-/// Running without either is the owner's choice. Secure Boot without dm-verity is not an image that Corten builds.
+/// Warns only about Secure Boot without dm-verity, since Corten builds no such image. Running without Secure Boot is
+/// the owner's choice.
 fn evaluate(is_secure: bool, is_verified: bool) -> Verdict {
     let status = if is_secure && !is_verified { Status::Warning } else { Status::Ok };
     let secure = if is_secure { "on" } else { "off" };

@@ -22,11 +22,11 @@ fn evaluate(VolumesResponse { volumes, failures }: VolumesResponse) -> Option<Ve
     };
     let problems: Vec<String> = volumes.iter().filter_map(failed).chain(failures).collect();
     let backed_up = volumes.iter().filter(|volume| !volume.last_backup_time.is_empty()).count();
-    let fine = format!("{backed_up} of {} have a backup", volumes.len());
+    let ok_reason = format!("{backed_up} of {} have a backup", volumes.len());
     if volumes.is_empty() && problems.is_empty() {
         return None;
     }
-    Some(worst(problems.into_iter().map(|problem| (Status::Warning, problem)), fine))
+    Some(worst(problems.into_iter().map(|problem| (Status::Warning, problem)), ok_reason))
 }
 
 #[cfg(test)]
@@ -40,6 +40,7 @@ mod tests {
         let claim = Some(VolumeClaim { namespace: "shop".into(), name: "data".into() });
         let volume =
             |failure: &str| Volume { claim: claim.clone(), backup_failure: failure.into(), ..Volume::default() };
+        // The argument of `volume` is the error of its last backup. `failures` are errors in reading the records.
         for (volumes, failures, expected) in [
             (vec![], vec![], None),
             (vec![volume("")], vec![], Some((Status::Ok, "0 of 1 have a backup"))),

@@ -15,7 +15,7 @@ use crate::machine::Machine;
 /// The disks are asked rarely, since some treat the query as activity and postpone their standby.
 const INTERVAL: Duration = Duration::from_secs(3600);
 
-/// Keeps `text`, the disks' part of the metrics page, current. A disk that hangs delays only these metrics.
+/// Periodically writes the disks' part of the metrics page to `text`. A disk that hangs delays only these metrics.
 pub(super) async fn follow(machine: &Machine, text: &watch::Sender<String>) {
     if !machine.owns_kernel {
         return;
@@ -32,7 +32,8 @@ pub(super) async fn follow(machine: &Machine, text: &watch::Sender<String>) {
     }
 }
 
-/// Queries all disks in /sys/block. A disk that is in standby or does not answer keeps its value from `known`. Blocks.
+/// Queries all disks in /sys/block, and blocks the thread meanwhile. A disk that is in standby or does not answer keeps
+/// its value from `known`.
 #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 fn ask(directory: &Path, known: &BTreeMap<String, Health>) -> BTreeMap<String, Health> {
     let answer = |disk: linux::block::Disk| {

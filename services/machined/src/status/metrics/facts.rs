@@ -18,7 +18,7 @@ use crate::machine::Machine;
 use crate::subsystems::membership::plan::Cluster;
 use crate::subsystems::membership::{self, peers};
 
-/// Longer than the two rounds of requests with which `membership::cluster` asks the members.
+/// Long enough for `membership::cluster`, which sends two consecutive rounds of requests to the members.
 const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) async fn write(page: &mut Page, machine: &Machine, running: &Running) {
@@ -69,13 +69,14 @@ fn backups(page: &mut Page, machine: &Machine, running: &Running) {
     }
 }
 
-/// Returns the last scheduled time whose backups should be complete by now. That allows six hours, since a node backs
-/// up its volumes one after another.
+/// Returns the last scheduled time whose backups should be complete by now. Backups get six hours to complete, since a
+/// node backs up its volumes one after another.
 fn due(schedule: &Schedule, now: Timestamp) -> Option<Timestamp> {
     schedule.last(Timestamp::UNIX_EPOCH, now.checked_sub(SignedDuration::from_hours(6)).ok()?)
 }
 
-/// Writes the metrics of the store's members. Without a quorum all would look unhealthy, so they are left out then.
+/// Writes the metrics of the store's members. Without a quorum every member would look unhealthy, so only the lack of a
+/// quorum is reported. A member that has never started has no name, and is left out.
 fn members(page: &mut Page, cluster: &Cluster) {
     let help = "Whether this machine reaches a member of the store that has a leader.";
     page.single("corten_store_has_quorum", Gauge, help, u8::from(cluster.has_quorum));
@@ -113,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn members_are_judged_only_with_a_quorum() {
+    fn members_are_reported_only_with_a_quorum() {
         let member = StoreMember { name: "a".into(), ..StoreMember::default() };
         let of = |has_quorum| Cluster { own: 0, has_quorum, members: vec![member.clone(), StoreMember::default()] };
         assert_eq!(samples(|page| members(page, &of(false))), ["corten_store_has_quorum 0"]);
@@ -125,6 +126,7 @@ mod tests {
     fn backups_of_volumes_get_six_hours() {
         let schedule = cron::parse("@every 24h").unwrap();
         let at = |hours: i64| Timestamp::from_second(hours * 3600).unwrap();
+        // The backups that are scheduled for hour 48 become due at hour 54. Until then, those of hour 24 are due.
         assert_eq!([53, 54].map(|now| due(&schedule, at(now))), [Some(at(24)), Some(at(48))]);
     }
 }

@@ -21,7 +21,7 @@ const INTERVAL: Duration = Duration::from_secs(30);
 
 /// Gathers the metrics, and serves them on loopback once the first round is complete.
 pub(crate) async fn run(machine: Arc<Machine>, running: watch::Receiver<Arc<Running>>) {
-    let of_disks = watch::Sender::new(String::new());
+    let disk_metrics = watch::Sender::new(String::new());
     let gathered = watch::Sender::new(String::new());
     let gathering = async {
         loop {
@@ -35,20 +35,20 @@ pub(crate) async fn run(machine: Arc<Machine>, running: watch::Receiver<Arc<Runn
     };
     let serving = async {
         let mut gathered = gathered.subscribe();
-        let of_disks = of_disks.subscribe();
+        let disk_metrics = disk_metrics.subscribe();
         let paths = machine.paths.clone();
         let _ = gathered.wait_for(|text| !text.is_empty()).await.map(drop);
         let page = move || {
             let mut page = Page::default();
-            // These counters are read at scrape time, or their rates would depend on how scrapes and rounds interleave.
+            // These counters are read at scrape time. Cached values would have varying ages, which distorts rates.
             services::usage(&mut page, &paths);
             controller::metrics::write(&mut page);
             page.process();
-            page.into_text() + &gathered.borrow() + &of_disks.borrow()
+            page.into_text() + &gathered.borrow() + &disk_metrics.borrow()
         };
         daemon::http::serve_blocking_metrics(SocketAddr::from((Ipv4Addr::LOCALHOST, METRICS_PORT)), page).await;
     };
-    tokio::join!(gathering, disks::follow(&machine, &of_disks), serving);
+    tokio::join!(gathering, disks::follow(&machine, &disk_metrics), serving);
 }
 
 /// Writes a metric family with one label, unless it has no samples. It is a counter if its name ends in `_total`.

@@ -20,28 +20,29 @@ pub(super) async fn states(page: &mut Page, machine: &Machine) {
 /// Writes the states and restart counts. Services in the state `Waiting` are left out: either they do not run on this
 /// machine, or they wait for another service, which is reported as down.
 fn write_states(page: &mut Page, all: &[Service]) {
-    let due = || all.iter().filter(|service| service.state != State::Waiting);
+    let reported = || all.iter().filter(|service| service.state != State::Waiting);
     let running =
-        due().map(|service| (service.name.as_str(), u8::from(matches!(service.state, State::Running { .. }))));
+        reported().map(|service| (service.name.as_str(), u8::from(matches!(service.state, State::Running { .. }))));
     family(page, ("corten_service_running", "service"), "Whether the service runs.", running);
-    let restarts = due().map(|service| (service.name.as_str(), service.restarts));
+    let restarts = reported().map(|service| (service.name.as_str(), service.restarts));
     family(page, ("corten_service_restarts_total", "service"), "Restarts after the service ended unasked.", restarts);
 }
 
 /// Writes the CPU and memory usage from the services' cgroups, whose counters outlast a restart of the service.
 pub(super) fn usage(page: &mut Page, paths: &Paths) {
-    let of = |file: &'static str, key: &'static str| {
+    // Reads a number for each service, from the line of the cgroup's `file` that starts with `key`.
+    let read = |file: &'static str, key: &'static str| {
         SERVICES.iter().filter_map(move |spec| {
             let text = std::fs::read_to_string(paths.at(format!("/sys/fs/cgroup/system/{}/{file}", spec.name))).ok()?;
             Some((spec.name, text.lines().find_map(|line| line.strip_prefix(key))?.parse::<f64>().ok()?))
         })
     };
-    let seconds = of("cpu.stat", "usage_usec ").map(|(name, micros)| (name, micros / 1e6));
+    let seconds = read("cpu.stat", "usage_usec ").map(|(name, micros)| (name, micros / 1e6));
     family(page, ("corten_service_cpu_seconds_total", "service"), "Processor time since the boot.", seconds);
     let help = "Memory that the kernel cannot take back.";
-    family(page, ("corten_service_memory_anonymous_bytes", "service"), help, of("memory.stat", "anon "));
+    family(page, ("corten_service_memory_anonymous_bytes", "service"), help, read("memory.stat", "anon "));
     let help = "All memory that is charged to the service, with the files that it has read.";
-    family(page, ("corten_service_memory_bytes", "service"), help, of("memory.current", ""));
+    family(page, ("corten_service_memory_bytes", "service"), help, read("memory.current", ""));
 }
 
 #[cfg(test)]
