@@ -20,12 +20,14 @@ pub(super) struct Table {
 impl Table {
     /// Replaces the table in one transaction.
     pub(super) async fn load(rules: String, machines: BTreeSet<IpAddr>) -> Result<Self, Failure> {
+        // The table is declared first, so that deleting it also succeeds if it did not exist.
         let mut commands = format!("table inet {TABLE}\ndelete table inet {TABLE}\n{rules}");
         for family in Vec::from_iter(&machines).chunk_by(|a, b| a.is_ipv4() == b.is_ipv4()) {
             commands += &format!("add element inet {TABLE} {} {}\n", set_of(*family[0]), list(family));
         }
         netlink::nft(&commands).await?;
-        // The monitor starts only now, or it would report nft's changes as those of another program.
+        // The monitor starts only now, or it would report nft's changes as those of another program. The check below
+        // catches a deletion that happened before the monitor started.
         let connection = Connection::new()?;
         let monitor = TableMonitor::new(&connection, Family::Inet, TABLE)?;
         if connection.contents(Family::Inet, TABLE).await?.chains.is_empty() {
@@ -34,7 +36,7 @@ impl Table {
         Ok(Self { rules, machines, connection, monitor })
     }
 
-    /// Changes the sets of machines. After a failure the table's state is unknown, so this consumes it.
+    /// Changes the sets of machines. This consumes `self`, because the table's state is unknown after a failure.
     pub(super) async fn update(self, machines: BTreeSet<IpAddr>) -> Result<Self, Failure> {
         let mut batch = Batch::new(Family::Inet, TABLE);
         for gone in self.machines.difference(&machines) {

@@ -1,9 +1,9 @@
 //! The host firewall. It keeps one nftables table in line with `machine.network.firewall`, and admits all traffic from
 //! the cluster's own machines.
 //!
-//! These machines are the Nodes, the members of the store, and the recent [`crate::machine::callers`] of the machine
-//! API. The last two sources need no API server, so a cluster can start and grow behind its firewalls. The table stays
-//! in the kernel when machined stops.
+//! These machines are the Nodes, the members of the store (Corten's etcd), and the recent [`crate::machine::callers`]
+//! of the machine API. The last two sources need no API server, so a cluster can start and grow behind its firewalls.
+//! The table stays in the kernel when machined stops.
 
 mod kernel;
 mod nodes;
@@ -34,8 +34,8 @@ use crate::machine::reports::FirewallStatus;
 use crate::machine::{Machine, Paths, Phase};
 
 pub(crate) const NAME: &str = "firewall";
-/// A file with the Nodes' addresses, in case machined restarts while the API server is down. It exists whenever the
-/// table does.
+/// A file with the Nodes' addresses, in case machined restarts while the API server is down. The file exists whenever
+/// the table does, so it also tells whether there is a table to remove.
 const RECORD: &str = "/run/corten/firewall-nodes";
 /// The time to wait for the list of Nodes before a running machine gets its first rules. Without the Nodes' addresses,
 /// the rules would interrupt the pod network's tunnels.
@@ -56,6 +56,7 @@ pub(super) async fn run(machine: Arc<Machine>, mut updates: Subscription) {
         let removed = remove(&machine.paths).await;
         machine.reports.firewall.send_replace(None);
         report(&machine, &updates, &removed);
+        // Callers are recorded even without a firewall, so the expired ones must be dropped periodically.
         let _ = timeout(LINGER, updates.published()).await;
         machine.callers.sweep();
     }
@@ -90,6 +91,7 @@ async fn enforce(machine: &Machine, updates: &mut Subscription, mut nodes: watch
         let knows_nodes = listed.is_some();
         let outcome = converge(machine, &mut table, rules::render(firewall, &config, &subnets), listed).await;
         machine.reports.firewall.send_modify(|status| {
+            // `since` restarts only when the firewall's settings change.
             let since =
                 status.take().filter(|old| old.in_force == *firewall).map_or_else(Instant::now, |old| old.since);
             *status = outcome.is_ok().then(|| FirewallStatus { in_force: firewall.clone(), since, knows_nodes });
@@ -100,7 +102,7 @@ async fn enforce(machine: &Machine, updates: &mut Subscription, mut nodes: watch
             continue;
         };
         backoff.reset();
-        // Coalesces the changes of a growing cluster, and those of a program that keeps deleting the table.
+        // This pause batches frequent changes, as when a cluster grows or another program keeps deleting the table.
         if timeout(cooldown_after(began.elapsed()), updates.published()).await.is_ok() {
             continue;
         }
@@ -111,6 +113,7 @@ async fn enforce(machine: &Machine, updates: &mut Subscription, mut nodes: watch
             _ = network.changed() => {}
             () = machine.callers.added.notified() => {}
             () = machine.membership.recorded.notified() => {}
+            // The next round removes the callers that have expired.
             () = sleep(LINGER) => {}
         }
     }

@@ -1,5 +1,5 @@
-//! Watches the internal addresses of all Nodes, which the firewall admits. The watch goes through the watch proxy,
-//! which shares it with pod-network, so it adds no load on the API server.
+//! Watches the internal addresses of all Nodes, which the firewall admits. The request goes through machined's watch
+//! proxy, which shares one upstream watch with pod-network, so the API server gets no additional load.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -16,8 +16,8 @@ use tokio::time::{sleep, timeout};
 use crate::machine::Paths;
 use crate::subsystems::watch_proxy::KUBECONFIG;
 
-/// The limit on addresses per Node. A node writes its own status, and must not be able to flood the other machines'
-/// sets.
+/// The limit on addresses per Node. A node writes its own status, and must not be able to flood the nftables sets of
+/// the other machines.
 const MAX_ADDRESSES: usize = 8;
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -72,7 +72,11 @@ impl Nodes {
                 self.by_name.insert(metadata.name, new.clone()) != Some(new)
             }
             Delta::Deleted(identity) => self.by_name.remove(&identity.name).is_some(),
-            Delta::Synced => !std::mem::replace(&mut self.is_listed, true),
+            Delta::Synced => {
+                let was_listed = self.is_listed;
+                self.is_listed = true;
+                !was_listed
+            }
         };
         is_changed && self.is_listed
     }

@@ -1,8 +1,8 @@
 //! Renders the firewall's table in the syntax of nft. The sets of machines are left empty, for `kernel.rs` to fill.
 //!
-//! The table filters in prerouting, before DNAT, since an input chain never sees node ports and host ports. pod-network
-//! exempts the machine's own ports from connection tracking, so a rule must admit every packet of a connection, and not
-//! only the first.
+//! The table filters in prerouting, before DNAT, since an input chain never sees node ports and host ports. The service
+//! `pod-network` exempts the machine's own ports from connection tracking, so a rule must admit every packet of a
+//! connection, and not only the first.
 
 use std::fmt::Display;
 use std::net::{IpAddr, Ipv4Addr};
@@ -16,15 +16,16 @@ use crate::identity::discovery;
 
 pub(super) const TABLE: &str = "corten-firewall";
 
-/// The ports of the store, the kubelet, telemetry and the tunnels. They are closed to hosts outside the cluster, even
-/// if the default is to accept.
+/// The ports of etcd (2379, 2380), the kubelet (10250), telemetry (10261), and the pod network's VXLAN (4789) and
+/// WireGuard (51873) tunnels. They are closed to hosts outside the cluster, even if the default is to accept.
 const INTERNAL: [&str; 2] = ["tcp dport { 2379, 2380, 10250, 10261 }", "udp dport { 4789, 51873 }"];
 /// BGP, and BFD over a single hop.
 const ROUTING: [&str; 2] = ["tcp dport 179", "udp dport 3784"];
-/// The port by which the control plane knows that a gateway runs.
+/// The port to which the control plane connects to find out whether a machine runs the gateway.
 const GATEWAY_PRESENCE: &str = "tcp dport 61000";
 /// Protocols are given by number wherever nft would have to look their name up in /etc/protocols.
 const VRRP: &str = "meta l4proto 112";
+/// ICMP (1), IGMP (2) and ICMPv6 (58).
 const ICMP_AND_IGMP: &str = "meta l4proto { 1, 2, 58 }";
 
 /// Returns the name of the set for a machine's address.
@@ -33,6 +34,9 @@ pub(super) fn set_of(address: IpAddr) -> &'static str {
 }
 
 /// Renders the whole table. `subnets` are those of the machine's own addresses.
+///
+/// The set `discovering` has the source ports of this machine's recent discovery broadcasts, so that the answers are
+/// admitted. Ports 68 and 546 are those of the DHCP clients. Priority -110 is just before DNAT.
 pub(super) fn render(firewall: &Firewall, config: &Config, subnets: &[IpNet]) -> String {
     let api = machine_api::PORT;
     let discovery = discovery::PORT;
@@ -78,8 +82,8 @@ pub(super) fn external_rules(firewall: &Firewall, config: &Config, subnets: &[Ip
     let query = format!("udp dport {}", discovery::PORT);
     let answer = format!("udp sport {} udp dport @discovering", discovery::PORT);
     let boot = [format!("udp dport {}", list([DHCP_PORT, TFTP_PORT, PXE_PORT])), format!("tcp dport {HTTP_PORT}")];
-    // Machines on the same subnet need these before they know each other. A machine that received no VRRP would take
-    // the virtual IP for itself.
+    // `nearby` is the traffic that is admitted from the machine's own subnets, because machines need it before they
+    // know each other. For example, a machine that received no VRRP would take the virtual IP for itself.
     let mut nearby = vec![query.as_str()];
     if config.cluster.virtual_ip.is_some() {
         nearby.push(VRRP);
@@ -98,6 +102,7 @@ pub(super) fn external_rules(firewall: &Firewall, config: &Config, subnets: &[Ip
     rules.extend(routers.iter().flat_map(|router| ROUTING.map(|packets| format!("{router} {packets} accept"))));
     rules.extend(firewall.rules.iter().flat_map(|rule| accept(&rule.from, &ports(rule))));
 
+    // The following ports are closed to all sources that were not accepted above.
     let named: Vec<String> = firewall.rules.iter().map(ports).collect();
     let mut closed: Vec<&str> = named.iter().map(String::as_str).chain(INTERNAL).chain(nearby).collect();
     if !routers.is_empty() {
@@ -108,6 +113,7 @@ pub(super) fn external_rules(firewall: &Firewall, config: &Config, subnets: &[Ip
     }
     rules.extend(closed.iter().map(|packets| format!("{packets} counter drop")));
     if firewall.drops_by_default {
+        // The machine API stays open unless a configured rule restricts its port.
         rules.extend([format!("{api} accept"), "counter drop".to_owned()]);
     }
     rules
@@ -132,7 +138,8 @@ fn ports(rule: &FirewallRule) -> String {
     format!("{} dport {}", rule.protocol, list(ranges))
 }
 
-/// Returns one rule for each address family among `networks`. It matches them in `field`, and continues with `rest`.
+/// Returns one rule for each address family among `networks`. The rule matches these networks against `field` (`saddr`
+/// or `daddr`), and ends with `rest`.
 fn each_family(field: &str, networks: &[IpNet], rest: &str) -> Vec<String> {
     // Networks within others are left out, so that gaining or losing the virtual IP does not change the rules.
     let is_outermost =

@@ -12,6 +12,7 @@ use crate::config::apply::Proposal;
 use crate::config::apply::plan::Action;
 use crate::config::{Publisher, ValidConfig};
 
+/// A patch that enables every feature that adds rules. Its port ranges and networks overlap on purpose.
 const EVERYTHING: &str = "
 cluster:
   virtualIP: {address: 10.0.0.9}
@@ -47,6 +48,7 @@ fn ports_of_a_feature_are_filtered_only_with_it() {
     let subnets = ["10.0.0.5/24", "10.0.0.9/32"].map(|net| net.parse().unwrap());
     let [plain, full] = [with("{default: accept}").config, patched(EVERYTHING).config]
         .map(|config| rules::external_rules(config.machine.network.firewall.as_ref().unwrap(), &config, &subnets));
+    // `full` must have every rule. `is_always` says whether `plain`, which enables no features, has the rule too.
     for (rule, is_always) in [
         ("ip saddr { 10.0.0.0/24 } tcp dport 50000 accept", true),
         ("tcp dport { 2379, 2380, 10250, 10261 } counter drop", true),
@@ -76,6 +78,7 @@ async fn nft_takes_the_rules_and_a_large_cluster_changes_by_elements() {
     let config = patched(EVERYTHING).config;
     let subnets = ["10.0.0.5/24", "fd00::5/64"].map(|net| net.parse().unwrap());
     let rules = rules::render(config.machine.network.firewall.as_ref().unwrap(), &config, &subnets);
+    // Node `n` has the addresses 172.16.0.0 + n and fd01::n:1.
     let node = |n: u16| [IpAddr::V4((0xac10_0000 + u32::from(n)).into()), [0xfd01, 0, 0, 0, 0, 0, n, 1].into()];
     let mut table = None;
     for nodes in [1..5001, 2..5002] {
@@ -83,6 +86,7 @@ async fn nft_takes_the_rules_and_a_large_cluster_changes_by_elements() {
         converge(&machine, &mut table, rules.clone(), Some(nodes.flat_map(node).collect())).await.unwrap();
         println!("5,000 nodes: {:?}", began.elapsed());
     }
+    // Node 5001 (172.16.19.137) was added, and node 1 was removed.
     let has_moved_on = |text: String| text.contains("172.16.19.137") && !text.contains("fd01::1:1");
     assert!(has_moved_on(ruleset().await));
     // This simulates a restart of machined while the API server is down.
@@ -100,6 +104,7 @@ async fn only_a_connection_through_the_new_rules_confirms_them() {
     let machine = Arc::new(Machine::new(dir.path().to_owned()));
     let config = with("{default: drop}").config;
     let publisher = Publisher::new(&machine, config.clone());
+    // A directory in place of the record file makes the first attempt to load the rules fail.
     std::fs::create_dir_all(machine.paths.at(RECORD)).unwrap();
     tokio::spawn(run(machine.clone(), publisher.subscribe(NAME)));
     assert!(publisher.applied(LINGER).await[0].starts_with("machine.network.firewall: "));
@@ -118,6 +123,8 @@ async fn only_a_connection_through_the_new_rules_confirms_them() {
 fn a_change_needs_a_trial_and_must_admit_the_caller() {
     let closed = "{default: accept, rules: [{ports: [40000-60000], from: [10.0.0.0/8]}]}";
     let open = "{default: drop, rules: [{ports: [50000], from: []}, {ports: [50000], from: [192.0.2.0/24]}]}";
+    // `expected` says whether `require_trial` and `require_caller_admitted` pass. The caller is 192.0.2.1, and the
+    // machine API's port is 50000.
     for (old, new, action, expected) in [
         ("null", "{default: drop}", Action::Try, (true, true)),
         ("null", "{default: drop}", Action::Apply, (false, true)),
@@ -141,11 +148,13 @@ fn only_changed_addresses_are_reported_and_their_number_is_limited() {
         Delta::Applied(serde_json::from_value(object).unwrap())
     };
     let mut nodes = Nodes::default();
+    // `expected` says whether a change is reported, and how many addresses are known afterwards.
     for (delta, expected) in [
         (node("a", "InternalIP", 1), (false, None)),
         (Delta::Synced, (true, Some(1))),
         (node("a", "InternalIP", 1), (false, Some(1))),
         (node("b", "ExternalIP", 1), (true, Some(1))),
+        // Only 8 of the 200 addresses are kept, in addition to the address of node `a`.
         (node("b", "InternalIP", 200), (true, Some(9))),
         (Delta::Deleted(Identity { name: "b".into(), ..Identity::default() }), (true, Some(1))),
     ] {

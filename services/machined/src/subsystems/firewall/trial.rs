@@ -1,8 +1,9 @@
 //! Keeps a change of the firewall from locking the administrator out. Such a change must be applied on trial, and is
 //! reverted unless the administrator confirms it over a connection that has passed the new rules.
 //!
-//! The automatic fallback of stored changes would not help here. It is cancelled as soon as another machine of the
-//! cluster gets through, and the firewall always admits those.
+//! The automatic fallback, which reverts a stored change that leaves the machine unreachable, would not help here. The
+//! fallback is cancelled as soon as another machine of the cluster gets through, and the firewall always admits the
+//! cluster's machines.
 
 use std::net::IpAddr;
 use std::time::Instant;
@@ -20,8 +21,8 @@ fn changed(proposal: &Proposal) -> Option<&Firewall> {
     proposal.new.config.machine.network.firewall.as_ref().filter(|new| Some(*new) != old)
 }
 
-/// Rejects a change of the firewall that is not made on trial. This applies only to running machines, since others have
-/// no trials.
+/// Rejects a change of the firewall that is not made on trial (`--mode try`). This is checked only on running machines,
+/// since a machine in maintenance mode has no try mode.
 pub(crate) fn require_trial(proposal: &Proposal) -> Result<(), Status> {
     if changed(proposal).is_some() && proposal.action != Action::Try {
         return Err(Status::failed_precondition(

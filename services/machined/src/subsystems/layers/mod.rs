@@ -1,9 +1,10 @@
-//! Driver layers: fetches those of `machine.layers`, mounts them, and has their modules loaded. A layer is a signed
-//! squashfs image with optional drivers, firmware or programs.
+//! Driver layers: fetches the layers in `machine.layers`, mounts them, and loads their kernel modules. A layer is a
+//! signed squashfs image with optional drivers, firmware or programs.
 //!
-//! Nothing is unmounted before the machine shuts down, since modules and pods may be using it. A layer whose source has
-//! changed is only fetched, for the next boot. Until the new source has provided an image for a kernel, the last image
-//! for that kernel is used. [`store`] keeps the images, and [`plan`] has the decisions.
+//! No layer is unmounted before the machine shuts down, since modules and pods may be using it. If a layer's source
+//! changes, the new image is only fetched, and is mounted at the next boot. Until the new source has provided an image
+//! for a kernel, the last image for that kernel is used as a fallback. [`store`] keeps the images, and [`plan`] makes
+//! the decisions.
 
 mod mount;
 mod plan;
@@ -60,8 +61,9 @@ pub(crate) async fn at_boot(machine: &Machine, config: &Config) {
     }
     // One at a time, so that drivers load in the same order at every boot.
     let all = async {
+        let may_fetch = false;
         for layer in layers {
-            converge(machine, config, layer, false).await;
+            converge(machine, config, layer, may_fetch).await;
         }
     };
     let _ = tokio::time::timeout(BOOT_TIMEOUT, all).await;
@@ -97,7 +99,8 @@ pub(crate) async fn run(machine: Arc<Machine>, mut updates: Subscription) {
     }
 }
 
-/// Passes the problems on, from the time that all layers have had an attempt or [`ATTEMPT_TIMEOUT`] is over.
+/// Copies the problems from `attempts` to `problems`, starting once all layers have had an attempt or
+/// [`ATTEMPT_TIMEOUT`] has expired.
 async fn gather(attempts: &Attempts, config: &Config, problems: &LiveProblems) -> Infallible {
     let count = config.machine.settings.layers.len();
     let mut changes = attempts.subscribe();
@@ -114,7 +117,8 @@ async fn gather(attempts: &Attempts, config: &Config, problems: &LiveProblems) -
 async fn converge_with_retry(machine: &Machine, config: &Config, layer: &Layer, attempts: &Attempts) {
     let mut backoff = RETRIES;
     loop {
-        let is_done = converge(machine, config, layer, true).await;
+        let may_fetch = true;
+        let is_done = converge(machine, config, layer, may_fetch).await;
         let report = machine.reports.layers.borrow().get(&layer.name).cloned();
         let failed = report.filter(|report| !is_done || report.state() == LayerState::Failed);
         let problem = failed.map(|report| format!("layer {}", sentence(&report)));
@@ -126,7 +130,8 @@ async fn converge_with_retry(machine: &Machine, config: &Config, layer: &Layer, 
     }
 }
 
-/// Takes a layer as far as possible and reports its state. Returns false if another attempt may get further.
+/// Fetches, mounts and activates a layer, and reports its state. Returns false if fetching or mounting has failed and
+/// should be retried.
 async fn converge(machine: &Machine, config: &Config, layer: &Layer, may_fetch: bool) -> bool {
     let provided = provide(machine, config, layer, may_fetch).await.map_err(|error| daemon::chain(&*error));
     let has_fallback = !matches!(provided, Ok(Some(_))) && mount_fallback(machine, config, layer).await;
@@ -134,10 +139,10 @@ async fn converge(machine: &Machine, config: &Config, layer: &Layer, may_fetch: 
         let name = layer.name.clone();
         SYSTEM.with_paths(&machine.paths, move |paths| mount::manifest(paths, &name)).await
     };
-    let drivers = if mounted.is_some() { activate(machine, config, layer).await } else { Ok(()) };
-    let drivers = drivers.err().map(|error| error.to_string());
+    let activated = if mounted.is_some() { activate(machine, config, layer).await } else { Ok(()) };
+    let driver_error = activated.err().map(|error| error.to_string());
     let stored = provided.as_ref().map(Option::as_ref).map_err(String::as_str);
-    let report = plan::report(layer, stored, mounted.as_ref(), drivers.as_deref(), has_fallback);
+    let report = plan::report(layer, stored, mounted.as_ref(), driver_error.as_deref(), has_fallback);
     let mut earlier = None;
     machine.reports.layers.send_modify(|reports| earlier = reports.insert(layer.name.clone(), report.clone()));
     if earlier.as_ref() != Some(&report) {
@@ -161,7 +166,8 @@ async fn activate(machine: &Machine, config: &Config, layer: &Layer) -> Result<(
     if layer.name == storage::NAME { storage::prepare(machine, &root).await } else { Ok(()) }
 }
 
-/// Ensures that the layer is stored and that one of its name is mounted. Returns the stored one's manifest.
+/// Ensures that the layer's image is stored, and mounts it unless a layer of that name is already mounted. Returns the
+/// stored image's manifest, or `None` if there is no image and `may_fetch` is false.
 async fn provide(
     machine: &Machine,
     config: &Config,
@@ -193,7 +199,8 @@ async fn find(
     DATA_DISK.run(move || store.find(&system, &keys)).await
 }
 
-/// Mounts the image of an earlier source, unless one of its name is mounted. Returns false if there is no usable one.
+/// Mounts the image from an earlier source, unless a layer of that name is already mounted. Returns false if there is
+/// no usable image.
 async fn mount_fallback(machine: &Machine, config: &Config, layer: &Layer) -> bool {
     let Ok(system) = upgrade::release(machine) else { return false };
     let paths = machine.paths.clone();
@@ -215,7 +222,8 @@ async fn fetch(machine: &Machine, config: &Config, layer: &Layer, system: &Relea
     Ok(tokio::task::spawn_blocking(move || store.add(&kernel, &signed, manifest, download)).await??)
 }
 
-/// Begins the download if the source has a manifest that is trusted and fits `system`, which it returns as text too.
+/// Begins the download if the source has a manifest that is trusted and fits `system`. Returns the manifest's signed
+/// text, the parsed manifest, and the download.
 async fn open(
     machine: &Machine,
     config: &Config,
@@ -256,8 +264,8 @@ pub(crate) async fn prepare(machine: &Machine, config: &Config, next: &Release, 
     Err(Missing(format!("layers are missing for the kernel {:?}: {}", next.kernel, missing.join("; "))))
 }
 
-/// Stores the new images of layers whose sources change with the next boot. That boot is to mount them, and may
-/// need a layer to reach the network at all.
+/// Stores the new images of layers whose sources change with the next boot. They cannot wait until that boot, because
+/// the machine may need a layer to reach the network at all.
 pub(crate) async fn prefetch(machine: &Machine, old: &Config, new: &Config, dry_run: bool) -> Result<(), Missing> {
     let mut replacing = new.clone();
     let is_replaced = |layer: &Layer, other: &Layer| other.name == layer.name && other.source != layer.source;
@@ -281,7 +289,7 @@ pub(crate) async fn absent<'a>(machine: &Machine, config: &'a Config, system: &R
     absent
 }
 
-/// Removes the images that neither the running system nor that of the other slot would mount.
+/// Removes the images that neither the running system nor the system in the other A/B slot would mount.
 pub(crate) async fn collect(machine: &Machine, config: &Config) {
     let Ok(running) = upgrade::release(machine) else { return };
     let settings = config.machine.settings.clone();
@@ -298,14 +306,16 @@ pub(crate) async fn collect(machine: &Machine, config: &Config) {
     DATA_DISK.with_paths(&machine.paths, collect).await;
 }
 
-/// Describes the configured layers, and then those that are still mounted.
+/// Describes the configured layers, followed by the layers that are no longer configured but still mounted.
 pub(crate) async fn list(machine: &Machine, config: &Config) -> Vec<v1::Layer> {
     let mounted = SYSTEM.with_paths(&machine.paths, mount::all).await;
     let reports = machine.reports.layers.borrow().clone();
     let layers = &config.machine.settings.layers;
     let current = |layer: &Layer| {
         let report = reports.get(&layer.name).filter(|report| report.source == layer.source).cloned();
-        report.unwrap_or_else(|| plan::report(layer, Ok(None), None, None, false))
+        // A layer that has had no attempt yet is described as neither stored nor mounted.
+        let has_fallback = false;
+        report.unwrap_or_else(|| plan::report(layer, Ok(None), None, None, has_fallback))
     };
     let removed = mounted.into_iter().filter(|manifest| layers.iter().all(|l| l.name != manifest.layer.name));
     layers.iter().map(current).chain(removed.map(|manifest| plan::removed(&manifest))).collect()

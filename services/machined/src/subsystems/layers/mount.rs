@@ -1,4 +1,5 @@
-//! The mounts of layers, and a record of the image behind each. Both outlast machined, but not the kernel.
+//! Mounts layers, which are signed squashfs images with optional drivers or programs, and records which image is behind
+//! each mount. The mounts and the records survive a restart of machined, but not a reboot.
 
 use std::fs;
 use std::path::PathBuf;
@@ -15,7 +16,7 @@ use crate::host::files;
 use crate::machine::Paths;
 
 const MOUNTS: &str = "/run/corten/layers";
-/// Has the manifest of each mounted layer under its name.
+/// A directory with the manifest of each mounted layer, in a file that is named after the layer.
 const RECORDS: &str = "/run/corten/layer-manifests";
 
 pub(super) fn point(paths: &Paths, name: &str) -> PathBuf {
@@ -41,7 +42,7 @@ pub(super) fn all(paths: &Paths) -> Vec<LayerManifest> {
     all
 }
 
-/// Verifies and mounts the image, unless a layer of its name is mounted. Blocks.
+/// Verifies and mounts the image, unless a layer of that name is already mounted. This call blocks the thread.
 #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 pub(super) fn once(paths: &Paths, stored: &Stored) -> Result<(), Failure> {
     // A call keeps running after a new configuration has cancelled its caller, so two calls may overlap.
@@ -53,7 +54,8 @@ pub(super) fn once(paths: &Paths, stored: &Stored) -> Result<(), Failure> {
     }
     stored.verify()?;
     files::replace(&paths.at(RECORDS).join(name), &serde_json::to_vec(&stored.manifest)?, WriteOptions::PUBLIC)?;
-    let device = linux::loopdev::attach_read_only(&stored.image, false)?;
+    let direct_io = false;
+    let device = linux::loopdev::attach_read_only(&stored.image, direct_io)?;
     let target = point(paths, name);
     let flags = MsFlags::MS_RDONLY | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     let mounted = mount::mount_dir(&device.path.display().to_string(), &target, "squashfs", flags, None);

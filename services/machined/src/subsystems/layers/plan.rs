@@ -1,4 +1,5 @@
-//! Decides where a layer comes from, under which name it is stored, and what its state is. Pure.
+//! Decides where a layer comes from, under which name it is stored, and what its state is. A layer is a signed squashfs
+//! image with optional drivers or programs. This module does no I/O.
 
 use std::collections::BTreeSet;
 
@@ -12,13 +13,14 @@ pub(super) fn address(layer: &Layer, kernel: &str) -> String {
     layer.source.replace(KERNEL_PLACEHOLDER, &kernel_tag(kernel))
 }
 
-/// Names a stored image, without an ending. It serves one kernel, or with `None` all.
+/// Returns the file name of a stored image, without its extension: the layer's name and a short hash of the source and
+/// the kernel. `kernel` is `None` for an image that serves all kernels.
 pub(super) fn stem(layer: &Layer, kernel: Option<&str>) -> String {
     let hash = hex::encode(Sha256::digest(format!("{}\n{}", layer.source, kernel.unwrap_or_default())));
     format!("{}-{}", layer.name, &hash[..16])
 }
 
-/// Returns true if an image that was fetched for one kernel serves the others too.
+/// Returns true if an image serves all kernels: it has no kernel modules, and its address is the same for all.
 pub(super) fn serves_all(layer: &Layer, manifest: &LayerManifest) -> bool {
     manifest.layer.kernel.is_none() && !layer.source.contains(KERNEL_PLACEHOLDER)
 }
@@ -29,21 +31,21 @@ pub(super) fn kept(layers: &[Layer], kernels: &[String]) -> BTreeSet<String> {
     layers.iter().flat_map(|layer| kernels().map(move |kernel| stem(layer, kernel))).collect()
 }
 
-/// Judges a layer by its stored image or the failure to provide it, its mounted image, and a failure of its drivers.
-/// With `has_fallback`, the image of an earlier source is there for the next boot.
+/// Determines the state of a layer. `stored` is the image from the configured source, or the error in providing that
+/// image. `has_fallback` is true if an image from an earlier source is available for the next boot.
 pub(super) fn report(
     layer: &Layer,
     stored: Result<Option<&LayerManifest>, &str>,
     mounted: Option<&LayerManifest>,
-    drivers: Option<&str>,
+    driver_error: Option<&str>,
     has_fallback: bool,
 ) -> v1::Layer {
-    let (state, message) = match (stored, mounted, drivers) {
+    let (state, message) = match (stored, mounted, driver_error) {
         (Err(error), None, _) => (LayerState::Failed, error.to_owned()),
         (Ok(_), None, _) => (LayerState::Fetching, String::new()),
         (Ok(Some(stored)), Some(mounted), _) if stored != mounted => {
-            // Failing drivers are of the old image, and may be the reason for the new one.
-            let state = if drivers.is_some() { LayerState::Failed } else { LayerState::Outdated };
+            // A driver error comes from the old image. The message still names the new image, which may be the fix.
+            let state = if driver_error.is_some() { LayerState::Failed } else { LayerState::Outdated };
             (state, "the new image is stored, and is mounted at the next boot".to_owned())
         }
         (_, Some(_), Some(error)) => (LayerState::Failed, format!("it is mounted, but {error}")),
@@ -114,7 +116,8 @@ pub(super) mod tests {
         use LayerState::{Failed, Fetching, Mounted, Outdated};
         let old = manifest(None, b"old");
         let new = manifest(None, b"new");
-        for (stored, mounted, drivers, state, text) in [
+        let has_fallback = false;
+        for (stored, mounted, driver_error, state, text) in [
             (Ok(None), None, None, Fetching, "gpu: not fetched yet"),
             (Err("404"), None, None, Failed, "gpu: 404"),
             (Ok(Some(&old)), Some(&old), None, Mounted, "gpu: mounted"),
@@ -124,11 +127,12 @@ pub(super) mod tests {
             (Ok(None), Some(&old), None, Outdated, "is being fetched"),
             (Err("404"), Some(&old), None, Outdated, "the next boot will lack it: 404"),
         ] {
-            let report = report(&layer("a"), stored, mounted, drivers, false);
+            let report = report(&layer("a"), stored, mounted, driver_error, has_fallback);
             assert!(report.state() == state && sentence(&report).ends_with(text), "{report:?}");
             assert_eq!(report.sha256.is_empty(), mounted.is_none());
         }
-        let report = report(&layer("a"), Err("404"), Some(&old), None, true);
+        let has_fallback = true;
+        let report = report(&layer("a"), Err("404"), Some(&old), None, has_fallback);
         assert_eq!((report.state(), report.message.as_str()), (Outdated, "an earlier image stands in: 404"));
     }
 }

@@ -1,5 +1,5 @@
-//! Makes containerd load the runtime handlers that a driver layer brings, such as NVIDIA's. containerd reads its
-//! configuration only when it starts.
+//! Makes containerd load the runtime handlers, such as NVIDIA's, that come with a layer (an optional image with drivers
+//! and programs). containerd reads its configuration only when it starts.
 
 use daemon::Outcome;
 use init_api::Request;
@@ -12,8 +12,9 @@ const DIRECTORY: &str = "etc/containerd/conf.d";
 
 /// Restarts containerd if the layer has handlers and was mounted after containerd started. Containers keep running.
 pub(super) async fn announce(machine: &Machine, layer: &str) -> Outcome {
-    let listening = std::fs::metadata(machine.paths.containerd()).and_then(|socket| socket.modified());
-    let is_newer = listening.ok().zip(mount::time(&machine.paths, layer)).is_some_and(|(start, mount)| start < mount);
+    // The modification time of containerd's socket is the time at which containerd started.
+    let started = std::fs::metadata(machine.paths.containerd()).and_then(|socket| socket.modified());
+    let is_newer = started.ok().zip(mount::time(&machine.paths, layer)).is_some_and(|(start, mount)| start < mount);
     let handlers = mount::point(&machine.paths, layer).join(DIRECTORY);
     if is_newer && tokio::fs::metadata(handlers).await.is_ok_and(|found| found.is_dir()) {
         tracing::info!("restarting containerd for the layer {layer}");

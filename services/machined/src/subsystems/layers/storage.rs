@@ -1,7 +1,8 @@
-//! Prepares the machine for the layer `storage`, which has the programs for iSCSI, NVMe over Fabrics and LVM.
+//! Prepares the machine for the layer `storage`, an optional image with the programs for iSCSI, NVMe over Fabrics and
+//! LVM.
 //!
-//! It copies the layer's settings to /etc, derives the machine's initiator names, loads kernel modules, activates LVM
-//! volume groups, and starts iscsid.
+//! This module copies the layer's settings to /etc, derives the machine's initiator names, loads kernel modules,
+//! activates LVM volume groups, and starts iscsid.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -38,6 +39,7 @@ const LVM_TIMEOUT: Duration = Duration::from_secs(120);
 /// Prepares the machine once per boot. `root` is the layer's mount point. A failed call can be repeated.
 pub(super) async fn prepare(machine: &Machine, root: &Path) -> Outcome {
     let Some(iscsid) = SERVICES.iter().find(|spec| spec.switch == Some(Switch::StorageLayer)) else { return Ok(()) };
+    // iscsid is switched on by the last step below, so the machine is already prepared if iscsid is on.
     if !machine.is_switched_off(iscsid) {
         return Ok(());
     }
@@ -94,6 +96,7 @@ fn settings(root: &Path, directory: &str) -> std::io::Result<Vec<Entry>> {
 /// reveal the ID.
 fn names(machine_id: &str) -> [Entry; 3] {
     let digest = Sha256::digest(format!("storage initiator {machine_id}"));
+    // The first 16 bytes of the digest form the UUID.
     let id = Guid::from_random(digest.iter().take(16).fold(0, |bits, byte| bits << 8 | u128::from(*byte)));
     [
         Entry::public("/etc/iscsi/initiatorname.iscsi", format!("InitiatorName=iqn.2026-01.dev.corten:{id}\n")),

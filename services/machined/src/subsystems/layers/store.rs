@@ -1,4 +1,5 @@
-//! The images of layers on DATA, each beside its signed manifest. Both are checked before every mount.
+//! Stores the images of layers on the DATA partition, each beside its signed manifest. A layer is a squashfs image with
+//! optional drivers or programs. Both files are verified before every mount.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -32,7 +33,7 @@ pub(super) enum Error {
     File(FileError),
 }
 
-/// An image whose manifest is trusted. Its contents are not, until [`Stored::verify`].
+/// An image whose manifest has a valid signature. The image itself is unchecked until [`Stored::verify`] is called.
 #[derive(Debug)]
 pub(super) struct Stored {
     pub(super) image: PathBuf,
@@ -54,7 +55,7 @@ impl Store {
         self.directory.join(plan::stem(&self.layer, kernel)).with_extension(IMAGE)
     }
 
-    /// Looks for the image that `system` would mount.
+    /// Looks for the image that `system` would mount: the image for its kernel, or else an image for all kernels.
     pub(super) fn find(&self, system: &Release, keys: &[PublicKey]) -> Result<Option<Stored>, Error> {
         let mut found = Ok(None);
         for image in [Some(system.kernel.as_str()), None].map(|kernel| self.image(kernel)) {
@@ -69,9 +70,11 @@ impl Store {
         found
     }
 
-    /// Looks for the last image that fits `system`, from whatever source, if the configured one has none stored.
+    /// Looks for the newest image that fits `system`, from any source. Returns `None` if the configured source has a
+    /// stored image.
     ///
-    /// A fixed address has to name the build for the next kernel before an upgrade. A rollback still needs the old one.
+    /// If the source's address has no placeholder for the kernel, the administrator must point it at the build for the
+    /// next kernel before an upgrade. A rollback then needs the image from the earlier address.
     pub(super) fn fallback_image(&self, system: &Release, keys: &[PublicKey]) -> Option<Stored> {
         if matches!(self.find(system, keys), Ok(Some(_))) {
             return None;
@@ -81,7 +84,8 @@ impl Store {
             let manifest: LayerManifest = release_signing::verify(&signed, keys).ok()?;
             manifest.layer.fits(&self.layer.name, system).ok()?;
             let written = fs::metadata(&image).ok().filter(fs::Metadata::is_file)?.modified().ok()?;
-            // An image without modules fits too, but may have been fetched for another kernel.
+            // An image that names this kernel ranks first. An image without modules fits too, but may have been meant
+            // for another kernel.
             Some(((manifest.layer.kernel.is_some(), written), Stored { image, manifest }))
         };
         let paths = fs::read_dir(&self.directory).ok()?.flatten().map(|entry| entry.path());
@@ -89,7 +93,8 @@ impl Store {
         images.filter_map(fitting).max_by_key(|(rank, _)| *rank).map(|(_, stored)| stored)
     }
 
-    /// Stores the image that was fetched for `kernel`. Blocks. The manifest comes last, and so marks it as complete.
+    /// Stores the image that was fetched for `kernel`. The manifest is written last, and so marks the image as
+    /// complete. This call blocks the thread.
     #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
     pub(super) fn add(
         &self,
@@ -99,7 +104,7 @@ impl Store {
         download: Download,
     ) -> Result<Stored, Error> {
         let image = self.image((!plan::serves_all(&self.layer, &manifest)).then_some(kernel));
-        // An earlier download may still be running.
+        // The temporary name is random, because an earlier download may still be running.
         let partial = image.with_extension(format!("{:016x}", rand::random::<u64>()));
         let failed = |error| Error::File(FileError::new(&image, error));
         let write = || {
@@ -119,7 +124,8 @@ impl Store {
 }
 
 impl Stored {
-    /// Reads the whole image. A damaged one is removed, so that it is fetched again.
+    /// Checks the image's size and SHA-256 against the manifest. A damaged image is removed, so that it is fetched
+    /// again.
     pub(super) fn verify(&self) -> Result<(), Error> {
         if matches(&self.image, &self.manifest).is_ok_and(|matches| matches) {
             return Ok(());
@@ -129,7 +135,7 @@ impl Stored {
     }
 }
 
-/// Reads only a small regular file: anything else could hold up the boot.
+/// Reads a manifest, provided that it is a small regular file. Reading anything else could stall the boot.
 fn read_manifest(path: &Path) -> Option<String> {
     fs::metadata(path).ok().filter(|file| file.is_file() && file.len() <= release::MAX_MANIFEST_BYTES as u64)?;
     fs::read_to_string(path).ok()
@@ -155,8 +161,8 @@ pub(super) fn collect(
     let kernels: Vec<String> = systems.iter().map(|system| system.kernel.clone()).collect();
     let mut stems = plan::kept(layers, &kernels);
     for layer in layers {
-        let stand_ins = systems.iter().filter_map(|system| Store::of(paths, layer).fallback_image(system, keys));
-        stems.extend(stand_ins.filter_map(|stored| Some(stored.image.file_stem()?.to_str()?.to_owned())));
+        let fallbacks = systems.iter().filter_map(|system| Store::of(paths, layer).fallback_image(system, keys));
+        stems.extend(fallbacks.filter_map(|stored| Some(stored.image.file_stem()?.to_str()?.to_owned())));
     }
     retain(paths, &stems)
 }
@@ -182,12 +188,12 @@ mod tests {
     use super::*;
     use crate::machine::Machine;
 
-    struct Bench {
+    struct Fixture {
         root: tempfile::TempDir,
         key: SigningKey,
     }
 
-    impl Bench {
+    impl Fixture {
         fn new() -> Self {
             let key = SigningKey::from_pem(&SigningKey::generate().unwrap()).unwrap();
             Self { root: tempfile::tempdir().unwrap(), key }
@@ -197,6 +203,8 @@ mod tests {
             Machine::new(self.root.path().to_owned()).paths
         }
 
+        /// Stores a download of `bytes` under a manifest that expects the content `image`. Kernels are named "1", "2"
+        /// and so on, and `None` is an image for all kernels.
         async fn add(&self, source: &str, kernel: Option<&'static str>, bytes: &[u8]) -> Result<Stored, Error> {
             let store = Store::of(&self.paths(), &layer(source));
             let manifest = manifest(kernel, b"image");
@@ -226,63 +234,66 @@ mod tests {
 
     #[tokio::test]
     async fn the_last_image_for_a_kernel_stays_until_the_source_has_one() {
-        let bench = Bench::new();
-        let sweep = || collect(&bench.paths(), &[layer("new")], &[system("1"), system("2")], &bench.keys()).unwrap();
-        let older = bench.add("older", Some("1"), b"image").await.unwrap().image;
+        let fixture = Fixture::new();
+        let sweep =
+            || collect(&fixture.paths(), &[layer("new")], &[system("1"), system("2")], &fixture.keys()).unwrap();
+        let older = fixture.add("older", Some("1"), b"image").await.unwrap().image;
         File::open(&older).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
-        let old = bench.add("old", Some("1"), b"image").await.unwrap().image;
-        bench.add("new", Some("2"), b"image").await.unwrap();
+        let old = fixture.add("old", Some("1"), b"image").await.unwrap().image;
+        fixture.add("new", Some("2"), b"image").await.unwrap();
         sweep();
         assert!(!older.exists());
+        // Kernel 1 falls back to the old source. Kernel 2 needs no fallback, and kernel 3 has no image at all.
         for (kernel, expected) in [("1", Some(&old)), ("2", None), ("3", None)] {
-            assert_eq!(bench.fallback_image(&layer("new"), kernel).as_ref(), expected, "{kernel}");
+            assert_eq!(fixture.fallback_image(&layer("new"), kernel).as_ref(), expected, "{kernel}");
         }
 
-        bench.add("new", Some("1"), b"image").await.unwrap();
+        fixture.add("new", Some("1"), b"image").await.unwrap();
         sweep();
         assert!(!old.exists());
     }
 
     #[tokio::test]
     async fn only_a_trusted_image_of_the_same_name_stands_in() {
-        let mut bench = Bench::new();
-        bench.add("old", None, b"image").await.unwrap();
-        assert!(bench.fallback_image(&layer("new"), "1").is_some());
-        assert_eq!(bench.fallback_image(&Layer { name: "card".to_owned(), ..layer("new") }, "1"), None);
-        bench.key = Bench::new().key;
-        assert_eq!(bench.fallback_image(&layer("new"), "1"), None);
+        let mut fixture = Fixture::new();
+        fixture.add("old", None, b"image").await.unwrap();
+        assert!(fixture.fallback_image(&layer("new"), "1").is_some());
+        assert_eq!(fixture.fallback_image(&Layer { name: "card".to_owned(), ..layer("new") }, "1"), None);
+        fixture.key = Fixture::new().key;
+        assert_eq!(fixture.fallback_image(&layer("new"), "1"), None);
     }
 
     #[tokio::test]
     async fn images_stay_for_the_kernels_of_both_slots() {
-        let bench = Bench::new();
+        let fixture = Fixture::new();
         for (source, kernel) in [("a", Some("1")), ("a", Some("2")), ("a", Some("3")), ("b", None), ("c", None)] {
-            bench.add(source, kernel, b"image").await.unwrap();
+            fixture.add(source, kernel, b"image").await.unwrap();
         }
-        retain(&bench.paths(), &plan::kept(&[layer("a"), layer("b")], &["2".into(), "3".into()])).unwrap();
+        retain(&fixture.paths(), &plan::kept(&[layer("a"), layer("b")], &["2".into(), "3".into()])).unwrap();
         for (source, kernel, is_found) in
             [("a", "1", false), ("a", "2", true), ("a", "3", true), ("b", "4", true), ("c", "1", false)]
         {
-            assert_eq!(bench.find(source, kernel).unwrap().is_some(), is_found, "{source} {kernel}");
+            assert_eq!(fixture.find(source, kernel).unwrap().is_some(), is_found, "{source} {kernel}");
         }
     }
 
     #[tokio::test]
     async fn nothing_damaged_or_untrusted_is_used() {
-        let mut bench = Bench::new();
+        let mut fixture = Fixture::new();
+        // The downloads have a wrong byte, are too short, and are too long.
         for bytes in [&b"imagf"[..], b"imag", b"images"] {
-            assert!(matches!(bench.add("a", None, bytes).await, Err(Error::Damaged("fetched"))));
+            assert!(matches!(fixture.add("a", None, bytes).await, Err(Error::Damaged("fetched"))));
         }
-        assert_eq!(fs::read_dir(bench.paths().at(DIRECTORY)).unwrap().count(), 0);
+        assert_eq!(fs::read_dir(fixture.paths().at(DIRECTORY)).unwrap().count(), 0);
 
-        let stored = bench.add("a", None, b"image").await.unwrap();
+        let stored = fixture.add("a", None, b"image").await.unwrap();
         stored.verify().unwrap();
         fs::write(&stored.image, "imagf").unwrap();
         assert!(matches!(stored.verify(), Err(Error::Damaged("stored"))));
-        assert!(bench.find("a", "1").unwrap().is_none());
+        assert!(fixture.find("a", "1").unwrap().is_none());
 
-        bench.add("a", None, b"image").await.unwrap();
-        bench.key = Bench::new().key;
-        assert!(matches!(bench.find("a", "1"), Err(Error::Manifest(release::Error::Signature))));
+        fixture.add("a", None, b"image").await.unwrap();
+        fixture.key = Fixture::new().key;
+        assert!(matches!(fixture.find("a", "1"), Err(Error::Manifest(release::Error::Signature))));
     }
 }

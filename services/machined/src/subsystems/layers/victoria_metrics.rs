@@ -1,5 +1,5 @@
-//! Starts VictoriaMetrics from the layer `victoria-metrics`, on a control-plane machine whose configuration enables it.
-//! Only the service `telemetry` talks to it.
+//! Starts VictoriaMetrics on a control-plane machine whose configuration enables it. The program comes from the layer
+//! `victoria-metrics`, an optional image that is mounted at run time. Only the service `telemetry` talks to it.
 
 use daemon::Outcome;
 use disk_layout::MIB;
@@ -17,8 +17,8 @@ pub(super) const NAME: &str = "victoria-metrics";
 /// The share of free disk space below which VictoriaMetrics stops taking samples. That is after `cortenctl health` has
 /// warned (15 %), and before pods are evicted (10 %).
 const FREE_PERCENT: u64 = 12;
-/// The upper limit of that free space. A large disk is filled by other data, and its owner will want the metrics of
-/// just that time.
+/// The upper limit of the free space that VictoriaMetrics requires. When other data fills a large disk, the metrics
+/// from that period are the ones that the administrator needs, so sampling should not stop early.
 const MAX_FREE: u64 = 8192 * MIB;
 
 fn is_wanted(config: &Config) -> bool {
@@ -54,12 +54,13 @@ fn args(memory: u64, disk: u64) -> Vec<String> {
         format!("-storageDataPath={DATA_DIRECTORY}"),
         format!("-storage.minFreeDiskSpaceBytes={}", (disk / 100 * FREE_PERCENT).min(MAX_FREE)),
         "-retentionPeriod=31d".to_owned(),
-        // This memory is for its caches, and a quarter of it for queries. The default would be 60 % of the machine's.
+        // This limit is for VictoriaMetrics's caches, and queries get a quarter of it. The default would be 60 % of the
+        // machine's memory.
         format!("-memory.allowedBytes={}", (memory / 64).clamp(16 * MIB, 2048 * MIB)),
-        // Without this, it would keep both copies of the samples in a repeated request.
+        // Without deduplication, a retried request would store its samples twice.
         "-dedup.minScrapeInterval=1ms".to_owned(),
-        // It silently drops a series with more labels. The scraper's limit on the length of a series allows no more
-        // than this.
+        // VictoriaMetrics silently drops a series with more labels. The scraper limits the length of a series, so no
+        // series has more than this.
         "-maxLabelsPerTimeseries=512".to_owned(),
         "-loggerLevel=WARN".to_owned(),
     ]

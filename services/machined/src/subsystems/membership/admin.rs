@@ -1,5 +1,5 @@
-//! The changes to the store's membership that an administrator requests: bootstrapping the cluster, removing a member,
-//! and leaving before a reset.
+//! The changes to the membership of the store (Corten's etcd) that an administrator requests: bootstrapping the
+//! cluster, removing a member, and leaving before a reset.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -18,14 +18,14 @@ use crate::identity::tenure::Record;
 use crate::machine::{Machine, MemberState, Paths};
 use crate::subsystems::api_proxy::API_PORT;
 
-/// Time to delete a Node. It includes an election, if the leader was removed.
+/// The timeout for deleting a Node. It allows for an election, in case the removed member was the leader.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Founds the cluster on this machine, unless there is any sign that it exists.
 ///
 /// # Errors
-/// This machine has store data, another one runs or bootstraps the cluster or is too busy to say, or the store cannot
-/// be started.
+/// Fails if this machine has store data, or if the store cannot be started. Also fails if another machine runs the
+/// cluster, is bootstrapping it, or is too busy to answer.
 pub(crate) async fn bootstrap(machine: &Machine, running: &Running) -> Result<(), Status> {
     let mut changes = machine.membership.changes.lock().await;
     let member_state = machine.membership.state.borrow().clone();
@@ -37,7 +37,8 @@ pub(crate) async fn bootstrap(machine: &Machine, running: &Running) -> Result<()
     if data::QUEUE.with_paths(&machine.paths, data::exists).await {
         return Err(MembershipError::AlreadyMember.into());
     }
-    // Announced before the probe, so that of two machines at least one sees the other.
+    // This lock tells other machines about the bootstrap. It is taken before probing them, so that if two machines
+    // bootstrap at once, at least one sees the other.
     let _bootstrapping = machine.membership.bootstrapping.write().await;
     probe::check_no_cluster(machine, running).await?;
     *changes += 1;
@@ -46,7 +47,7 @@ pub(crate) async fn bootstrap(machine: &Machine, running: &Running) -> Result<()
     start(machine, running).await
 }
 
-/// Describes the cluster of this machine's member. Fails if the machine is none, or if no member answers.
+/// Describes the cluster of this machine's member. Fails if the machine is not a member, or if no member answers.
 pub(crate) async fn cluster(machine: &Machine, running: &Running) -> Result<Cluster, Status> {
     if let Some(reason) = machine.membership.state.borrow().inactive_reason() {
         return Err(Status::failed_precondition(reason));
@@ -60,7 +61,7 @@ pub(crate) async fn cluster(machine: &Machine, running: &Running) -> Result<Clus
     })
 }
 
-/// Checks that a restore here would not split the cluster, and returns the revision that it must exceed.
+/// Checks that a restore here would not split the cluster. Returns the revision that the restored store must exceed.
 pub(crate) async fn check_restore(machine: &Machine, running: &Running) -> Result<i64, Status> {
     let (record, mut views) = observe(machine, running).await;
     let Discovered { mut hosts, .. } = discover(machine, running, record.as_ref()).await;
@@ -74,7 +75,7 @@ pub(crate) async fn check_restore(machine: &Machine, running: &Running) -> Resul
 /// Removes the member with this name or hexadecimal ID, and its Node.
 ///
 /// # Errors
-/// The member is unknown or its removal is refused; or it is removed, but its Node is not.
+/// Fails if the member is unknown, if its removal is refused, or if its Node cannot be deleted afterwards.
 pub(crate) async fn remove(machine: &Machine, running: &Running, member: &str) -> Result<StoreMember, Status> {
     let mut changes = machine.membership.changes.lock().await;
     *changes += 1;
@@ -87,7 +88,8 @@ pub(crate) async fn remove(machine: &Machine, running: &Running, member: &str) -
 /// Takes a machine that is about to be reset out of the cluster.
 ///
 /// # Errors
-/// It is the last voter, unless `destroy_cluster` is set; or its removal fails, unless `force` is.
+/// Fails if the machine is the last voter and `destroy_cluster` is not set, or if its member cannot be removed and
+/// `force` is not set.
 pub(crate) async fn leave(machine: &Machine, running: &Running, request: &ResetRequest) -> Result<(), Status> {
     let mut changes = machine.membership.changes.lock().await;
     *changes += 1;
@@ -132,7 +134,7 @@ pub(crate) async fn leave(machine: &Machine, running: &Running, request: &ResetR
     Ok(())
 }
 
-/// Removes a member, and returns the host of one that stays.
+/// Removes a member, and returns the host of a remaining member.
 async fn remove_member(machine: &Machine, cluster: &Cluster, member: &StoreMember) -> Result<String, Status> {
     let via = plan::removal(cluster, member)?;
     peers::remove(&machine.paths, &via, member.id).await?;
@@ -142,14 +144,14 @@ async fn remove_member(machine: &Machine, cluster: &Cluster, member: &StoreMembe
     Ok(via)
 }
 
-/// Stops the control plane for good. That also cuts the kubelet off, so that it cannot register its Node again.
+/// Stops the control plane permanently. The kubelet thereby loses its API server, and cannot register its Node again.
 async fn decommission(machine: &Machine) -> Result<(), Status> {
     publish(machine, MemberState::Removed);
     stop(machine).await?;
     data::QUEUE.with_paths(&machine.paths, data::mark_removed).await.map_err(internal)
 }
 
-/// Retires a machine whose member was removed through another one.
+/// Decommissions this machine after its member was removed through another machine.
 pub(super) async fn notice_removal(
     machine: &Machine,
     running: &Running,
@@ -157,7 +159,8 @@ pub(super) async fn notice_removal(
 ) -> Result<(), Status> {
     let was_connected = *machine.membership.state.borrow() == MemberState::Member;
     decommission(machine).await?;
-    // Until now the kubelet could register the Node again. A successor of the same name keeps it.
+    // If the kubelet was connected until now, it may have registered the Node again, so the Node is deleted once more.
+    // The Node stays if a new member has taken the same name.
     let name = &running.node.hostname;
     let members = cluster.unwrap_or_default().members;
     let via = members.iter().find(|member| member.healthy).and_then(peers::host);
@@ -182,7 +185,8 @@ async fn delete_node(machine: &Machine, via: &str, name: &str) -> Result<(), Sta
     let client = api_client(&machine.paths, via)?;
     let mut backoff = RETRY;
     let mut reason = "no answer".to_owned();
-    // A successor may be waiting with its certificates, so time decides only if the holder is unknown.
+    // A replacement machine with this name may already have its certificates. So certificates are revoked by their time
+    // of issue only if there is no record of which machine holds the name. The time 0 revokes none.
     let vacate = |tenure: &mut Tenure| tenure.vacate(if *tenure == Tenure::default() { pki::now() } else { 0 });
     let deleted = async {
         loop {

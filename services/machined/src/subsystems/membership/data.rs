@@ -1,5 +1,5 @@
-//! The store's data directory, as far as machined knows it. Everything that says which cluster the data belongs to is
-//! inside it, and so is replaced together with the data.
+//! Manages the data directory of the store (Corten's etcd). The files that say which cluster the data belongs to are
+//! inside this directory, so they are replaced together with the data.
 #![expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 
 use std::fs::{self, DirBuilder};
@@ -20,13 +20,14 @@ use crate::subsystems::services::args::{STORE_DATA, STORE_JOIN_FILE};
 /// The store's database. If it is empty and there is no join file, the store founds a cluster.
 const DATABASE: &str = "/var/lib/store/member";
 const RECORD: &str = "/var/lib/store/membership.json";
+/// A marker file, which exists once this machine's member has been removed from the cluster.
 const REMOVED: &str = "/var/lib/store/removed";
 
 /// The longest time for which [`is_member`] waits for the disk.
 const DISK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Runs the synchronous functions of this module, which all block. Reads use it too, so that they see the result of a
-/// write whose caller was cancelled.
+/// Runs the synchronous functions of this module, which all block. Reads use the queue too, so that they see the result
+/// of a write whose caller was cancelled.
 pub(crate) static QUEUE: BlockingQueue = BlockingQueue::new();
 
 /// The member's identity and its peers, for the times when the store does not run.
@@ -36,7 +37,7 @@ pub(crate) struct Record {
     pub(crate) member: u64,
     /// The hosts of the other members.
     pub(crate) peers: Vec<String>,
-    /// A revision that the cluster has had.
+    /// A past revision of the cluster. A much higher revision under another cluster ID indicates a restore.
     pub(crate) revision: i64,
 }
 
@@ -72,26 +73,28 @@ pub(super) fn keep(paths: &Paths, record: &Record) -> Result<(), FileError> {
 
 /// Records durably that the store bootstraps a cluster.
 pub(super) fn bootstrap(paths: &Paths) -> Result<(), FileError> {
-    // Both may be left from an attempt to join.
+    // Both files may be left over from an attempt to join.
     files::remove(&paths.at(RECORD))?;
     files::remove(&paths.at(INITIAL_TOKEN_MARKER))?;
     create(&paths.at(DATABASE))
 }
 
-/// Decides durably, with its last step, that the store joins the members at these URLs.
+/// Records durably that the store joins the members at these URLs. The join file is written last, and the decision
+/// takes effect only with that file.
 pub(super) fn join(paths: &Paths, record: &Record, urls: &[String]) -> Result<(), FileError> {
     prepare_for_existing_cluster(paths)?;
     keep(paths, record)?;
     files::replace(&paths.at(STORE_JOIN_FILE), (urls.join("\n") + "\n").as_bytes(), WriteOptions::PRIVATE.durable())
 }
 
-/// Prepares for the data of a cluster that was founded elsewhere, whose first join token must not come back.
+/// Prepares for the data of a cluster that was founded elsewhere. The marker keeps machined from recreating the
+/// cluster's initial join token, which may have expired.
 pub(crate) fn prepare_for_existing_cluster(paths: &Paths) -> Result<(), FileError> {
     files::replace(&paths.at(INITIAL_TOKEN_MARKER), b"", WriteOptions::PUBLIC.durable())?;
     create(&paths.at(STORE_DATA))
 }
 
-/// Moves the data of a store that does not run out of the way, and returns its new path.
+/// Renames the data directory, creates an empty one, and returns the old data's new path. The store must be stopped.
 pub(super) fn set_aside(paths: &Paths) -> Result<PathBuf, FileError> {
     let data = paths.at(STORE_DATA);
     let old = old_data::path(paths, &old_data::new_name(old_data::BEFORE));
@@ -99,7 +102,8 @@ pub(super) fn set_aside(paths: &Paths) -> Result<PathBuf, FileError> {
     create(&data).map(|()| old)
 }
 
-/// Creates a private directory durably, unless it exists. Its files may use the reserve of DATA.
+/// Creates a private directory durably, unless it exists. The directory is exempt from the quota of the DATA partition,
+/// so the store can use the reserved space when pods have filled the rest.
 pub(crate) fn create(path: &Path) -> Result<(), FileError> {
     let created = DirBuilder::new().recursive(true).mode(0o700).create(path);
     let exempt = created.and_then(|()| linux::quota::stop_inheriting(path).map_err(|error| error.source));

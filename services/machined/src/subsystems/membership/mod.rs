@@ -1,9 +1,11 @@
-//! A control-plane machine's membership in the store.
+//! A control-plane machine's membership in the store (Corten's etcd).
 //!
-//! The control plane runs only while the machine has store data, and it gets data in three ways: an administrator
-//! bootstraps it or restores a snapshot on it (`admin`), or it finds its cluster and joins. One task looks at the
-//! members (`peers`), decides (`plan`) and takes one step at a time. It keeps nothing but what is in the data directory
-//! (`data`), so it can be interrupted anywhere.
+//! The control plane runs only while the machine has store data. The machine gets data in one of three ways: an
+//! administrator bootstraps the cluster, an administrator restores a snapshot (both in `admin`), or the machine finds
+//! its cluster and joins.
+//!
+//! One task queries the members (`peers`), decides (`plan`) and takes one step at a time. All of its state is in the
+//! data directory (`data`), so the task can be interrupted at any point.
 
 pub(crate) mod admin;
 pub(crate) mod data;
@@ -36,18 +38,19 @@ use crate::machine::{Machine, MemberState, Paths};
 
 const CLIENT_PORT: u16 = 2379;
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
-/// Time between two looks at the other members. A removal or a restore elsewhere causes no event here.
+/// The interval for polling the other members. A removal or a restore on another machine causes no event here.
 const INTERVAL: Duration = Duration::from_secs(5);
 /// Time for an API server to say whether a worker has this machine's name.
 const NAME_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time for the store and the API server to exit. init kills them sooner.
+/// The timeout for the store and the API server to exit. It is longer than the time after which PID 1 kills them.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn internal(error: impl std::fmt::Display) -> Status {
     Status::internal(error.to_string())
 }
 
-/// Returns the target with which the machine starts, and says on the console what it is or what it waits for.
+/// Returns the target, that is, the set of services, with which the machine starts. Prints on the console which cluster
+/// the machine belongs to, or what it is waiting for.
 pub(crate) async fn first_target(machine: &Machine, running: &Running) -> Target {
     if running.config.role == Role::Worker {
         announce(machine, running);
@@ -90,15 +93,17 @@ fn publish(machine: &Machine, member_state: MemberState) {
 
 /// Returns true if the machine has a member of the store, or is about to found one.
 pub(crate) async fn has_store(machine: &Machine) -> bool {
-    // In this order: a bootstrap creates the data before it releases the lock.
+    // The lock is checked before the data. A bootstrap creates the data before it releases the lock, so this order
+    // cannot miss a bootstrap.
     let is_bootstrapping = machine.membership.bootstrapping.try_read().is_err();
     is_bootstrapping || data::is_member(&machine.paths).await
 }
 
-/// Connects to the local store member. One that has not had a quorum since it started answers only its peers.
+/// Connects to the local store member. Falls back to the peer port, because a member does not serve clients until it
+/// has had a quorum.
 ///
 /// # Errors
-/// `FailedPrecondition` if the machine runs no member, and `Unavailable` if that does not answer.
+/// `FailedPrecondition` if the machine runs no member, and `Unavailable` if the member does not answer.
 pub(crate) async fn connect(machine: &Machine, running: &Running) -> Result<Channel, Status> {
     if let Some(reason) = machine.membership.state.borrow().inactive_reason() {
         return Err(Status::failed_precondition(reason));
@@ -147,6 +152,7 @@ async fn reconcile_loop(machine: &Machine, mut running: watch::Receiver<Arc<Runn
 
 /// The time of the next step, unless an event comes first.
 enum Next {
+    /// After the next delay of the backoff.
     Soon,
     After(Duration),
 }
@@ -165,6 +171,7 @@ async fn step(machine: &Machine, running: &Running) -> Result<Next, Status> {
         endpoint_answers = discovered.endpoint_answers;
     }
     let lock = machine.membership.changes.lock().await;
+    // The lock counts the changes by administrators. After such a change, the views may be out of date.
     if *lock != changes {
         return Ok(Next::Soon);
     }
@@ -180,13 +187,14 @@ async fn step(machine: &Machine, running: &Running) -> Result<Next, Status> {
     }
 }
 
-/// Asks this machine's member and its peers, and returns the record as it should be.
+/// Queries this machine's member and its peers. Returns the updated record, and the view of each member that answered.
 async fn observe(machine: &Machine, running: &Running) -> (Option<Record>, Vec<View>) {
     let old = data::QUEUE.with_paths(&machine.paths, data::record).await;
     let own = running.node.ip.to_string();
     let asked: BTreeSet<String> = old.iter().flat_map(|old| old.peers.clone()).chain([own.clone()]).collect();
     let mut views = peers::survey(&machine.paths, &asked).await;
     let record = plan::record(old.as_ref(), &own, &views);
+    // The answers may have named peers that were not asked yet.
     let new = record.iter().flat_map(|record| record.peers.clone()).filter(|host| !asked.contains(host)).collect();
     views.extend(peers::survey(&machine.paths, &new).await);
     (record, views)
@@ -284,6 +292,7 @@ async fn reconcile(machine: &Machine, running: &Running, record: &Record, views:
         Step::Wait => return Ok(Next::Soon),
         Step::Stay => {
             publish(machine, MemberState::Member);
+            // A sole member needs no polling, because the task is woken when another API server appears.
             return Ok(Next::After(if record.peers.is_empty() { Duration::MAX } else { INTERVAL }));
         }
         Step::Promote(via) => {
@@ -306,7 +315,8 @@ async fn reconcile(machine: &Machine, running: &Running, record: &Record, views:
     Ok(Next::Soon)
 }
 
-/// Starts the control plane of a machine that has just got its data. The caller holds the lock.
+/// Starts the control plane of a machine that has just got its data. The caller must hold the lock
+/// `Membership::changes`.
 pub(crate) async fn start(machine: &Machine, running: &Running) -> Result<(), Status> {
     machine.membership.wake.notify_one();
     machine.init.call(Request::SetTarget(Target::ControlPlane)).await.map_err(internal)?;
@@ -319,8 +329,9 @@ pub(crate) async fn start(machine: &Machine, running: &Running) -> Result<(), St
 async fn stop(machine: &Machine) -> Result<(), Status> {
     const SERVICES: [&str; 2] = ["kube-apiserver", "store"];
     machine.init.call(Request::SetTarget(Target::Worker)).await.map_err(internal)?;
-    // Both would wait for the kubelet to stop first. Outside the target they do not start again, and unlike a request
-    // to stop, this does not keep them down when the target returns.
+    // Changing the target alone would stop these services only after the kubelet. A restart ends them at once, and they
+    // stay down while they are outside the target. A request to stop would instead keep them down even after the target
+    // is set back.
     for service in SERVICES {
         machine.init.call(Request::ServiceRestart(service.to_owned())).await.map_err(internal)?;
     }

@@ -1,5 +1,5 @@
-//! Names and lists the old data directories of the store, which a restore sets aside instead of deleting them. Each is
-//! a sibling of the directory in use, and is called `store.PREFIX-MILLISECONDS`.
+//! Names and lists the old data directories of the store (Corten's etcd), which a restore sets aside instead of
+//! deleting them. Each is a sibling of the directory in use, and is called `store.PREFIX-MILLISECONDS`.
 
 use std::path::{Path, PathBuf};
 
@@ -22,7 +22,7 @@ pub(crate) fn path(paths: &Paths, name: &str) -> PathBuf {
     paths.at(STORE_DATA).with_extension(name)
 }
 
-/// Lists the old directories that hold a database, beginning with the oldest. Blocks.
+/// Lists the old directories that hold a database, beginning with the oldest. This call blocks the thread.
 pub(crate) fn list(paths: &Paths) -> std::io::Result<Vec<StoreBackup>> {
     let describe = |directory: PathBuf| {
         let name = directory.extension()?.to_str()?.to_owned();

@@ -1,4 +1,5 @@
-//! Calls to the members of the store. They go to the port for peers, which answers without a quorum too.
+//! Calls to the members of the store (Corten's etcd). The calls go to the peer port, which answers even without a
+//! quorum.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -21,12 +22,17 @@ use crate::identity::discovery::{self, CONTROL_PLANE_NAME};
 use crate::machine::Paths;
 
 pub(crate) const PORT: u16 = 2380;
-/// The time for a member to answer, and the same again for it to reach a quorum. This is longer than an election.
+/// The timeout for a member to answer, and separately for the member to confirm its answer with a quorum. This is
+/// longer than an election.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// If a connection is not accepted within this time, the member is assumed to be behind a firewall. The kernel repeats
 /// the SYN after a second.
 const FIREWALL_SUSPECTED_AFTER: Duration = Duration::from_millis(200);
+
+// The values of the argument `linearizable` of `list`.
+const QUORUM_READ: bool = true;
+const LOCAL_READ: bool = false;
 
 /// What one member reports about its cluster.
 #[derive(Debug, Clone, Default)]
@@ -79,7 +85,8 @@ pub(crate) async fn connect(paths: &Paths, host: &str, port: u16) -> Result<Chan
     connected.map_err(|error| unavailable(daemon::chain(&error)))
 }
 
-/// Opens a connection. A firewall that does not know this machine yet admits it after any call of the machine API.
+/// Opens a connection. If the host does not accept it quickly, this also calls the host's machine API, because the
+/// host's firewall admits a machine after any such call.
 async fn dial(paths: &Paths, host: &str, port: u16) -> std::io::Result<TcpStream> {
     let introduction = async {
         tokio::time::sleep(FIREWALL_SUSPECTED_AFTER).await;
@@ -104,10 +111,10 @@ async fn view(paths: &Paths, host: &str) -> Option<View> {
     let local = async {
         let channel = connect(paths, host, PORT).await?;
         let status = MaintenanceClient::new(channel.clone()).status(pb::StatusRequest {}).await?.into_inner();
-        Ok::<_, Status>((status.header.unwrap_or_default(), list(channel.clone(), false).await?, channel))
+        Ok::<_, Status>((status.header.unwrap_or_default(), list(channel.clone(), LOCAL_READ).await?, channel))
     };
     let (header, members, channel) = timeout(ANSWER_TIMEOUT, local).await.ok()?.ok()?;
-    let confirmed = timeout(ANSWER_TIMEOUT, list(channel, true)).await.ok().and_then(Result::ok);
+    let confirmed = timeout(ANSWER_TIMEOUT, list(channel, QUORUM_READ)).await.ok().and_then(Result::ok);
     Some(View {
         host: host.to_owned(),
         cluster: header.cluster_id,
@@ -118,9 +125,10 @@ async fn view(paths: &Paths, host: &str) -> Option<View> {
     })
 }
 
-/// Lists the members that the member at `own` knows, with or without a quorum. The list is empty if it does not answer.
+/// Lists the members that are known to the member at `own`, with or without a quorum. The list is empty if that member
+/// does not answer.
 pub(crate) async fn known(paths: &Paths, own: IpAddr) -> Vec<StoreMember> {
-    let listed = async { list(connect(paths, &own.to_string(), PORT).await?, false).await };
+    let listed = async { list(connect(paths, &own.to_string(), PORT).await?, LOCAL_READ).await };
     timeout(ANSWER_TIMEOUT, listed).await.ok().and_then(Result::ok).unwrap_or_default()
 }
 
@@ -137,7 +145,7 @@ async fn list(channel: Channel, linearizable: bool) -> Result<Vec<StoreMember>, 
     Ok(list.members.into_iter().map(member).collect())
 }
 
-/// Adds a learner and returns its ID.
+/// Adds a learner through the member on the host `via`, and returns the learner's ID.
 pub(super) async fn add(paths: &Paths, via: &str, url: String) -> Result<u64, Status> {
     let request = pb::MemberAddRequest { peer_urls: vec![url], is_learner: true };
     let added = change(paths, via, |mut client| async move { client.member_add(request).await }).await?;

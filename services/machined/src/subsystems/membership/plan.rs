@@ -1,4 +1,5 @@
-//! Decisions about the membership, from the views of the members that answer. Pure.
+//! Decisions about the membership of the store (Corten's etcd). They are based on views, each of which is what one
+//! member reports about its cluster. This module does no I/O.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +10,7 @@ use super::data::Record;
 use super::peers::{self, View};
 use super::quorum;
 
-/// The distance by which a restore moves the revision past any that clients of the old cluster have seen.
+/// The amount that a restore adds to the revision, so that it exceeds any revision that clients have seen.
 pub(crate) const REVISION_BUMP: i64 = 1_000_000_000;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -108,8 +109,8 @@ pub(super) struct Entry<'a> {
     pub(super) leftover: Option<u64>,
 }
 
-/// Decides whether a machine without data may join. It never takes the place of a member that has run, since it cannot
-/// tell a dead one from one that it cannot reach.
+/// Decides whether a machine without data may join. The machine never replaces a member that has run, since a dead
+/// member cannot be told from an unreachable one. A member that has never started has an empty name.
 pub(super) fn join<'a>(name: &str, url: &str, views: &'a [View]) -> Result<Entry<'a>, MembershipError> {
     let via = views
         .iter()
@@ -148,7 +149,9 @@ pub(super) enum Step {
 }
 
 pub(super) fn reconcile(record: &Record, url: &str, views: &[View]) -> Step {
-    // Only a restore makes the revision leap, so neither an empty cluster nor an older one is taken for a successor.
+    // A successor is a cluster that was restored from this cluster's snapshot. Only a restore makes the revision jump,
+    // so an empty or older cluster is never mistaken for a successor. Half the bump leaves a margin for a snapshot that
+    // is older than the record.
     let is_successor = |view: &&View| {
         view.cluster != record.cluster && view.has_quorum && view.revision - record.revision > REVISION_BUMP / 2
     };
@@ -157,7 +160,7 @@ pub(super) fn reconcile(record: &Record, url: &str, views: &[View]) -> Step {
     }
     let Some(view) = best(record, views).filter(|view| view.has_quorum) else { return Step::Wait };
     let Some(own) = view.members.iter().find(|member| member.id == record.member) else { return Step::Decommission };
-    // A confirmed answer shows that the member has applied all that was committed.
+    // A member can give an answer that a quorum has confirmed only after applying everything that was committed.
     let has_caught_up =
         !own.name.is_empty() && views.iter().any(|other_view| other_view.member == own.id && other_view.has_quorum);
     match (own.peer_urls == [url], own.learner) {
@@ -175,7 +178,7 @@ pub(super) fn find<'a>(cluster: &'a Cluster, text: &str) -> Result<&'a StoreMemb
     by_id.or_else(|| cluster.members.iter().find(is_named)).ok_or_else(|| MembershipError::Unknown(text.to_owned()))
 }
 
-/// Checks the removal of a member, and returns the host of one that stays.
+/// Checks that a member can be removed without losing the quorum, and returns the host of a remaining member.
 pub(super) fn removal(cluster: &Cluster, member: &StoreMember) -> Result<String, MembershipError> {
     if !cluster.has_quorum {
         return Err(MembershipError::NoQuorum);
@@ -195,11 +198,13 @@ pub(super) fn unanswered<'a>(hosts: &'a BTreeSet<String>, views: &[View]) -> Vec
     hosts.iter().map(String::as_str).filter(|host| views.iter().all(|view| view.host != *host)).collect()
 }
 
-/// Checks that no other machine would go on with the old data. Returns the highest revision that any has reached.
+/// Checks that no other machines would keep running the cluster with the old data after a restore here. Returns the
+/// highest known revision.
 pub(super) fn restore(record: Option<&Record>, views: &[View]) -> Result<i64, MembershipError> {
     let own = record.map(|record| record.member);
     let others = || views.iter().filter(|view| Some(view.member) != own);
-    // Busy members may not confirm their quorum in time, so it is enough that they could form one.
+    // Busy members may not confirm their quorum in time, so the restore is also refused if enough voters are running to
+    // form a quorum.
     let has_majority = |view: &View| {
         let runs = |voter: &&StoreMember| {
             others().any(|other_view| (other_view.cluster, other_view.member) == (view.cluster, voter.id))
@@ -220,19 +225,21 @@ mod tests {
         format!("https://10.0.0.{id}:2380")
     }
 
-    /// Builds the account of a member of cluster 7. Members count from 1: voters, learners, unstarted ones and gaps.
+    /// Builds the view that `member` has of cluster 7. `kinds` has one character for each member ID, starting at 1: `v`
+    /// is a voter, `l` a learner, `u` a learner that has never started, and `-` an unused ID.
     fn view(member: u64, has_quorum: bool, kinds: &str) -> View {
-        let other_view = |(id, kind): (u64, char)| StoreMember {
+        let store_member = |(id, kind): (u64, char)| StoreMember {
             id,
             name: if kind == 'u' { String::new() } else { format!("m{id}") },
             peer_urls: vec![url(id)],
             learner: kind != 'v',
             ..StoreMember::default()
         };
-        let members = (1..).zip(kinds.chars()).filter(|(_, kind)| *kind != '-').map(other_view).collect();
+        let members = (1..).zip(kinds.chars()).filter(|(_, kind)| *kind != '-').map(store_member).collect();
         View { host: format!("10.0.0.{member}"), cluster: 7, member, revision: 100, has_quorum, members }
     }
 
+    /// The record of member 2, which is this machine in the tests.
     fn second() -> Record {
         Record { cluster: 7, member: 2, peers: Vec::new(), revision: 90 }
     }
@@ -240,6 +247,7 @@ mod tests {
     #[test]
     fn joining_displaces_no_member() {
         let taken = |id, what| Err(MembershipError::Taken { id, name: format!("m{id}"), what });
+        // The machine `name` joins with the address of member 2. `Ok` holds the ID of a leftover member to remove.
         for (name, has_quorum, kinds, expected) in [
             ("m2", true, "v", Ok(None)),
             ("m2", false, "v-v", Err(MembershipError::NoQuorum)),
@@ -260,11 +268,14 @@ mod tests {
         for (views, expected) in [
             (vec![], Step::Wait),
             (vec![view(1, true, "vvv")], Step::Stay),
+            // A removal counts only if a quorum confirms it.
             (vec![view(1, false, "v-v")], Step::Wait),
             (vec![view(1, true, "v-v"), view(2, false, "vvv")], Step::Decommission),
+            // A learner is promoted only once it has started and has caught up.
             (vec![view(1, true, "vl"), view(2, false, "vl")], Step::Wait),
             (vec![view(2, true, "vu"), view(1, true, "vu")], Step::Wait),
             (vec![view(2, true, "vl"), view(1, true, "vl")], Step::Promote(first())),
+            // Another cluster is joined only if it has both a bumped revision and a quorum.
             (vec![other(5000, true), view(2, false, "vvv")], Step::Wait),
             (vec![other(REVISION_BUMP + 50, false), view(2, false, "vvv")], Step::Wait),
             (vec![other(REVISION_BUMP + 50, true), view(2, true, "vvv")], Step::Rejoin(first())),
@@ -299,7 +310,7 @@ mod tests {
 
     #[test]
     fn a_restore_is_refused_while_the_other_voters_could_form_a_quorum() {
-        // The second member restores, and none has confirmed a quorum.
+        // Member 2 restores. `running` lists the members that answer, none of which has confirmed a quorum.
         for (kinds, running, is_refused) in [
             ("vvv", &[1, 2, 3][..], true),
             ("vvv", &[1, 3], true),

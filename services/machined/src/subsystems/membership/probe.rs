@@ -1,8 +1,8 @@
 //! Checks that no other machine runs the cluster, just before a bootstrap or a restore would found a new one.
 //!
 //! The check delays every first boot, so it quickly gives up on a host that accepts no connection. But a busy machine
-//! must not be mistaken for an absent one, or there would be two clusters. The two can be told apart because a busy
-//! machine's kernel accepts connections long before its servers answer.
+//! must not be mistaken for an absent machine, or there would be two clusters. A busy machine is recognized by its
+//! kernel, which accepts connections long before the servers answer.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -19,6 +19,7 @@ use crate::config::Running;
 use crate::identity::discovery;
 use crate::machine::{Machine, Paths};
 
+/// The time for which answers to the discovery broadcast are collected.
 const DISCOVERY_WINDOW: Duration = Duration::from_millis(30);
 /// Time for a host to accept a connection. The kernel repeats a lost SYN or ARP request after a second.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1250);
@@ -62,7 +63,7 @@ pub(crate) enum HostKind {
     Endpoint,
 }
 
-/// Checks one host. `own` is this machine's address, to which the endpoint may lead.
+/// Checks one host. The endpoint may lead back to this machine, so a store at the address `own` is not a conflict.
 pub(crate) async fn check_no_cluster_at(
     paths: &Paths,
     host: &str,
@@ -85,7 +86,8 @@ pub(crate) async fn check_no_cluster_at(
     }
 }
 
-/// Fails if a store runs on one of these hosts. They have not answered earlier requests in time, but may have a quorum.
+/// Fails if a store (Corten's etcd) runs on one of these hosts. The hosts have not answered earlier requests in time,
+/// but may still have a quorum.
 pub(super) async fn check_no_store(paths: &Paths, hosts: &[&str]) -> Result<(), MembershipError> {
     let checks = hosts.iter().map(|host| async move {
         match ask_store(paths, host).await {

@@ -1,4 +1,4 @@
-//! Arithmetic on the members of the store. Pure.
+//! Quorum arithmetic for the members of the store (Corten's etcd).
 
 use machine_api::v1::StoreMember;
 
@@ -19,7 +19,8 @@ mod tests {
 
     #[test]
     fn a_majority_of_the_voters_must_remain() {
-        // Healthy voters, dead voters and learners; the first one goes.
+        // `kinds` has one letter per member: `v` is a healthy voter, `d` a voter that is down, and `l` a learner. The
+        // first member is removed.
         for (kinds, expected) in [
             ("v", false),
             ("vl", false),

@@ -1,4 +1,5 @@
-//! Lists the cluster's machines with their addresses, by combining its Nodes and the members of the store.
+//! Lists the cluster's machines with their addresses, by combining the Nodes and the members of the store (Corten's
+//! etcd).
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -16,16 +17,16 @@ const REVIEW_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 
-/// Lists Nodes in the API server's reduced node view. With `hosts`, the result has at least the Nodes that have one of
-/// them as name or address. Without, it has all.
+/// Lists Nodes in the API server's node view, a reduced form with only a few fields. The result includes every Node
+/// whose name or address is in `hosts`, and may include others. If `hosts` is empty, all Nodes are listed.
 pub(crate) async fn nodes(api: &Client, hosts: &[String]) -> Result<Vec<Value>, client::Error> {
     let path = NODES.path(None, None, None) + &query_string(&[("host", &hosts.join(","))]);
     let items = api.with_node_view().get_raw(&path).await?.get_mut("items").map(Value::take).unwrap_or_default();
     serde_json::from_value(items).map_err(|error| client::Error::Response { request: path, reason: error.to_string() })
 }
 
-/// Lists the machines for the review of a configuration. If the API server or the store's member at `own` does not
-/// answer, its part is missing.
+/// Lists the machines, for validating a new configuration. If the API server or the store's member at `own` does not
+/// answer, the list lacks the machines that only that source knows.
 pub(crate) async fn known(machine: &Machine, own: IpAddr) -> Vec<ClusterMachine> {
     let nodes = tokio::time::timeout(REVIEW_TIMEOUT, async {
         let client = Client::from_kubeconfig(&machine.paths.at("/etc/kubernetes/machined.conf")).ok()?;
@@ -35,7 +36,8 @@ pub(crate) async fn known(machine: &Machine, own: IpAddr) -> Vec<ClusterMachine>
     machines(&nodes.ok().flatten().unwrap_or_default(), &members, "")
 }
 
-/// Converts the Nodes that have an address, and the members without such a Node. `own` is this machine's name.
+/// Lists a machine for each Node that has an address, and for each member that has no such Node. `own` is this
+/// machine's name.
 pub(crate) fn machines(nodes: &[Value], members: &[StoreMember], own: &str) -> Vec<ClusterMachine> {
     let machine = |node: &Value| {
         let name = node["metadata"]["name"].as_str()?;
@@ -80,6 +82,8 @@ mod tests {
         ];
         let found: Vec<_> = machines(&nodes, &[], "b").into_iter().map(|m| (m.name, m.address, m.answering)).collect();
         assert_eq!(found, [("a".into(), "10.0.0.1".into(), false), ("b".into(), "192.0.2.2".into(), true)]);
+        // Each row has a member's name and the last byte of its address. The member is added only if it has a name, and
+        // shares neither name nor address with a Node.
         for (name, last, is_added) in [("c", 3, true), ("a", 3, false), ("renamed", 1, false), ("", 3, false)] {
             let peer_urls = vec![peers::url([10, 0, 0, last].into())];
             let member = StoreMember { name: name.to_owned(), peer_urls, ..StoreMember::default() };

@@ -1,4 +1,4 @@
-//! Performs the steps of a plan.
+//! Applies the planned changes of links, addresses and routes to the kernel, one step at a time.
 
 use linux::sysctl;
 use netlink::Handle;
@@ -20,7 +20,7 @@ pub(super) async fn apply(handle: &Handle, link: &str, step: &Step) -> Result<()
         Step::Create(kind) => handle.add_link(link, kind).await?,
         Step::Delete(index) => handle.delete_link(index).await?,
         Step::Join(index, master) => {
-            // A bond requires this, and it clears the addresses from SLAAC.
+            // A link must be down to join a bond. Taking it down also clears its addresses from SLAAC.
             handle.set_down(index).await?;
             handle.set_master(index, Some(master)).await?;
             handle.set_up(index).await?;
@@ -43,7 +43,8 @@ pub(super) async fn apply(handle: &Handle, link: &str, step: &Step) -> Result<()
     Ok(())
 }
 
-/// Also restarts IPv6 on the link: only then does the kernel solicit routers, or forget what they advertised.
+/// Switches SLAAC on or off, and restarts IPv6 on the link. Only a restart makes the kernel solicit routers, or forget
+/// what they advertised.
 fn slaac(link: &str, on: bool) -> Result<(), linux::Error> {
     sysctl::set(&ipv6_sysctl(link, "accept_ra"), if on { ACCEPT_RA } else { "0" })?;
     let disabled = ipv6_sysctl(link, "disable_ipv6");

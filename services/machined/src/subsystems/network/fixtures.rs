@@ -18,7 +18,8 @@ pub(super) fn desired(interfaces: &str) -> Desired {
     Desired::from_config(&machine_config::parse("c", &text).unwrap())
 }
 
-/// Returns a machine whose NICs `eth0`, `eth1` and so on are down. Their indexes start at 1.
+/// Returns a machine whose NICs `eth0`, `eth1` and so on are down. Their indexes start at 1. The first two NICs have
+/// the driver `igb`, and the others `ice`.
 pub(super) fn machine(nics: u8) -> Snapshot {
     let mut snapshot = Snapshot::default();
     for n in 0..nics {
@@ -46,6 +47,7 @@ pub(super) fn dhcpv6_reply(request: &[u8], lifetime: u32) -> Option<Vec<u8>> {
     let offer = v6::IAAddr { addr, preferred_life: lifetime, valid_life: lifetime, opts: v6::DhcpOptions::new() };
     let options = [
         request.opts().get(OptionCode::ClientId)?.clone(),
+        // This is a DUID-LL (type 3) for Ethernet (1), followed by a MAC address.
         DhcpOption::ServerId(vec![0, 3, 0, 1, 2, 0, 0, 0, 0, 9]),
         DhcpOption::IANA(v6::IANA { opts: [DhcpOption::IAAddr(offer)].into_iter().collect(), ..asked.clone() }),
         DhcpOption::DomainNameServers(vec!["fd00:6::1".parse().unwrap()]),

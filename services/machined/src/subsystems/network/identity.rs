@@ -1,4 +1,4 @@
-//! Selects the machine's name and the addresses of its Node. Pure.
+//! Selects the machine's name and the addresses of its Node. This module does no I/O.
 
 use std::net::IpAddr;
 
@@ -26,15 +26,16 @@ impl Family {
     }
 }
 
-/// Prefers the name that the machine has had as a member to one from DHCP, since its Node and certificates carry it.
+/// Chooses the configured name, else the `stored` name, else a name from DHCP, else `fallback_name`. `stored` is the
+/// name that the machine has had in the cluster. It wins over DHCP because the Node and the certificates carry it.
 pub(super) fn hostname(desired: &Desired, stored: Option<&str>, plan: &Plan, fallback_name: &str) -> String {
     let leased = || plan.record.bindings.iter().find_map(|binding| usable_name(binding.lease.hostname.as_ref()?));
     let fixed = desired.network.hostname.clone().or_else(|| usable_name(stored?));
     fixed.or_else(leased).unwrap_or_else(|| fallback_name.to_owned())
 }
 
-/// Returns `None` while the machine has no address of the cluster's primary family. The other family stands in only if
-/// the configuration gives no way to get one.
+/// Selects the Node's addresses. Returns `None` while the machine has no address of the cluster's primary family. The
+/// other family is used instead only if the configuration provides no address of the primary family.
 pub(super) fn node(desired: &Desired, plan: &Plan, snapshot: &Snapshot, hostname: &str) -> Option<Node> {
     let primary = desired.families.first().copied().unwrap_or(Family::Ipv4);
     let of = |family| node_ip(family, desired, plan, snapshot);
@@ -79,6 +80,8 @@ fn assigns(settings: &Settings, family: Family) -> bool {
     is_leased || settings.addresses.iter().any(|net| is_routable(net.addr(), family))
 }
 
+/// Returns true if an address of the family can be expected to appear. A machine without configured interfaces
+/// autoconfigures its NICs.
 fn expects(desired: &Desired, family: Family) -> bool {
     desired.network.interfaces.is_empty()
         || desired.node_ips.iter().any(|ip| Family::of(*ip) == family)
@@ -88,12 +91,12 @@ fn expects(desired: &Desired, family: Family) -> bool {
 /// Returns the first label of `name` if it is a valid host name.
 fn usable_name(name: &str) -> Option<String> {
     let name = name.split('.').next()?.to_ascii_lowercase();
-    let fine = !name.is_empty()
+    let is_valid = !name.is_empty()
         && name.len() <= 63
         && !name.starts_with('-')
         && !name.ends_with('-')
         && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
-    (fine && name != "localhost").then_some(name)
+    (is_valid && name != "localhost").then_some(name)
 }
 
 #[cfg(test)]
@@ -119,6 +122,8 @@ mod tests {
     fn a_node_has_an_ip_of_each_family_of_its_cluster() {
         use Family::{Ipv4, Ipv6};
         let both = "addresses: ['fe80::5/64', 'fd00::5/64', 10.0.0.5/24], slaac: true";
+        // Each row has the cluster's families, the settings of eth0, the configured node IPs, and the expected node IPs
+        // (empty if the machine must wait). In the kernel, 2001:db8::5 is from SLAAC, and fd00::7 is still tentative.
         let cases: [(&[Family], &str, &str, &str); 14] = [
             (&[Ipv4], both, "", "10.0.0.5"),
             (&[Ipv4], both, "192.0.2.1", "192.0.2.1"),

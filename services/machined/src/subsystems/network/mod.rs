@@ -1,8 +1,8 @@
 //! The machine's network: links, addresses, routes, host name and resolver files.
 //!
-//! A task converges on the configuration whenever that changes, a link or address does, or a DHCP server answers.
-//! `snapshot.rs` observes the kernel, `select.rs` and `plan/` decide, and `apply.rs` acts. Nothing is removed unless
-//! `record.rs` lists it as ours, so whatever other services and pods configure stays.
+//! A task reconciles the network whenever the configuration, a link or an address changes, or a DHCP server answers.
+//! `snapshot.rs` observes the kernel, `select.rs` and `plan/` decide, and `apply.rs` acts. Only items that `record.rs`
+//! lists as created by machined are ever removed, so whatever other services and pods configure stays.
 
 mod apply;
 mod dhcp;
@@ -38,8 +38,8 @@ use task::{Reconfigure, Task};
 
 /// Interval of the warning that the machine has no address.
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
-/// Time for an address of a dual-stack cluster's second family to follow the first. A machine that waited forever could
-/// not be reached to correct its configuration.
+/// In a dual-stack cluster, the time to wait for an address of the second family once the first family has one. A
+/// machine that waited forever could not be reached to correct its configuration.
 const SECOND_FAMILY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The desired network configuration; empty in maintenance mode.

@@ -1,8 +1,8 @@
 //! Hides the NICs that `device-manager` has moved into pods from the machine's own network.
 //!
-//! When such a NIC comes back, `device-manager` restores its name, MAC address and MTU, and only then deletes its
-//! record. Setting the link up before that could make this fail, and would ask DHCP for a lease with the pod's MAC
-//! address.
+//! When such a NIC comes back, `device-manager` restores its name, MAC address and MTU, and only then deletes the NIC's
+//! record. Setting the link up any earlier could make the restoration fail, and would ask DHCP for a lease with the
+//! pod's MAC address.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ const RECORDS: &str = "/run/corten/devices/cards/cards.json";
 
 #[derive(Deserialize)]
 struct Record {
-    /// The address on the bus.
+    /// The NIC's bus address, such as `0000:03:00.0`.
     device: String,
 }
 
@@ -46,6 +46,7 @@ mod tests {
     fn a_nic_is_hidden_as_long_as_its_record_lasts() {
         let root = tempfile::tempdir().unwrap();
         let paths = Machine::new(root.path().to_owned()).paths;
+        // The first record hides eth0. `expected` is the first link that remains in the snapshot.
         for (records, expected) in [(r#"{"unit": {"device": "0000:03:00.0", "serial": 1}}"#, "eth1"), ("{}", "eth0")] {
             let entries = [Entry::public(RECORDS, records), Entry::public("/run/corten/args/device-manager", "")];
             files::write_all(&paths, &entries).unwrap();

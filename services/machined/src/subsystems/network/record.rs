@@ -1,6 +1,7 @@
-//! The record of what machined has configured, which tells its work from that of others.
+//! The record of what machined has configured in the network, which distinguishes its work from that of other programs.
 //!
-//! It is written before the kernel is changed. It lives in /run, so it outlasts the process but not the kernel's state.
+//! The record is written before the kernel is changed. It is in /run, so it survives a restart of machined, but not a
+//! reboot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -20,7 +21,7 @@ const FILE: &str = "/run/corten/network.json";
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
     pub(super) created: BTreeMap<String, VirtualLink>,
-    /// Links that we set up or gave a master.
+    /// Links that we brought up, or added to a bond or a bridge.
     pub(super) raised: BTreeSet<u32>,
     /// Links on which we turned SLAAC on.
     pub(super) slaac: BTreeSet<u32>,
@@ -28,7 +29,7 @@ pub(super) struct Record {
     pub(super) original_mtus: BTreeMap<u32, u32>,
     pub(super) addresses: Vec<(u32, IpNet)>,
     pub(super) routes: Vec<Route>,
-    /// The DHCP leases, in the order of their acquisition.
+    /// The DHCP leases. Each plan sorts them in the order of their links.
     pub(super) bindings: Vec<Binding>,
 }
 

@@ -1,4 +1,5 @@
-//! /run/resolv.conf, /run/hosts and /run/hostname, which /etc points to. Pure.
+//! Renders /run/resolv.conf, /run/hosts and /run/hostname, to which the files in /etc are symlinks. "Offered" servers
+//! and domains are those from DHCP.
 
 use std::fmt::Write as _;
 use std::net::IpAddr;
@@ -12,7 +13,8 @@ use crate::host::files::Entry;
 const MAX_SERVERS: usize = 3;
 /// Each search domain costs pods another query for most outside names.
 const MAX_OFFERED_DOMAINS: usize = 6;
-/// Pods get these after the cluster's domains, and musl ignores a search line of 256 bytes altogether.
+/// The limit on the total length of the offered domains. Pods get them in addition to the cluster's domains, and musl
+/// ignores a search line that reaches 256 bytes.
 const MAX_OFFERED_BYTES: usize = 128;
 
 pub(super) fn servers<'a>(network: &'a Network, offered: &'a [IpAddr]) -> impl Iterator<Item = &'a IpAddr> {
@@ -30,7 +32,9 @@ fn search_domains(network: &Network, offered: &[String]) -> Vec<String> {
         let name = name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase();
         let bytes = kept.iter().map(|other| other.len() + 1).sum::<usize>() + name.len();
         let fits = kept.len() < MAX_OFFERED_DOMAINS && bytes <= MAX_OFFERED_BYTES;
-        if fits && !kept.contains(&name) && name.split('.').all(|label| dns1123_label(label).is_empty()) {
+        // `dns1123_label` returns a list of validation errors.
+        let is_dns_name = name.split('.').all(|label| dns1123_label(label).is_empty());
+        if fits && !kept.contains(&name) && is_dns_name {
             kept.push(name);
         }
     }
@@ -78,9 +82,13 @@ mod tests {
         let a = "a".repeat(63);
         let b = "b".repeat(63);
         for (offered, expected) in [
+            // Names are normalized, and duplicates are dropped.
             ("A.example.,a.example,b".to_owned(), "search a.example b\n".to_owned()),
+            // None of these names is valid.
             (format!(",.,a..b,-a,a b,a\\.b,a\nnameserver 192.0.2.1,{a}a"), String::new()),
+            // At most six names are kept.
             ("a,b,c,d,e,f,g".to_owned(), "search a b c d e f\n".to_owned()),
+            // The third name would exceed 128 bytes.
             (format!("{a},{b},c"), format!("search {a} {b}\n")),
         ] {
             let offered: Vec<String> = offered.split(',').map(str::to_owned).collect();

@@ -13,8 +13,8 @@ use crate::machine::Machine;
 /// Returns a note for each link that `interfaces` name but the machine lacks.
 ///
 /// # Errors
-/// No NIC would get an address. This is not checked if `brings_drivers` says that the configuration adds layers or
-/// modules, since those may bring further NICs.
+/// Fails if no NIC would get an address. This check is skipped if `brings_drivers` is set, which means that the
+/// configuration adds drivers, and further NICs may appear.
 pub(crate) async fn review(
     machine: &Machine,
     interfaces: &[Interface],
@@ -54,6 +54,7 @@ mod tests {
     fn some_nic_must_get_an_address() {
         let mut snapshot = machine(2);
         snapshot.links.push(netlink::Link { index: 9, name: "br0".into(), ..netlink::Link::default() });
+        // `eht0`, `eht1` and `ibg` are deliberate typos.
         for (interfaces, is_ok) in [
             ("{interface: eth0, dhcp: true}, {interface: eht1, dhcp: true}", true),
             ("{interface: br1, bridge: {interfaces: [eth0]}, vlans: [{vlanId: 7, dhcp: true}]}", true),

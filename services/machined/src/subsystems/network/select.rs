@@ -1,4 +1,4 @@
-//! Resolves the configuration's selectors, members and VLANs into one flat list of links. Pure.
+//! Resolves the configuration's selectors, members and VLANs into one flat list of links. This module does no I/O.
 
 use std::collections::BTreeSet;
 
@@ -25,15 +25,18 @@ pub(super) struct DesiredLink {
 pub(super) fn select(interfaces: &[Interface], snapshot: &Snapshot) -> (Vec<DesiredLink>, Vec<Problem>) {
     let mut nics = NicPool::new(interfaces, snapshot);
     if interfaces.is_empty() {
-        // Virtual functions are for pods.
+        // Without a configuration, all NICs are set up automatically, except SR-IOV virtual functions, which are for
+        // pods.
         let ordinary = nics.free.iter().filter(|(link, nic)| link.master.is_none() && !nic.is_virtual_function);
         return (ordinary.map(|(link, _)| plain(&link.name, &Settings::automatic())).collect(), Vec::new());
     }
     // Bonds and bridges choose first, so that a broad selector on an interface gets only the remaining NICs.
+    let only_one = false;
     let members: Vec<Vec<String>> =
-        interfaces.iter().map(|i| members(i).flat_map(|member| nics.take(member, false)).collect()).collect();
+        interfaces.iter().map(|i| members(i).flat_map(|member| nics.take(member, only_one)).collect()).collect();
     let mut wanted = Vec::new();
     for (interface, members) in interfaces.iter().zip(members) {
+        // Static addresses can be given to only one NIC.
         let is_static = !interface.settings.addresses.is_empty()
             || interface.vlans.iter().any(|vlan| !vlan.settings.addresses.is_empty());
         for name in nics.take(&interface.device, is_static) {
@@ -63,7 +66,8 @@ fn members(interface: &Interface) -> impl Iterator<Item = &Device> {
     interface.master.iter().flat_map(|master| &master.members)
 }
 
-/// Returns the link to create, and the primary of a bond, which can only be set once it has that member.
+/// Returns the link to create, and the name of a bond's primary member. The primary is separate because it can only be
+/// set after that member has joined.
 fn creation(master: &Master) -> (VirtualLink, Option<String>) {
     match master.kind.clone() {
         MasterKind::Bond(Bond { mode, miimon, lacp_rate, xmit_hash_policy, primary }) => {
@@ -91,7 +95,7 @@ struct NicPool<'a> {
 }
 
 impl<'a> NicPool<'a> {
-    /// Sets aside the NICs that the configuration calls by name.
+    /// Creates the pool. NICs that the configuration refers to by name are left out, so that no selector takes them.
     fn new(interfaces: &[Interface], snapshot: &'a Snapshot) -> Self {
         let devices = interfaces.iter().flat_map(|interface| members(interface).chain([&interface.device]));
         let named: BTreeSet<&str> = devices.filter_map(Device::name).collect();
@@ -122,7 +126,8 @@ impl<'a> NicPool<'a> {
 fn matches(selector: &Selector, nic: &Nic) -> bool {
     let fits =
         |pattern: &Option<String>, text: &str| pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, text));
-    // Virtual functions are for pods, but may have their NIC's driver and addresses next to its own.
+    // Virtual functions are for pods, but a pattern could match them by accident: they may share their NIC's driver and
+    // have similar addresses. So they match only by their exact MAC address or bus path.
     let is_singled_out = selector.hardware_address.as_ref() == Some(&nic.hardware_address)
         || selector.bus_path.as_ref() == Some(&nic.bus_path);
     (!nic.is_virtual_function || is_singled_out)

@@ -43,7 +43,7 @@ impl Snapshot {
         Ok(Self { addresses, routes: handle.routes().await?.into_iter().map(Route::from).collect(), ..snapshot })
     }
 
-    /// Reads what sysfs and the sysctls say about the links. Blocks.
+    /// Reads what sysfs and the sysctls say about the links. This call blocks the thread.
     fn of_links(links: Vec<Link>, paths: &Paths) -> Self {
         let slaac = |link: &Link| linux::sysctl::get(&ipv6_sysctl(&link.name, "accept_ra")).ok();
         Self {
@@ -77,6 +77,7 @@ impl Nic {
     /// Recognizes a NIC by its device in sysfs. A machine in a container has only the veth `eth0`, which counts too.
     pub(super) fn read(link: &Link, paths: &Paths) -> Option<Self> {
         let device = fs::canonicalize(sysfs(link, paths).join("device")).ok();
+        // An Ethernet address has 6 bytes.
         if link.address.len() != 6 || (device.is_none() && link.name != "eth0") {
             return None;
         }
@@ -112,6 +113,7 @@ pub(crate) fn mac_text(address: &[u8]) -> String {
     address.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().join(":")
 }
 
+/// Returns the name of a link's IPv6 sysctl. A dot in the link's name, as in `eth0.7`, is written as a slash.
 pub(super) fn ipv6_sysctl(link: &str, name: &str) -> String {
     format!("net.ipv6.conf.{}.{name}", link.replace('.', "/"))
 }

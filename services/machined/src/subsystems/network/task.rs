@@ -20,7 +20,8 @@ use crate::host::files::{self, Entry};
 use crate::identity::credentials::Node;
 use crate::machine::{Machine, Paths};
 
-/// More plans than the longest chain needs: replacing a bond under a VLAN under a bridge.
+/// The limit on consecutive plans. It exceeds what the most complex change needs: replacing a bond that carries a VLAN,
+/// which is itself in a bridge.
 const MAX_ROUNDS: usize = 10;
 
 /// The time for which link events are ignored after the kernel has rejected a step, because that step can cause such
@@ -56,11 +57,13 @@ pub(super) struct Task {
     /// The names of the links that the last plan wanted.
     names: Vec<String>,
     problems: Vec<Problem>,
+    /// The resolver and host name files as last written.
     written: Option<[Entry; 3]>,
     status: watch::Sender<Status>,
     summary: watch::Sender<NetworkSummary>,
     /// True if the kernel's state has changed since the last plan.
     is_stale: bool,
+    /// The earliest time for a plan that a link event causes. See [`HOLD_OFF`].
     not_before: Instant,
 }
 
@@ -102,7 +105,7 @@ impl Task {
     pub(super) async fn run(mut self, mut requests: mpsc::Receiver<Reconfigure>) {
         loop {
             tokio::select! {
-                // Draining the events first coalesces them.
+                // The branches are polled in order, so all pending link events are read before one plan handles them.
                 biased;
                 Some(Reconfigure { desired, done }) = requests.recv() => {
                     self.desired = desired;
@@ -149,7 +152,7 @@ impl Task {
         self.problems = problems;
     }
 
-    /// Plans and applies until no step is left that the kernel accepts. Returns what is not in effect then.
+    /// Plans and applies until no step is left that the kernel accepts. Returns the remaining problems.
     async fn rounds(&mut self) -> Result<Vec<Problem>, netlink::Error> {
         let mut round = 0;
         loop {
@@ -171,6 +174,7 @@ impl Task {
                 };
                 refused.push(Problem::Refused { link: link.clone(), reason });
             }
+            // The plan was empty or none of its steps succeeded, so another round would change nothing.
             if refused.len() == plan.steps.len() {
                 let stored_hostname = STATE_READS.with_paths(&self.paths, Paths::read_hostname).await;
                 self.publish(&plan, &snapshot, stored_hostname.as_deref());
@@ -209,7 +213,7 @@ impl Task {
         }
         let mut time_servers: Vec<_> =
             plan.record.bindings.iter().flat_map(|b| &b.lease.time_servers).copied().collect();
-        // A server that is offered on two links must not get two votes.
+        // An NTP server that is offered on two links must not count twice when the servers' times are compared.
         time_servers.sort();
         time_servers.dedup();
         self.summary.send_replace(self.summarize(snapshot, node.as_ref(), &offered));
@@ -217,7 +221,11 @@ impl Task {
         let missing_family = self.desired.families.iter().copied().find(is_missing);
         let is_dual_stack = self.desired.families.len() == 2;
         let status = Status { node, is_dual_stack, missing_family, links: self.describe(snapshot), time_servers };
-        self.status.send_if_modified(|old| std::mem::replace(old, status) != *old);
+        self.status.send_if_modified(|current| {
+            let is_changed = *current != status;
+            *current = status;
+            is_changed
+        });
     }
 
     fn summarize(&self, snapshot: &Snapshot, node: Option<&Node>, offered: &[IpAddr]) -> NetworkSummary {

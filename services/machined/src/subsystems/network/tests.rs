@@ -1,5 +1,5 @@
-//! Runs the network against the real kernel, in namespaces of its own. Bonds and VLANs need modules that a build host
-//! may lack; the scenario `links` covers them.
+//! Runs the network subsystem against the real kernel, in separate namespaces. Bonds and VLANs need modules that a
+//! build host may lack, so the end-to-end scenario `links` covers them instead.
 
 use std::fs::{self, File};
 use std::io::Read as _;
@@ -25,6 +25,7 @@ struct Lab {
     paths: Paths,
     machine: Handle,
     switch: Handle,
+    /// The index of the bridge that acts as the switch.
     lan: u32,
     dnsmasq: Child,
 }
@@ -39,7 +40,7 @@ fn in_lab(test: impl AsyncFnOnce(&Lab) + Send + 'static) {
     in_lab_with(String::new(), test);
 }
 
-/// Gives dnsmasq further flags, which are separated by blanks.
+/// Like [`in_lab`], with further flags for dnsmasq, which are separated by spaces.
 fn in_lab_with(flags: String, test: impl AsyncFnOnce(&Lab) + Send + 'static) {
     assert!(nix::unistd::geteuid().is_root(), "this test needs root");
     let thread = std::thread::spawn(move || {
@@ -62,7 +63,8 @@ fn new_namespaces() -> Handle {
     Handle::new().unwrap()
 }
 
-/// Starts DHCP, DHCPv6 and router advertisements in the current namespace.
+/// Starts DHCP, DHCPv6 and router advertisements in the current namespace. DHCP option 6 is the DNS server, and option
+/// 42 the NTP server.
 fn dnsmasq(flags: &str) -> Child {
     const FLAGS: &str = "--no-daemon --conf-file=/dev/null --log-facility=- --leasefile-ro --port=0 --no-ping \
         --dhcp-range=10.7.0.50,10.7.0.50 --dhcp-option=6,10.7.0.1 --dhcp-option=42,10.7.0.1 \
@@ -71,7 +73,7 @@ fn dnsmasq(flags: &str) -> Child {
     let flags = FLAGS.split_whitespace().chain(flags.split_whitespace());
     let started = Command::new("/usr/sbin/dnsmasq").args(flags).stderr(Stdio::piped()).spawn();
     let mut server = started.expect("dnsmasq, of Debian's dnsmasq-base");
-    // It logs once its sockets are open.
+    // Wait for dnsmasq's first log output, which comes after its sockets are open.
     server.stderr.as_mut().unwrap().read_exact(&mut [0]).unwrap();
     server
 }
@@ -113,7 +115,8 @@ impl Lab {
         Snapshot::read(&self.machine, &self.paths).await.unwrap()
     }
 
-    /// Describes a link by its MTU, master, addresses and routes through gateways.
+    /// Describes a link by its MTU, its master (`in NAME`), its addresses, and its routes through gateways (`to
+    /// DESTINATION at METRIC`).
     async fn describe(&self, name: &str) -> String {
         let snapshot = self.snapshot().await;
         let Some(link) = snapshot.named(name) else { return "absent".to_owned() };
@@ -146,6 +149,7 @@ fn a_restarted_network_removes_only_its_own_settings() {
         network.reconfigure(desired(first)).await.unwrap();
         let all = "mtu 9000, 10.7.0.5/24, 10.7.0.6/24, fd00:7::5/64, to 10.8.0.0/16 at 5, to ::/0 at 1024";
         assert_eq!(lab.describe("eth0").await, all);
+        // Other programs add a route, and an address on the loopback link (index 1).
         let pods = Route::new("10.244.1.0/24".parse().unwrap(), "10.7.0.9".parse().ok(), None);
         lab.machine.replace_route(&pods).await.unwrap();
         lab.machine.add_address(1, "10.96.0.10/32".parse().unwrap()).await.unwrap();
@@ -250,13 +254,15 @@ fn ipv6_comes_from_dhcp_and_router_advertisements_despite_forwarding() {
     });
 }
 
+/// The DHCP options under test are 121 (classless routes), 26 (MTU) and 119 (search domains).
 #[test]
 #[ignore = "needs root, ip and dnsmasq"]
 fn a_lease_is_complete_however_the_server_packs_its_options() {
     const WANTED: &str = "--dhcp-option=121,10.8.0.0/16,10.7.0.9,0.0.0.0/0,10.7.0.1 --dhcp-option=26,1400 \
         --dhcp-option=119,a.rack.example,b.rack.example --dhcp-host=*:*:*:*:*:*,n7";
     let filler = |code| format!("--dhcp-option-force={code},{}", "x".repeat(234));
-    // dnsmasq sends later flags first: options that push ours into the field `file`, or one with an address too many.
+    // dnsmasq sends the options of later flags first. In the first case, four long private options push the wanted
+    // options into the header field `file`. In the second, option 16 is malformed: it has two addresses instead of one.
     for other in [[224, 225, 226, 227].map(filler).join(" "), "--dhcp-option-force=16,10.7.0.2,10.7.0.3".to_owned()] {
         in_lab_with(format!("{WANTED} {other}"), async |lab| {
             lab.plug("eth0", "0000:03:00.0").await;
@@ -273,6 +279,7 @@ fn a_lease_is_complete_however_the_server_packs_its_options() {
 #[test]
 #[ignore = "needs root, ip and dnsmasq"]
 fn addresses_in_use_are_declined() {
+    // dnsmasq first offers the addresses that end in 60, which the link `other` already has.
     let flags = "--except-interface=other --dhcp-host=*:*:*:*:*:*,10.7.0.60,[fd00:6::60]";
     in_lab_with(flags.to_owned(), async |lab| {
         lab.switch.add_veth("to-other", "other").await.unwrap();
@@ -297,7 +304,8 @@ fn addresses_in_use_are_declined() {
     });
 }
 
-/// dnsmasq never refuses its own offer, nor grants less than two minutes, so this server takes its port.
+/// dnsmasq never refuses its own offer, nor grants less than two minutes. So dnsmasq is moved to another port, and the
+/// test acts as the server. It refuses three times, once by granting a lease of 0 seconds.
 #[test]
 #[ignore = "needs root, ip and dnsmasq"]
 #[expect(clippy::disallowed_methods, reason = "a test may block")]

@@ -6,7 +6,8 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use super::{Binding, Change, Port, socket};
 
-/// Dropping it stops all clients, without giving their leases back.
+/// One DHCP client for each [`Port`], which is a link and an IP version. Dropping this value stops all clients, without
+/// releasing their leases.
 pub(crate) struct Clients {
     tasks: JoinSet<()>,
     running: Vec<(Port, AbortHandle)>,
@@ -20,8 +21,9 @@ impl Clients {
         Self { tasks: JoinSet::new(), running: Vec::new(), sender, changes }
     }
 
-    /// Starts and stops clients. A new one resumes its port's lease from `bindings`.
+    /// Starts and stops clients, so that exactly the `ports` have one. A new client resumes its lease from `bindings`.
     pub(crate) fn run_only(&mut self, ports: &[Port], bindings: &[Binding]) {
+        // Reap the tasks that were aborted earlier.
         while self.tasks.try_join_next().is_some() {}
         for (_, task) in self.running.extract_if(.., |(port, _)| !ports.contains(port)) {
             task.abort();
@@ -41,7 +43,7 @@ impl Clients {
     pub(crate) async fn changed(&mut self) -> Change {
         match self.changes.recv().await {
             Some(change) => change,
-            // We hold a sender ourselves.
+            // This cannot happen, because `self.sender` keeps the channel open.
             None => std::future::pending().await,
         }
     }

@@ -24,8 +24,9 @@ const YEAR: u32 = 365 * 24 * 3600;
 const MIN_RENEWAL: u32 = 2;
 /// The least wait after declining an address (RFC 2131, 3.1).
 const DECLINE_DELAY: Millis = 10_000;
+const NO_DELAY: Millis = 0;
 
-/// The place where a client runs.
+/// The link and the IP version for which a client runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Port {
     pub(crate) name: String,
@@ -48,7 +49,7 @@ pub(crate) struct Lease {
     /// Destination and gateway; gateway 0.0.0.0 means on-link.
     pub(crate) routes: Vec<(Ipv4Net, Ipv4Addr)>,
     pub(crate) nameservers: Vec<IpAddr>,
-    /// As the server sent them; not yet checked to be DNS names.
+    /// The domains as the server sent them. They are not yet checked to be valid DNS names.
     pub(crate) search_domains: Vec<String>,
     pub(crate) time_servers: Vec<IpAddr>,
     pub(crate) hostname: Option<String>,
@@ -85,7 +86,7 @@ impl Change {
     }
 }
 
-/// The fields that match a reply to this client.
+/// The fields that match a reply to this client: the MAC address and the transaction ID.
 #[derive(Debug, Clone, Copy)]
 struct Identity {
     mac: [u8; 6],
@@ -159,6 +160,7 @@ enum State {
     Probing {
         lease: Lease,
     },
+    /// Asking the servers whether a lease from before a restart is still valid.
     Rebooting {
         lease: Lease,
         since: Millis,
@@ -180,7 +182,7 @@ enum State {
 pub(crate) struct Client {
     state: State,
     deadline: Millis,
-    /// The addresses that were refused, lost or declined since the last renewal.
+    /// The number of addresses that were refused, lost or declined since the last renewal.
     failures: u32,
 }
 
@@ -208,6 +210,7 @@ impl Client {
     }
 
     pub(crate) fn step(&mut self, event: Event, now: Millis) -> Vec<Action> {
+        // `Selecting` is only a placeholder. Every arm below sets the real next state.
         let state = std::mem::replace(&mut self.state, State::Selecting { tries: 0 });
         match (state, event) {
             (State::Init, Event::Timer) => self.discover(0, now),
@@ -218,7 +221,7 @@ impl Client {
             {
                 self.probe(lease)
             }
-            (State::Requesting { .. }, Event::Received(Incoming::Nak)) => self.start_over(0, now),
+            (State::Requesting { .. }, Event::Received(Incoming::Nak)) => self.start_over(NO_DELAY, now),
             (State::Requesting { offer, tries }, Event::Timer) if tries < REQUEST_TRIES => {
                 self.request(offer, tries, now)
             }
@@ -260,6 +263,7 @@ impl Client {
         if now >= since + seconds(lease.lifetime) {
             return self.lost(lease, now);
         }
+        // No server has objected, so the lease stays in use.
         if tries == REQUEST_TRIES {
             self.deadline = since + seconds(lease.t1);
             self.state = State::Bound { lease, since };
@@ -317,7 +321,7 @@ impl Client {
 
     fn lost(&mut self, lease: Lease, now: Millis) -> Vec<Action> {
         let mut actions = vec![Action::Deconfigure(Box::new(lease))];
-        actions.extend(self.start_over(0, now));
+        actions.extend(self.start_over(NO_DELAY, now));
         actions
     }
 
@@ -340,7 +344,8 @@ fn retransmit_delay(tries: u32) -> Millis {
     1000 << tries.min(4)
 }
 
-/// Completes the server's renewal and rebinding times with the defaults of RFC 2131, and returns all three times.
+/// Returns `(t1, t2, lifetime)`. If the server's `t1` or `t2` is missing or out of range, the default of RFC 2131
+/// applies: half of the lifetime for `t1`, and seven eighths for `t2`.
 fn timers(t1: Option<u32>, t2: Option<u32>, lifetime: u32) -> (u32, u32, u32) {
     let lifetime = lifetime.clamp(2 * MIN_RENEWAL, YEAR);
     let t2 = t2.filter(|t| (MIN_RENEWAL..lifetime).contains(t)).unwrap_or(lifetime - lifetime / 8);

@@ -38,8 +38,8 @@ pub(super) async fn is_in_use(port: &Port, address: IpAddr) -> bool {
 /// Returns the MAC address of the host that uses `address`. If there is none, announces the address as this machine's.
 async fn find_owner(port: &Port, address: IpAddr) -> io::Result<Option<Mac>> {
     let own_macs = NETWORK.run(own_macs).await?;
-    let hears = if address.is_ipv4() { FrameFilter::Arp } else { FrameFilter::Type(ETHER_TYPE_IPV6) };
-    let socket = packet::open(port.interface, hears).map_err(io::Error::other)?;
+    let filter = if address.is_ipv4() { FrameFilter::Arp } else { FrameFilter::Type(ETHER_TYPE_IPV6) };
+    let socket = packet::open(port.interface, filter).map_err(io::Error::other)?;
     // Tokio's UdpSocket works for any datagram socket as long as only send and recv are used.
     let socket = UdpSocket::from_std(socket.into())?;
     for _ in 0..PROBES {
@@ -55,6 +55,7 @@ async fn find_owner(port: &Port, address: IpAddr) -> io::Result<Option<Mac>> {
     Ok(None)
 }
 
+/// Waits until another host claims `address`, and returns that host's MAC address.
 async fn next_claim(socket: &UdpSocket, address: IpAddr, own_macs: &[Mac]) -> io::Result<Mac> {
     let mut frame = [0; 128];
     loop {
@@ -68,8 +69,8 @@ async fn next_claim(socket: &UdpSocket, address: IpAddr, own_macs: &[Mac]) -> io
     }
 }
 
-/// Lists the MAC addresses of all of this machine's links, whose answers to a probe are no conflict: Linux answers ARP
-/// on every NIC, and a switch may answer in this machine's name from its cache. Blocks.
+/// Lists the MAC addresses of all of this machine's links. An answer from one of them is not a conflict: Linux answers
+/// ARP on every NIC, and a switch may answer for this machine from its cache. This call blocks the thread.
 #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 fn own_macs() -> io::Result<Vec<Mac>> {
     Ok(nix::ifaddrs::getifaddrs()?.filter_map(|entry| entry.address?.as_link_addr()?.addr()).collect())

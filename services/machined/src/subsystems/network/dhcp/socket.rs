@@ -25,7 +25,8 @@ pub(super) async fn run(port: Port, mut held: Option<Binding>, changes: Unbounde
     }
 }
 
-/// Keeps `held` up to date, for the next attempt.
+/// Runs the client until `changes` closes or an I/O error occurs. `held` tracks the current lease, so that the next
+/// call can resume it.
 async fn serve(port: &Port, held: &mut Option<Binding>, changes: &UnboundedSender<Change>) -> io::Result<()> {
     let socket = open(port)?;
     let mut exchange = Exchange { identity: Identity { mac: port.mac, xid: 0 }, last: None, since: 0 };
@@ -78,6 +79,7 @@ async fn serve(port: &Port, held: &mut Option<Binding>, changes: &UnboundedSende
             () = tokio::time::sleep(remaining) => Event::Timer,
         };
         let is_rejection = event == Event::Received(Incoming::Nak);
+        // A DHCPv6 server's reply to a Decline is also decoded as a rejection, and needs no warning.
         if is_rejection && exchange.last.take().is_some_and(|last| !matches!(last, Outgoing::Decline { .. })) {
             tracing::warn!("{}: the DHCP server refuses the address, or grants it for no time", port.name);
         }
@@ -113,7 +115,7 @@ struct Exchange {
 }
 
 impl Exchange {
-    /// Treats send errors, such as a link-local address that is not usable yet, like packet loss.
+    /// Sends a message. An error, such as a link-local address that is not usable yet, is treated like packet loss.
     async fn send(&mut self, socket: &UdpSocket, port: &Port, message: Outgoing, now: Millis) {
         // DHCPv4 accepts an offer within the transaction that asked for it.
         let continues = port.version == Version::V4 && matches!(message, Outgoing::Select { .. });

@@ -1,3 +1,5 @@
+//! Tests of the DHCP client's state machine. The clock counts milliseconds, while a lease's times are in seconds.
+
 use super::{Action, Client, Event, Incoming, Lease, Outgoing};
 
 fn lease(address: &str) -> Lease {
@@ -11,6 +13,7 @@ fn lease(address: &str) -> Lease {
     }
 }
 
+/// Returns a client that has bound 10.0.2.15/24 at 20 ms. The lease's deadlines count from that time.
 fn bound() -> Client {
     let (mut client, _) = Client::start(0);
     client.step(Event::Received(Incoming::Offer(lease("10.0.2.15/24"))), 10);
@@ -53,7 +56,7 @@ fn lease_renews_then_rebinds_then_expires() {
     let renew = Action::Send(Outgoing::Extend { address, server: Some(vec![10, 0, 2, 2]) });
     let rebind = Action::Send(Outgoing::Extend { address, server: None });
     assert_eq!(client.step(Event::Timer, client.deadline()), vec![renew.clone()]);
-    // Half of the 375 s until t2, then less, never under a minute.
+    // The retransmission is due halfway between t1 (500 s) and t2 (875 s).
     assert_eq!(client.deadline(), 20 + 687_500);
     let mut seen = Vec::new();
     while seen.last() != Some(&Action::Send(Outgoing::Discover)) {
@@ -61,10 +64,14 @@ fn lease_renews_then_rebinds_then_expires() {
         seen.extend(client.step(Event::Timer, now));
         assert!(seen.len() < 20);
     }
+    // The last two actions are the removal of the address and the new discovery.
     let lost = seen.len() - 2;
     assert_eq!(seen[lost], Action::Deconfigure(Box::new(lease("10.0.2.15/24"))));
-    let turn = seen.iter().position(|a| *a == rebind).unwrap();
-    assert!(seen[..turn].iter().all(|a| *a == renew) && seen[turn..lost].iter().all(|a| *a == rebind), "{seen:?}");
+    let first_rebind = seen.iter().position(|a| *a == rebind).unwrap();
+    assert!(
+        seen[..first_rebind].iter().all(|a| *a == renew) && seen[first_rebind..lost].iter().all(|a| *a == rebind),
+        "{seen:?}"
+    );
     // Deconfigured exactly at expiry; discovery is retransmitted a second later.
     assert_eq!(client.deadline(), 20 + 1_000_000 + 1000);
 }
@@ -101,6 +108,7 @@ fn a_resumed_lease_stays_unless_it_has_expired_or_a_server_objects() {
         let held = lease(address);
         let confirm = [Action::Send(Outgoing::Confirm { address: held.address.addr() })];
         let lost = [Action::Deconfigure(Box::new(held.clone())), Action::Send(Outgoing::Discover)];
+        // The lease was acquired at time 0. It is still valid at 100 s, and has expired at 1000 s.
         let resumed = || Client::resume(held.clone(), 0, 100_000);
         assert_eq!(resumed().1, confirm);
         assert_eq!(Client::resume(held.clone(), 0, 1_000_000).1, lost);
@@ -116,7 +124,7 @@ fn a_resumed_lease_stays_unless_it_has_expired_or_a_server_objects() {
     }
 }
 
-/// Takes a client that has sent a discovery to the server's `answer` to its request.
+/// Feeds an offer to a client that is discovering, and then `answer` as the reply to the client's request.
 fn answered(client: &mut Client, answer: Incoming, now: u64) -> Vec<Action> {
     client.step(Event::Received(Incoming::Offer(lease("10.0.2.15/24"))), now);
     client.step(Event::Received(answer), now)
@@ -149,6 +157,7 @@ fn an_address_in_use_is_declined() {
 
 #[test]
 fn no_timers_make_the_client_spin() {
+    // `expected` is the corrected (t1, t2, lifetime). A renewal is never due in less than 2 s.
     for (t1, t2, lifetime, expected) in [(0, 0, 1, (2, 4, 4)), (1, 1, 800, (400, 700, 800)), (1, 2, 3, (2, 2, 4))] {
         assert_eq!(super::timers(Some(t1), Some(t2), lifetime), expected);
     }

@@ -16,7 +16,10 @@ const MIN_BYTES: usize = 300;
 const MAX_REPLY_BYTES: u16 = 1280;
 /// Offset of the options in a message.
 const OPTIONS: usize = 240;
-/// The fields `file` and `sname`, each with the bit of option 52 which says that it holds further options.
+/// The smallest MTU that is accepted from a server. Every IPv4 host must be able to receive packets of this size.
+const MIN_MTU: u16 = 576;
+/// The byte ranges of the header fields `file` and `sname`. Each comes with the bit of option 52 (option overload)
+/// which says that the field holds further options.
 const OVERLOADED: [(u8, Range<usize>); 2] = [(1, 108..236), (2, 44..108)];
 
 pub(super) fn destination(message: &Outgoing) -> SocketAddr {
@@ -82,7 +85,7 @@ pub(super) fn encode(message: &Outgoing, identity: Identity) -> Option<Vec<u8>> 
             packet.opts_mut().insert(DhcpOption::ServerIdentifier(server_address(server)?));
         }
         Outgoing::Decline { address, server } => {
-            // It has no reply, and must not ask for one (RFC 2131, table 5).
+            // A Decline gets no reply, and must not have the options that describe one (RFC 2131, table 5).
             packet.opts_mut().remove(OptionCode::MaxMessageSize);
             packet.opts_mut().remove(OptionCode::ParameterRequestList);
             packet.opts_mut().insert(DhcpOption::RequestedIpAddress(ipv4(*address)?));
@@ -99,24 +102,25 @@ pub(super) fn encode(message: &Outgoing, identity: Identity) -> Option<Vec<u8>> 
 }
 
 pub(super) fn decode(packet: &[u8], identity: Identity) -> Option<Incoming> {
+    // Only the fixed header is parsed here. The options are decoded separately below.
     let mut message = Message::from_bytes(packet.get(..OPTIONS)?).ok()?;
     let is_ours = usize::from(message.hlen()) == identity.mac.len() && message.chaddr() == identity.mac;
     if message.opcode() != Opcode::BootReply || message.xid() != identity.xid || !is_ours {
         return None;
     }
     message.set_opts(options(packet).collect());
-    let has_no_time = message.opts().get(OptionCode::AddressLeaseTime) == Some(&DhcpOption::AddressLeaseTime(0));
+    let has_zero_lifetime = message.opts().get(OptionCode::AddressLeaseTime) == Some(&DhcpOption::AddressLeaseTime(0));
     match message.opts().msg_type()? {
         MessageType::Offer => lease(&message).map(Incoming::Offer),
-        MessageType::Ack if has_no_time => Some(Incoming::Nak),
+        MessageType::Ack if has_zero_lifetime => Some(Incoming::Nak),
         MessageType::Ack => lease(&message).map(Incoming::Ack),
         MessageType::Nak => Some(Incoming::Nak),
         _ => None,
     }
 }
 
-/// Decodes each option by itself, from all its parts (RFC 3396). dhcproto would stop at the first that it cannot
-/// decode, and miss those in overloaded fields.
+/// Decodes each option separately, after joining its parts (RFC 3396). dhcproto alone would stop at the first option
+/// that it cannot decode, and would miss the options in overloaded fields.
 fn options(packet: &[u8]) -> impl Iterator<Item = DhcpOption> {
     let overload = parts(&packet[OPTIONS..]).find(|part| part[0] == u8::from(OptionCode::OptionOverload));
     let bits = overload.and_then(|part| part.get(2).copied()).unwrap_or(0);
@@ -128,7 +132,7 @@ fn options(packet: &[u8]) -> impl Iterator<Item = DhcpOption> {
     by_code.into_values().filter_map(|bytes| DhcpOption::from_bytes(&bytes).ok())
 }
 
-/// Splits a field into options, each with its code and length.
+/// Splits a field into options. In each, byte 0 is the code, byte 1 is the length, and the rest is the value.
 fn parts(mut field: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         field = &field[field.iter().position(|code| *code != u8::from(OptionCode::Pad))?..];
@@ -159,7 +163,7 @@ fn lease(message: &Message) -> Option<Lease> {
         _ => None,
     };
     let mtu = match options.get(OptionCode::InterfaceMtu) {
-        Some(DhcpOption::InterfaceMtu(mtu)) if *mtu >= 576 => Some(*mtu),
+        Some(DhcpOption::InterfaceMtu(mtu)) if *mtu >= MIN_MTU => Some(*mtu),
         _ => None,
     };
     let servers = |code| match options.get(code) {
@@ -244,6 +248,7 @@ mod tests {
         .unwrap();
         let Some(Incoming::Offer(lease)) = decode(&bytes, WHO) else { panic!("no offer") };
         assert_eq!(lease.address.to_string(), "10.0.2.15/16");
+        // The defaults are a half and seven eighths of the lifetime.
         assert_eq!((lease.t1, lease.t2, lease.lifetime), (43200, 75600, 86400));
         assert_eq!(lease.routes, [(Ipv4Net::default(), gateway)]);
     }

@@ -25,7 +25,7 @@ pub(super) fn encode(message: &Outgoing, identity: Identity, elapsed: Millis) ->
         Outgoing::Select { address, server } => (MessageType::Request, Some(*address), Some(server)),
         Outgoing::Extend { address, server: Some(server) } => (MessageType::Renew, Some(*address), Some(server)),
         Outgoing::Decline { address, server } => (MessageType::Decline, Some(*address), Some(server)),
-        // Unlike the answer to a Confirm, that to a Rebind has the lifetimes.
+        // A lease is confirmed with a Rebind, because the reply to a DHCPv6 Confirm would lack the lifetimes.
         Outgoing::Extend { address, server: None } | Outgoing::Confirm { address } => {
             (MessageType::Rebind, Some(*address), None)
         }
@@ -41,6 +41,7 @@ pub(super) fn encode(message: &Outgoing, identity: Identity, elapsed: Millis) ->
         DhcpOption::ORO(ORO {
             opts: vec![OptionCode::DomainNameServers, OptionCode::DomainSearchList, OptionCode::NtpServer],
         }),
+        // The option counts hundredths of a second.
         DhcpOption::ElapsedTime((elapsed / 10).try_into().unwrap_or(u16::MAX)),
     ];
     let mut packet = Message::new_with_id(kind, xid(identity));
@@ -75,7 +76,8 @@ pub(super) fn decode(packet: &[u8], identity: Identity) -> Option<Incoming> {
     }
     let server = server?;
     let lease = association.and_then(|association| lease(association, server, settings));
-    // A failure of the server is no reason to give up an address.
+    // A reply without a lease is a rejection only if it is about this client's address. A general failure of the server
+    // is no reason to give up the address.
     let is_rejection = association.is_some() || has_status(message.opts(), Status::NotOnLink);
     match (message.msg_type(), lease) {
         (MessageType::Advertise, lease) => lease.map(Incoming::Offer),
@@ -110,11 +112,13 @@ fn duid(identity: Identity) -> Vec<u8> {
     [0, 3, 0, 1].into_iter().chain(identity.mac).collect()
 }
 
+/// Returns the ID of the client's identity association: the last four bytes of the MAC address.
 fn iaid(identity: Identity) -> u32 {
     let [_, _, low @ ..] = identity.mac;
     u32::from_be_bytes(low)
 }
 
+/// Returns the transaction ID, which has only three bytes in DHCPv6.
 fn xid(identity: Identity) -> [u8; 3] {
     let [_, low @ ..] = identity.xid.to_be_bytes();
     low

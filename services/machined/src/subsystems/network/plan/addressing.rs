@@ -13,8 +13,8 @@ use crate::subsystems::network::problem::Problem;
 const IPV6_DEFAULT_METRIC: u32 = 1024;
 
 impl Planner<'_> {
-    /// Keeps the leases of links that still use DHCP. A client runs only while there is a carrier, so that it asks as
-    /// soon as one appears.
+    /// Keeps the leases of links that still use DHCP. A client runs only while its link has a carrier, so that a new
+    /// client asks for a lease as soon as the carrier appears.
     pub(super) fn keep_leases(&mut self, managed: &[Managed<'_>]) {
         let mut ports = Vec::new();
         for (link, wanted) in managed {
@@ -30,7 +30,8 @@ impl Planner<'_> {
                 ports.push(port);
             }
         }
-        // In the order of the links, so that the node IP stays on its link if a lease is lost and another follows.
+        // The leases are kept in the order of the links, since the first lease provides the node IP. The node IP thus
+        // stays on its link when a lease is lost and acquired again.
         let held = |port: &Port| self.old.bindings.iter().find(|binding| binding.port == *port).cloned();
         self.plan.record.bindings = ports.iter().filter_map(held).collect();
     }
@@ -41,6 +42,7 @@ impl Planner<'_> {
         let fixed = managed.iter().flat_map(|(link, w)| w.settings.addresses.iter().map(|net| (link.index, *net)));
         let leased = self.plan.record.bindings.iter().map(|binding| (binding.port.interface, binding.lease.address));
         let wanted: Vec<(u32, IpNet)> = fixed.chain(leased).collect();
+        // An address stays in the record until it is gone from the kernel, so that a failed deletion is retried.
         for &(index, address) in old.addresses.iter().filter(|a| !wanted.contains(a) && snapshot.has_address(**a)) {
             self.plan.record.addresses.push((index, address));
             self.step(index, Step::DeleteAddress(index, address));
@@ -67,7 +69,7 @@ impl Planner<'_> {
                 wanted.push(route);
             }
         }
-        // A gateway may be reachable only through an on-link route.
+        // On-link routes are added first, because a gateway may be reachable only through one of them.
         wanted.sort_by_key(|route| route.gateway.is_some());
         for route in old.routes.iter().filter(|route| !wanted.contains(route) && snapshot.routes.contains(route)) {
             self.plan.record.routes.push(route.clone());
@@ -81,7 +83,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Lists the static and leased routes of a link as the kernel reports them.
+    /// Lists the static and leased routes of a link, in the form in which the kernel would report them.
     fn routes_of(&self, managed: Managed<'_>) -> Vec<Route> {
         let link = managed.0;
         let settings = &managed.1.settings;
@@ -110,7 +112,8 @@ impl Planner<'_> {
     }
 }
 
-/// Adds an on-link route to each gateway outside the leased network, as hosting providers lease single addresses.
+/// Lists a lease's routes as destination and gateway. An on-link route is added for each gateway outside the leased
+/// network, since some hosting providers lease a /32.
 fn leased_routes(lease: &Lease) -> Vec<(IpNet, Option<IpAddr>)> {
     let gateways = lease.routes.iter().map(|(_, gateway)| IpAddr::V4(*gateway));
     let outside = gateways.filter(|gateway| !gateway.is_unspecified() && !lease.address.contains(gateway));

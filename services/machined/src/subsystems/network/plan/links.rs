@@ -7,8 +7,8 @@ use crate::subsystems::network::problem::Problem;
 use crate::subsystems::network::select::DesiredLink;
 
 impl<'a> Planner<'a> {
-    /// Returns the wanted links that exist and stay. One whose options have changed is deleted and created anew, since
-    /// the kernel changes few of them on a link in use.
+    /// Plans the creation and deletion of virtual links, and returns the wanted links that exist and stay. A link whose
+    /// options have changed is deleted and recreated, since the kernel can change few options of a link in use.
     pub(super) fn create_and_delete(&mut self, wanted: &'a [DesiredLink]) -> Vec<Managed<'a>> {
         let snapshot = self.snapshot;
         let old = self.old;
@@ -30,6 +30,7 @@ impl<'a> Planner<'a> {
                 (None, None, _) => self.plan.problems.push(Problem::NoLink(name)),
                 (Some(_), Some(_), None) => self.plan.problems.push(Problem::NameTaken(name)),
                 (Some(link), create, created) if create.as_ref() == created => managed.push((link, wanted)),
+                // The link is deleted by the loop above, and a later plan creates its replacement.
                 (Some(_), ..) => {}
             }
         }
@@ -43,7 +44,8 @@ impl<'a> Planner<'a> {
         for link in &snapshot.links {
             if managed.iter().all(|(other, _)| other.index != link.index) && !old.created.contains_key(&link.name) {
                 self.mtu(link, None);
-                self.slaac(link, false);
+                let wants_slaac = false;
+                self.slaac(link, wants_slaac);
                 self.lower(link);
             }
         }
@@ -66,6 +68,8 @@ impl<'a> Planner<'a> {
         }
     }
 
+    /// Sets a link up, and takes it out of a master that it should no longer have. A link that has yet to join its
+    /// master is left to [`Step::Join`], which also sets it up.
     fn raise(&mut self, link: &Link, wanted: &DesiredLink, managed: &[Managed<'a>]) {
         if !link.up || wanted.master.is_some() || self.old.raised.contains(&link.index) {
             self.plan.record.raised.insert(link.index);
@@ -83,6 +87,7 @@ impl<'a> Planner<'a> {
         }
     }
 
+    /// Sets a link down that is no longer configured, provided that machined had set it up.
     fn lower(&mut self, link: &Link) {
         // Virtual functions have a link only while their NIC is up.
         let stays_up = self.snapshot.nics.get(&link.index).is_some_and(|nic| nic.has_virtual_functions);
@@ -121,6 +126,7 @@ impl<'a> Planner<'a> {
         // A bond sets the MTU of its members itself.
         let is_in_bond = self.master(link).is_some_and(|master| master.kind.as_deref() == Some("bond"));
         let change = wanted.or(original).filter(|mtu| *mtu != link.mtu && !is_in_bond);
+        // The original MTU stays in the record until it has been restored.
         if change.is_some() || (original.is_some() && (wanted.is_some() || is_in_bond)) {
             self.plan.record.original_mtus.insert(link.index, original.unwrap_or(link.mtu));
         }
@@ -129,6 +135,7 @@ impl<'a> Planner<'a> {
         }
     }
 
+    /// Switches SLAAC on if it is wanted. Switches it off only if machined had switched it on.
     fn slaac(&mut self, link: &Link, wanted: bool) {
         let Some(&is_on) = self.snapshot.slaac.get(&link.index) else { return };
         if (wanted && !is_on) || (is_on && self.old.slaac.contains(&link.index)) {
@@ -150,8 +157,8 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Gives a bridge the MAC address of its first member. Left alone, it would take the lowest of its ports, and lose
-    /// its DHCP lease when a pod is attached.
+    /// Gives a bridge the MAC address of its first member. Otherwise the bridge would take the lowest address among its
+    /// ports, and could lose its DHCP lease when a pod is attached.
     fn pin_address(&mut self, bridge: &Link, wanted: &DesiredLink) {
         let first = wanted.members.iter().find_map(|name| self.snapshot.named(name));
         if let Some(address) = first.and_then(|member| <[u8; 6]>::try_from(member.address.as_slice()).ok())

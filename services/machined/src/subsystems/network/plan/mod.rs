@@ -1,4 +1,4 @@
-//! Decides the steps from the observed network to the desired one. Pure.
+//! Decides the steps from the observed network to the desired network. This module does no I/O.
 //!
 //! A plan has only the steps that are possible now: a new bond gets its members in the next plan, once it has an index.
 
@@ -21,7 +21,7 @@ use super::snapshot::Snapshot;
 pub(super) struct Plan {
     /// The steps in order, each with the name of its link.
     pub(super) steps: Vec<(String, Step)>,
-    /// The record to store before the first step.
+    /// The new record of what machined has configured. It must be stored before the first step.
     pub(super) record: Record,
     /// The links that the configuration refers to, whether or not they exist.
     pub(super) wanted: Vec<DesiredLink>,
@@ -37,13 +37,14 @@ pub(super) struct Plan {
 pub(super) enum Step {
     Create(VirtualLink),
     Delete(u32),
-    /// Sets the link down, gives it this master and sets it up.
+    /// Sets the link down, attaches it to the master with the second index, and sets the link up.
     Join(u32, u32),
     Leave(u32),
     Up(u32),
     Down(u32),
     Mtu(u32, u32),
     HardwareAddress(u32, [u8; 6]),
+    /// Sets or clears a bond's primary member, which is given by its index.
     Primary(u32, Option<u32>),
     Slaac(bool),
     AddAddress(u32, IpNet),
@@ -67,7 +68,7 @@ pub(super) fn plan(interfaces: &[Interface], snapshot: &Snapshot, record: &Recor
     Plan { wanted, ..plan }
 }
 
-/// Builds a plan. The new record has what is wanted, and what is ours and not gone yet.
+/// Builds a plan. The new record lists what is wanted, and what machined configured earlier and is not removed yet.
 struct Planner<'a> {
     snapshot: &'a Snapshot,
     old: &'a Record,

@@ -1,4 +1,7 @@
-//! Runs plans against a model of the kernel.
+//! Runs plans against a model of the kernel, with the NICs `eth0` and `eth1` (driver `igb`) and `eth2`.
+//!
+//! Each step is written as its link's name and an action. `+` adds an address or a route, and `-` deletes it. A route
+//! is shown with its destination and its metric.
 
 use netlink::{Link, Route, VirtualLink};
 
@@ -82,6 +85,7 @@ impl Model {
     }
 }
 
+/// A configuration that uses no NIC. An empty configuration would instead enable DHCP and SLAAC on all NICs.
 const NOTHING: &str = "{interface: lo}";
 const STATIC: &str = "{interface: eth0, addresses: [10.0.0.5/24], routes: [{network: 0.0.0.0/0, gateway: 10.0.0.1}]}";
 const BOND: &str = "{interface: bond0, bond: {mode: 802.3ad, interfaces: [eth1, eth0]}}";
@@ -176,6 +180,7 @@ fn the_work_of_others_stays() {
     let mut model = Model::new();
     model.settle(&format!("{STATIC}, {{interface: br0, bridge: {{interfaces: [eth1]}}}}"));
     let bridge = model.kernel.named("br0").unwrap().index;
+    // Other programs add a bridge port, an address and a route.
     let pod = Link { index: 50, name: "veth1".into(), up: true, mtu: 1400, master: Some(bridge), ..Link::default() };
     model.kernel.links.push(pod);
     model.kernel.addresses.push(address(1, "10.0.0.200/32"));
@@ -221,6 +226,7 @@ fn virtual_functions_are_taken_only_by_name_or_exact_address() {
         ("{interface: eth1}", &["eth1"]),
     ] {
         let mut model = Model::new();
+        // Index 2 is eth1.
         model.kernel.nics.get_mut(&2).unwrap().is_virtual_function = true;
         let names: Vec<String> = model.settle(interfaces).1.wanted.into_iter().map(|link| link.name).collect();
         assert_eq!(names, expected, "{interfaces}");
