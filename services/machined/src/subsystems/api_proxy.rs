@@ -1,14 +1,16 @@
 //! The node-local API server load balancer: forwards TCP from 127.0.0.1:7445 to an API server, without terminating TLS.
 //!
-//! All connections go to one server. If the machine knows several, it probes that one's readiness, and moves to another
-//! as soon as that is ready and this one is not. It then closes the old connections, since their watches would
-//! otherwise wait for a server that has lost its power or its store. While none is ready, nothing changes.
+//! All connections go to one server. If the machine knows several servers, the proxy probes the readiness of the
+//! current server, and fails over as soon as the current server is not ready and another is. The proxy then closes the
+//! old connections, since their watches would otherwise hang on a server that has lost its power or its etcd. While no
+//! server is ready, nothing changes.
 //!
-//! Workers spread over the servers by rendezvous hashing: each has its own ranking, and now and then moves up to the
-//! best that is ready. A server that returns thus gets its share back, and no worker moves between the others.
+//! Workers spread over the servers by rendezvous hashing: each worker has its own ranking of the servers, and
+//! periodically moves to the best-ranked server that is ready. A server that recovers thus gets its share of workers
+//! back, and no worker moves between the other servers.
 //!
-//! A machine that waits to be bootstrapped has no server. It holds connections instead of closing them, or the kubelet
-//! and the other clients would be backing off when the API server starts.
+//! A machine that waits to be bootstrapped has no server. The proxy then holds connections open instead of closing
+//! them, or the kubelet and the other clients would be backing off when the API server starts.
 //!
 //! Talos's counterpart is KubePrism.
 
@@ -41,11 +43,12 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// Generous, because all clients of a server that is merely busy would move to another and list everything again.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
-/// A worker looks for a better server after one to two times this, so that few move at once.
+/// A worker looks for a better server after a random delay of one to two times this interval, so that few workers move
+/// at once.
 const REBALANCE_INTERVAL: Duration = Duration::from_secs(60);
 /// The longest time for which a connection waits for the first server.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(5);
-/// Delays while that server starts. It sends no event when it listens.
+/// The backoff for connecting while the first server starts. Nothing signals when the server begins to listen.
 const STARTING: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(50));
 
 /// Timeout for an unresponsive peer. Clients with open watches would never notice one themselves.
@@ -66,8 +69,8 @@ pub(crate) async fn run(listener: TcpListener, machine: Arc<Machine>, running: w
     }
 }
 
-/// Lists the servers that a machine may use. A control-plane machine that is no member uses none but its own, or its
-/// kubelet could take over the Node of a member with the same name.
+/// Lists the servers that a machine may use. A control-plane machine that is not a confirmed etcd member uses only its
+/// own API server. Otherwise, its kubelet could take over the Node of a member with the same name.
 fn candidates(config: &Config, own: IpAddr, remembered: &[IpAddr], is_member: bool) -> Servers {
     let at = |ip: IpAddr| SocketAddr::new(ip, API_PORT).to_string();
     let others: Servers = remembered.iter().filter(|ip| **ip != own).map(|ip| at(*ip)).collect();
@@ -101,15 +104,16 @@ async fn choose(
     order: &watch::Sender<Servers>,
 ) -> Infallible {
     let mut member_state = machine.membership.state.subscribe();
-    let mut seen = machine.membership.api_servers.subscribe();
+    let mut api_servers = machine.membership.api_servers.subscribe();
+    // The last server that was ready, and the client for it, which the next probe reuses.
     let mut probe: Option<(String, Client)> = None;
     loop {
         let current = running.borrow_and_update().clone();
-        let now = member_state.borrow_and_update().clone();
+        let state = member_state.borrow_and_update().clone();
         let remembered = discovery::remembered(machine);
-        let all = match now {
+        let all = match state {
             MemberState::Waiting(_) => Servers::new(),
-            _ => candidates(&current.config, current.node.ip, &remembered, now == MemberState::Member),
+            _ => candidates(&current.config, current.node.ip, &remembered, state == MemberState::Member),
         };
         let servers = preferring(all, order.borrow().first());
         order.send_replace(servers.clone());
@@ -134,7 +138,7 @@ async fn choose(
             // The probe's client is dropped, since it does not follow renewed certificates.
             Ok(()) = running.changed() => probe = None,
             Ok(()) = member_state.changed() => {}
-            Ok(()) = seen.changed() => {}
+            Ok(()) = api_servers.changed() => {}
         }
     }
 }
@@ -162,8 +166,8 @@ async fn rebalance(
     }
 }
 
-/// Lists the servers that a worker ranks above the one in use, the best first. The endpoint may be a virtual IP, which
-/// leads all workers to one server, so it ranks last.
+/// Lists the servers that a worker ranks above the server in use, the best first. The cluster's endpoint is not ranked,
+/// and so counts as the worst choice: it may be a virtual IP, which leads all workers to one server.
 fn better(worker: &str, known: &[IpAddr], in_use: &str) -> Servers {
     let mut ranked: Servers = known.iter().map(|ip| SocketAddr::new(*ip, API_PORT).to_string()).collect();
     ranked.sort_by_cached_key(|server| Sha256::digest(format!("{worker} {server}")));
@@ -237,6 +241,7 @@ async fn forward(mut client: TcpStream, mut servers: watch::Receiver<Servers>) {
     let _ = client.set_nodelay(true);
     let _ = server.set_nodelay(true);
     enable_keepalive(&server);
+    // The connection ends if its server is no longer listed, or if the proxy has since switched to a different server.
     let is_abandoned =
         |now: &Servers| !now.contains(&address) || (now.first() != order.first() && now.first() != Some(&address));
     let (mut from_client, mut to_client) = client.split();
@@ -247,7 +252,8 @@ async fn forward(mut client: TcpStream, mut servers: watch::Receiver<Servers>) {
     };
     tokio::select! {
         biased;
-        // The API server limits its unauthenticated connections. When it closes one, the client's side must close too.
+        // When the server closes the connection, the client's side must close too. For example, the API server closes
+        // unauthenticated connections when it has too many.
         _ = copy(&mut from_server, &mut to_client) => {}
         Err(_) = requests => {}
         _ = async { servers.wait_for(is_abandoned).await.map(drop) } => {}
@@ -256,6 +262,7 @@ async fn forward(mut client: TcpStream, mut servers: watch::Receiver<Servers>) {
 
 fn enable_keepalive(stream: &TcpStream) {
     let socket = SockRef::from(stream);
+    // A third of the timeout lets two keepalive probes go out before the peer counts as dead.
     let keepalive = TcpKeepalive::new().with_time(DEAD_PEER_TIMEOUT / 3).with_interval(DEAD_PEER_TIMEOUT / 3);
     let _ = socket.set_tcp_keepalive(&keepalive);
     let _ = socket.set_tcp_user_timeout(Some(DEAD_PEER_TIMEOUT));
@@ -272,6 +279,8 @@ mod tests {
         let control_plane = crate::tests::configuration();
         let worker = Config { role: Role::Worker, ..control_plane.clone() };
         let ip = |last: &u8| IpAddr::from([10, 0, 2, *last]);
+        // Addresses are given by their last byte. This machine is 16, and the cluster's endpoint is 15. Each row has
+        // the configuration, the remembered API servers, whether the machine is a member, and the expected servers.
         let cases: [(&Config, &[u8], bool, &str); 6] = [
             (&worker, &[], false, "10.0.2.15:6443"),
             (&worker, &[15, 17], false, "10.0.2.15:6443 10.0.2.17:6443"),
@@ -296,6 +305,7 @@ mod tests {
             assert!(afterwards.is_empty() || afterwards == ["10.0.0.3:6443"], "{afterwards:?}");
             on_third += afterwards.len();
         }
+        // About a third of the 3000 workers move to the third server.
         assert!((900..1100).contains(&on_third), "{on_third}");
         assert_eq!(better("worker", &all[..1], "endpoint:6443"), [""; 0], "there is nothing to spread over");
     }
@@ -328,9 +338,11 @@ mod tests {
         let (order, servers) = watch::channel(vec![dead.clone(), alive.clone()]);
         tokio::spawn(accept(proxy, servers));
         let (mut stream, _) = server.accept().await.unwrap();
+        // The connection survives when its own server becomes the preferred one.
         order.send_replace(vec![alive.clone(), dead.clone()]);
         stream.write_u8(7).await.unwrap();
         assert_eq!(client.read_u8().await.unwrap(), 7);
+        // The connection ends when the proxy switches to a third server.
         order.send_replace(vec!["127.0.0.1:1".to_owned(), dead, alive]);
         assert!(timeout(DEAD_PEER_TIMEOUT, client.read_u8()).await.unwrap().is_err());
     }

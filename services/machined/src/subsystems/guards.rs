@@ -1,9 +1,9 @@
 //! Loads nftables rules that keep pods from impersonating the machine in BGP, BFD and network boot.
 //!
-//! The ports of `bgp-speaker` and `netboot` are not reserved in general, since clusters without these optional services
-//! may run DHCP, TFTP or BFD in pods. The services cannot load the rules themselves, because CAP_NET_ADMIN would let
-//! them install routes too. Each table is named after its service, and `services/switches.rs` removes it when that is
-//! switched off.
+//! The ports of `bgp-speaker` and `netboot` are protected only while these optional services are enabled, since other
+//! clusters may run DHCP, TFTP or BFD in pods. The services cannot load the rules themselves, because CAP_NET_ADMIN
+//! would let them install routes too. Each table is named after its service, and `services/switches.rs` removes the
+//! table when the service is switched off.
 
 use daemon::backoff::Backoff;
 use machine_config::Role;
@@ -11,9 +11,9 @@ use netboot_api::{DHCP_PORT, HTTP_PORT, PXE_PORT, TFTP_PORT};
 
 use crate::config::Subscription;
 
-/// A chain that drops BGP connections from pods. A router knows its peer by address, and pods reach it masqueraded as
-/// their node. The router answers at all of its addresses, so the rule matches any destination. The priority is just
-/// after that of source NAT.
+/// A chain that drops BGP connections from pods. A router identifies its peer by address, and a pod's packets are
+/// masqueraded with the node's address. The router answers at all of its addresses, so the rule matches any
+/// destination. The priority is just after that of source NAT.
 const BGP: &str = "chain guard { type filter hook postrouting priority 110; tcp dport 179 ct status snat drop; }";
 
 pub(super) async fn run(mut updates: Subscription) {
@@ -34,6 +34,7 @@ pub(super) async fn run(mut updates: Subscription) {
 fn render(has_bgp: bool, has_netboot: bool) -> String {
     let mut tables = Vec::new();
     if has_bgp {
+        // UDP port 3784 is BFD.
         tables.extend(["ip", "ip6"].map(|family| table(family, "bgp-speaker", "udp . 3784", BGP)));
     }
     if has_netboot {
@@ -43,8 +44,9 @@ fn render(has_bgp: bool, has_netboot: bool) -> String {
     tables.concat()
 }
 
-/// Renders a table that protects `ports` and also has `chains`. It translates packets for these ports to their own
-/// destination. Since a connection is translated only once, no host port or Service can redirect them afterwards.
+/// Renders a table that protects `ports` and also has `chains`. Packets for these ports get a DNAT to their unchanged
+/// destination, before any other NAT rule runs. Since a connection is translated only once, no host port or Service can
+/// redirect them afterwards.
 fn table(family: &str, service: &str, ports: &str, chains: &str) -> String {
     let table = format!("table {family} {service}");
     format!(
@@ -80,8 +82,10 @@ mod tests {
         });
         let client = outside.join().unwrap();
         sh("ip address add 10.9.0.1/24 dev v1; ip link set v1 up");
+        // This table acts like a pod's host ports: it redirects all higher UDP ports to port 9.
         let thief = "table ip t { chain c { type nat hook prerouting priority -100; udp dport > 9 redirect to 9; }; }";
-        netlink::nft(&format!("{}{thief}\n", super::render(true, true))).await.unwrap();
+        let (has_bgp, has_netboot) = (true, true);
+        netlink::nft(&format!("{}{thief}\n", super::render(has_bgp, has_netboot))).await.unwrap();
         for (port, arrives_at) in [(67, 67), (69, 69), (3784, 3784), (4011, 4011), (70, 9)] {
             let server = UdpSocket::bind(("10.9.0.1", arrives_at)).unwrap();
             server.set_read_timeout(Some(Duration::from_secs(60))).unwrap();

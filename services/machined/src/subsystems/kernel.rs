@@ -17,7 +17,8 @@ use crate::machine::Machine;
 
 pub(super) const NAME: &str = "kernel";
 const MODULES: &str = "kernel modules";
-/// The values that the configured sysctls had before. The file outlasts machined but not the kernel.
+/// The values that the configured sysctls had before machined set them. The file survives a restart of machined, but
+/// not a reboot.
 const ORIGINALS: &str = "/run/corten/sysctls.json";
 const MODPROBE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -35,8 +36,8 @@ pub(crate) enum Error {
 
 type Failures = Vec<(String, Error)>;
 
-/// Applies later configurations, and the sysctls of links as these appear. The first configuration is applied by the
-/// boot sequence, before the services start.
+/// Applies each new configuration, and sets a link's sysctls when the link appears. The first configuration is applied
+/// by the boot sequence, before the services start.
 pub(crate) async fn run(machine: Arc<Machine>, mut updates: Subscription) {
     let mut network = machine.network.subscribe();
     loop {
@@ -57,7 +58,8 @@ pub(crate) async fn run(machine: Arc<Machine>, mut updates: Subscription) {
     }
 }
 
-/// Returns true if a configured sysctl of the network exists now that has not existed so far.
+/// Returns true if a configured `net.` sysctl has newly appeared, as happens when its link is created. A sysctl that
+/// existed before has an original value on record.
 async fn has_new_link(machine: &Arc<Machine>, config: &Arc<Config>) -> bool {
     let machine = machine.clone();
     let config = config.clone();
@@ -84,14 +86,16 @@ pub(crate) async fn load(machine: &Machine, module: &Module) -> Result<(), Error
         return Err(Error::SharedKernel);
     }
     run_loader(machine, "/sbin/modprobe", &module.name, &module.parameters).await?;
-    // A layer may have brought a module that was missing.
+    // Clear any earlier failure: a driver layer may have provided the module since.
     replace_problems(machine, &format!("{MODULES}: {}", module.name), &[]);
     Ok(())
 }
 
-/// Loads those configured modules that a mounted layer has, and offers its firmware and drivers to the devices.
+/// Loads the configured modules that the driver layer `name` contains, and has `hotplug` offer the layer's firmware and
+/// drivers to the devices. A driver layer is an optional image, which is mounted at `root`.
 pub(crate) async fn load_layer(machine: &Machine, config: &Config, name: &str, root: &Path) -> Result<(), Error> {
-    // A driver that is still loading would miss the firmware of another layer, and get no second try either.
+    // Layers are loaded one at a time. Otherwise, a driver that is still loading could miss the firmware of another
+    // layer, and would not be retried.
     static LOADING: Mutex<()> = Mutex::const_new(());
     let _guard = LOADING.lock().await;
     let mut outcome = Ok(());
@@ -99,7 +103,7 @@ pub(crate) async fn load_layer(machine: &Machine, config: &Config, name: &str, r
     for module in config.machine.settings.kernel.modules.iter().filter(|module| lists(&index, &module.name)) {
         outcome = outcome.and(load(machine, module).await);
     }
-    // Last, because it knows nothing of the configured parameters.
+    // `hotplug` runs last, because it would load the modules without their configured parameters.
     outcome.and(run_loader(machine, "/sbin/hotplug", name, &[]).await)
 }
 
@@ -153,7 +157,7 @@ fn set(machine: &Machine, name: &str, value: &str) -> Result<(), Error> {
     if linux::sysctl::get(name).is_ok_and(|current| current == value) {
         return Ok(());
     }
-    // In a network namespace, the kernel offers only those of `net` for writing that stay within it.
+    // On a shared kernel, only `net.` sysctls are safe to write, since they are confined to the network namespace.
     if !machine.owns_kernel && !name.starts_with("net.") {
         return Err(Error::SharedKernel);
     }
@@ -176,7 +180,7 @@ fn report(machine: &Machine, stage: &str, count: usize, failures: &Failures) {
     replace_problems(machine, stage, &lines);
 }
 
-/// Updates one subject in the status, since modules and sysctls are applied at different times.
+/// Replaces only the problems that start with `subject`, since modules and sysctls are applied at different times.
 fn replace_problems(machine: &Machine, subject: &str, lines: &[String]) {
     let prefix = format!("{subject}: ");
     machine.reports.subsystems.send_modify(|all| {

@@ -12,8 +12,8 @@ use super::task::{Inputs, Lifetime, Stage, Task};
 use crate::config::Publisher;
 use crate::machine::Machine;
 
-/// Owns the subsystems' tasks. Dropping it aborts all but the graceful ones, and does not make those clean up. So a
-/// machined that fails leaves the watchdog armed.
+/// Owns the subsystems' tasks. Graceful tasks are those that clean up at shutdown. Dropping the supervisor aborts all
+/// other tasks, but does not trigger that cleanup. So the watchdog stays armed if machined fails.
 pub(crate) struct Supervisor {
     pub(crate) inputs: Inputs,
     tasks: Vec<(&'static Task, JoinHandle<()>)>,
@@ -71,6 +71,7 @@ impl Supervisor {
     /// A graceful task has panicked.
     pub(crate) async fn stop(mut self) -> Outcome {
         self.abort_from(Stage::Config);
+        // `Config` is the first stage, so only the graceful tasks are left.
         for (row, handle) in &mut self.tasks {
             if row.lifetime == Lifetime::Graceful {
                 handle.await?;
@@ -95,6 +96,8 @@ mod tests {
     #[test]
     fn tasks_start_before_the_waits_that_they_must_outlast_or_end() {
         let find = |name: &str| SUBSYSTEMS.iter().flat_map(|it| it.tasks).find(|it| it.name == name).unwrap();
+        // Each row has a task and the latest stage at which it may start. After that stage, the boot waits for
+        // something that depends on the task, or during which the task must already run.
         for (name, latest) in [
             ("watchdog", Stage::Clock),
             ("fallback", Stage::Clock),
@@ -122,10 +125,12 @@ mod tests {
         for stage in [Stage::Config, Stage::Clock, Stage::Drivers, Stage::Volumes, Stage::Time] {
             supervisor.reach(stage).unwrap();
         }
+        // The test has not provided the network's status, which this stage needs.
         assert!(supervisor.reach(Stage::Links).unwrap_err().to_string().contains("lacks an input"));
         let faulty = text.clone() + "---\nmachine: {sysctls: {vm.no_such_sysctl: '1'}}\n";
         let problem = "sysctls: vm.no_such_sysctl: the machine shares its host's kernel";
         let publisher = supervisor.inputs.publisher.clone();
+        // The problem is reported again for a repeated configuration, and disappears with a correct one.
         for (text, expected) in [(&faulty, problem), (&faulty, problem), (&text, "")] {
             publisher.publish(config(text));
             assert_eq!(publisher.applied(Duration::from_secs(60)).await.join("; "), expected);

@@ -1,7 +1,10 @@
 //! The table of subsystems. Each row has the checks that a new configuration must pass, and the tasks that apply it.
 //!
 //! The checks run from the top down, and the first error rejects the configuration. `--force` overrides a `forcible`
-//! check, but not a `strict` one. A task starts when the boot reaches its [`Stage`].
+//! check, but not a `strict` one.
+//!
+//! A task starts when the boot reaches its [`Stage`]. A `lasting` task never returns, a `finite` task returns when its
+//! work is done, and a `graceful` task cleans up at shutdown.
 
 use futures_util::future::BoxFuture;
 
@@ -54,7 +57,8 @@ pub(super) static SUBSYSTEMS: &[Subsystem] = &[
             forcible(|_, new| Box::pin(async { links::gateways(new) })),
         ],
         tasks: &[
-            // This starts before the boot waits for anything that the last change may prevent.
+            // This task reverts a change that has made the machine unreachable. It starts early, because such a change
+            // can also keep the boot from reaching later stages.
             lasting("fallback", Stage::Clock, |inputs| run(fallback::run(inputs.machine(), inputs.publisher.watch()))),
             lasting("network events", Stage::Links, |inputs| {
                 run(network::events::run(inputs.machine(), inputs.network_status.clone()?))
@@ -82,7 +86,7 @@ pub(super) static SUBSYSTEMS: &[Subsystem] = &[
         checks: &[strict(|machine, new| Box::pin(hardware::firmware(machine, new)))],
         tasks: &[
             lasting("kernel", Stage::Clock, |inputs| run(kernel::run(inputs.machine(), inputs.subscribe()))),
-            // This runs before joining, which a kernel argument of the previous configuration may prevent.
+            // This runs before the machine joins its cluster, since an outdated kernel argument may prevent joining.
             finite("kernel arguments", Stage::Volumes, |inputs| {
                 run(kernel_args::at_boot(inputs.machine(), inputs.publisher.latest()))
             }),

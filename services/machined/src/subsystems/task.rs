@@ -20,7 +20,7 @@ pub(crate) enum Stage {
     Config,
     /// The clock is no earlier than the last known time. The boot has waited for nothing yet.
     Clock,
-    /// Stored layers are mounted, and the configured modules are loaded.
+    /// The stored layers (optional images with drivers) are mounted, and the configured kernel modules are loaded.
     Drivers,
     /// The user volumes are mounted, or the boot has given up on them.
     Volumes,
@@ -85,7 +85,7 @@ pub(crate) struct Inputs {
     pub(crate) shutdown: Shutdown,
     /// Present from [`Stage::Links`] on.
     pub(crate) network_status: Option<watch::Receiver<network::Status>>,
-    /// Present at [`Stage::Credentials`], for the one task that reconfigures it.
+    /// Present at [`Stage::Credentials`]. The one task that reconfigures the network takes it.
     pub(crate) network: Option<Network>,
     /// Present from [`Stage::Credentials`] on.
     pub(crate) running: Option<watch::Sender<Arc<Running>>>,

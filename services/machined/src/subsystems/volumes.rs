@@ -30,6 +30,7 @@ pub(super) async fn run(machine: Arc<Machine>, mut updates: Subscription) {
     }
     let mut reported = Vec::new();
     loop {
+        // The periodic retries for an allocated disk do not repeat an unchanged warning.
         if !outcome.awaits_release || outcome.failures != reported {
             for failure in &outcome.failures {
                 machine.console_warn(failure);

@@ -14,10 +14,11 @@ use linux::watchdog::Watchdog;
 use crate::config::{LiveProblems, Subscription};
 use crate::machine::{Machine, TrialBoot};
 
-/// Time before a failure counts as a problem. The same configuration may be loading the device's driver.
+/// The time before a failure to arm the watchdog is reported, since its driver may still be loading.
 const DRIVER_GRACE: Duration = Duration::from_secs(3);
 
-/// Runs until `shutdown`. The caller must wait for it, or the timer may reset the machine while it shuts down.
+/// Runs until `shutdown`. The caller must wait for this function to return, or the watchdog may stay armed and reset
+/// the machine while it shuts down.
 pub(crate) async fn run(machine: Arc<Machine>, mut updates: Subscription, shutdown: Shutdown) {
     while !shutdown.triggered() {
         let wanted = updates.begin().machine.settings.watchdog.clone();
@@ -48,12 +49,13 @@ async fn keep_fed(
         problems.send_replace(Some(vec![problem.to_owned()]));
         return std::future::pending().await;
     }
-    // A trial holds the watchdogs itself.
+    // During the trial boot after an upgrade, the upgrade code owns the watchdogs, so wait until the trial is over.
     if *machine.trial.borrow() != TrialBoot::None {
         problems.send_replace(Some(Vec::new()));
         drop(machine.trial.subscribe().wait_for(|trial| *trial == TrialBoot::None).await);
     }
-    // The device appears only once its driver is loaded. A timer that a crash has left running must not wait long.
+    // The device appears only once its driver is loaded. The delays are short, because a crashed machined may have left
+    // the timer running.
     let mut backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(4));
     let mut last = String::new();
     let start = Instant::now();
@@ -87,7 +89,8 @@ async fn feed(
     }
 }
 
-/// Finds the configured device. In a boot that began as a trial, the software watchdog has taken the first number.
+/// Finds the configured device. In the trial boot after an upgrade, the software watchdog is loaded first and becomes
+/// `watchdog0`, which raises the number of each hardware watchdog by one.
 fn device(machine: &Machine, configured: &str) -> PathBuf {
     let first = std::fs::read_to_string(machine.paths.at("/sys/class/watchdog/watchdog0/identity"));
     let number: u32 = configured.trim_start_matches("/dev/watchdog").parse().unwrap_or_default();

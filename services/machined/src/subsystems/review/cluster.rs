@@ -1,5 +1,6 @@
-//! Checks changes on a control-plane machine that affect the rest of the cluster. It rejects a virtual IP or a host
-//! name that another machine has, and warns if the store would lose its quorum or the snapshots their name.
+//! Checks changes on a control-plane machine that affect the rest of the cluster. A virtual IP or a host name that
+//! another machine has is rejected. There is a warning if the store (Corten's etcd) would lose its quorum, or if
+//! renaming the cluster would hide its snapshots.
 
 use std::net::IpAddr;
 
@@ -19,18 +20,20 @@ pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> CheckResult
     let old = proposal.old.as_ref().filter(|old| proposal.is_member && old.role != Role::Worker);
     let (Some(old), Ok(own)) = (old, own) else { return Ok(Vec::new()) };
     let virtual_ip = |config: &Config| config.cluster.virtual_ip.map(|shared| shared.address.to_string());
-    let shared = if virtual_ip(new) == virtual_ip(old) { None } else { virtual_ip(new) };
-    let name = new.machine.network.hostname.as_ref().filter(|name| old.machine.network.hostname.as_ref() != Some(name));
-    // Probing the address would not work, since control-plane machines that were patched earlier answer at the virtual
-    // IP.
-    let known = if shared.is_some() || name.is_some() { roster::known(machine, own).await } else { Vec::new() };
-    if let Some(other) = known.iter().find(|other| Some(&other.address) == shared.as_ref()) {
+    let new_virtual_ip = if virtual_ip(new) == virtual_ip(old) { None } else { virtual_ip(new) };
+    let new_name =
+        new.machine.network.hostname.as_ref().filter(|name| old.machine.network.hostname.as_ref() != Some(name));
+    // The address is compared with the list of machines instead of being probed. A probe would also reach the
+    // control-plane machines that were patched earlier and already hold the virtual IP.
+    let known =
+        if new_virtual_ip.is_some() || new_name.is_some() { roster::known(machine, own).await } else { Vec::new() };
+    if let Some(other) = known.iter().find(|other| Some(&other.address) == new_virtual_ip.as_ref()) {
         return Err(refuse(format!(
             "cluster.virtualIP.address: {} is the own address of {}",
             other.address, other.name
         )));
     }
-    if let Some(other) = known.iter().find(|other| Some(&other.name) == name && other.address != own.to_string()) {
+    if let Some(other) = known.iter().find(|other| Some(&other.name) == new_name && other.address != own.to_string()) {
         return Err(refuse(format!("machine.network.hostname: {} is the machine at {}", other.name, other.address)));
     }
     let mut notes = Vec::new();
@@ -47,7 +50,7 @@ pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> CheckResult
     Ok(notes)
 }
 
-/// Returns the node IP in the family of `like`, unless it is left to DHCP or SLAAC.
+/// Returns the configured node IP of the same address family as `like`, or `None` if it is left to DHCP or SLAAC.
 fn fixed_node_ip(config: &Config, like: IpAddr) -> Option<IpAddr> {
     let mut all = config.machine.kubelet.node_ips.iter().copied().chain(config.machine.network.static_addresses());
     all.find(|ip| ip.is_ipv4() == like.is_ipv4())

@@ -1,5 +1,5 @@
 //! Checks that the machine has the NICs, firmware, disks and devices that a proposed configuration needs. Each function
-//! adapts the check of another module to the review.
+//! calls a check in another module, and converts the result to notes or a rejection.
 
 use std::sync::Arc;
 
@@ -20,6 +20,7 @@ pub(crate) async fn nics(machine: &Machine, proposal: &Proposal) -> CheckResult 
     if old.is_some_and(|old| old.network.interfaces == new.network.interfaces) {
         return Ok(Vec::new());
     }
+    // A new layer (an optional image with drivers) or kernel module may make further NICs appear.
     let adds_layer = new.settings.layers.iter().any(|layer| old.is_none_or(|old| !old.settings.layers.contains(layer)));
     let mut modules = new.settings.kernel.modules.iter();
     let adds_module = modules.any(|module| old.is_none_or(|old| !old.settings.kernel.modules.contains(module)));
@@ -40,12 +41,15 @@ pub(crate) async fn firmware(machine: &Arc<Machine>, proposal: &Proposal) -> Che
     };
     SYSTEM.run(check).await?;
     let are_changed = proposal.old.as_ref().is_some_and(|old| old.machine.settings.kernel.args != *args);
+    // Kernel arguments are stored on the EFI system partition (ESP), so they have no effect without one.
     if are_changed && !args.list.is_empty() && !disks::has_esp(machine).await? {
         return Ok(vec![kernel_args::NO_ESP.to_owned()]);
     }
     Ok(Vec::new())
 }
 
+/// Describes the changes to the disks. Irreversible changes are rejected in a trial (`--mode try`), which must be able
+/// to revert the configuration.
 pub(crate) async fn volumes(machine: &Arc<Machine>, proposal: &Proposal) -> CheckResult {
     let preview = user_volumes::preview(machine, proposal.old.as_deref(), &proposal.new.config).await?;
     let Preview { notes, formats, removes } = preview;

@@ -10,6 +10,7 @@ use crate::config::apply::{Proposal, plan};
 use crate::identity::certificates::renewed;
 
 pub(crate) fn unchanged(proposal: &Proposal) -> CheckResult {
+    // Renewed CAs have new certificates, and would otherwise look like those of another cluster.
     let is_renewal = proposal.old.as_ref().is_some_and(|old| !renewed(old, &proposal.new.config).is_empty());
     if proposal.is_member && !is_renewal && is_foreign(&proposal.old_tree, proposal.new.document.tree()) {
         return Err(refuse(format!(
@@ -52,6 +53,7 @@ mod tests {
 
     #[test]
     fn only_a_member_is_tied_to_its_cluster() {
+        // This is the configuration of another cluster, with its own CAs. An empty `expected` means success.
         let other = crate::tests::document().0;
         for (patch, is_member, expected) in [
             ("machine: {token: null}", true, ""),

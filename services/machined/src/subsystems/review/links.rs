@@ -1,5 +1,5 @@
 //! Rejects a node IP that the machine would not have, and a gateway that is in none of its link's subnets. Applying the
-//! configuration on trial would reveal neither mistake, since the machine stays reachable.
+//! configuration with `--mode try` would reveal neither mistake, since the machine stays reachable.
 
 use std::net::IpAddr;
 
@@ -19,14 +19,15 @@ pub(crate) fn node_ips(own: &[String], proposal: &Proposal) -> CheckResult {
     let old = proposal.old.as_ref().map(|old| &old.machine);
     let new = &proposal.new.config.machine;
     for &ip in &new.kubelet.node_ips {
-        let has_it = own.iter().any(|net| net.parse().is_ok_and(|net: IpNet| net.addr() == ip));
-        let may_have_it = if old.is_some_and(|old| old.network.interfaces == new.network.interfaces) {
-            has_it
+        let has_address = own.iter().any(|net| net.parse().is_ok_and(|net: IpNet| net.addr() == ip));
+        // With unchanged interfaces, the present addresses decide. Otherwise, DHCP or SLAAC might provide the address.
+        let may_get_address = if old.is_some_and(|old| old.network.interfaces == new.network.interfaces) {
+            has_address
         } else {
             new.network.interfaces.is_empty() || new.network.links().any(|link| is_dynamic(link, ip))
         };
-        let was_already_missing = !has_it && old.is_some_and(|old| old.kubelet.node_ips.contains(&ip));
-        if !may_have_it && !was_already_missing && new.network.static_addresses().all(|fixed| fixed != ip) {
+        let was_already_missing = !has_address && old.is_some_and(|old| old.kubelet.node_ips.contains(&ip));
+        if !may_get_address && !was_already_missing && new.network.static_addresses().all(|fixed| fixed != ip) {
             return Err(refuse(format!("machine.kubelet.nodeIP: the machine would not have the address {ip}")));
         }
     }
@@ -77,6 +78,8 @@ mod tests {
     fn the_node_ip_is_an_address_of_the_machine() {
         let own = "nodeIP: 10.0.0.5";
         let other = "nodeIP: 10.0.0.6";
+        // `before` and `after` are the settings of eth0 and of the kubelet. The machine has 10.0.0.5 now. `expected` is
+        // a part of the error, or empty for success.
         for (before, after, expected) in [
             (("dhcp: true", ""), ("dhcp: true", own), ""),
             (("dhcp: true", ""), ("dhcp: true", other), "10.0.0.6"),
@@ -102,6 +105,7 @@ mod tests {
         ] {
             let patch = machine(&format!("{link}, routes: [{routes}]"), "");
             assert_result(gateways(&patched("{}", &patch)), expected);
+            // An unrelated change passes even if the route was already wrong.
             assert_result(gateways(&patched(&patch, "machine: {token: null}")), "");
         }
     }

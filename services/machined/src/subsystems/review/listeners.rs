@@ -12,13 +12,17 @@ use crate::config::apply::Proposal;
 use crate::subsystems::api_proxy::{self, API_PORT};
 
 const API_SERVER: &str = "cluster.apiServer";
+const CLUSTER_DNS_PORTS: [u16; 2] = [9153, 10053];
+/// The client port and the peer port of the store (Corten's etcd).
+const STORE_PORTS: [u16; 2] = [2379, 2380];
+const DEVICE_METRICS_PORT: u16 = 9400;
 
 /// A TCP socket on which a service listens.
 #[derive(Debug, PartialEq)]
 struct Listener {
-    /// The service's section of the configuration, or its name if it has no section.
+    /// The service's section of the configuration, or the service's name if it has no section.
     owner: &'static str,
-    /// `None` for the default, and for all addresses.
+    /// `None` if no address is configured, or if the service listens on all addresses.
     address: Option<IpAddr>,
     port: u16,
 }
@@ -39,6 +43,7 @@ impl Listener {
         }
     }
 
+    /// Returns true if both would bind the same socket. A listener does not clash with itself.
     fn clashes_with(&self, other: &Self) -> bool {
         let are_apart = self.address.zip(other.address).is_some_and(|(own, other)| own != other);
         self.port == other.port && !are_apart && !std::ptr::eq(self, other)
@@ -53,7 +58,8 @@ fn text(value: &Value) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 
-/// Lists the sockets that the services would listen on under a configuration.
+/// Lists the sockets that the services would listen on under a configuration. The numbers are the services' default
+/// ports.
 fn listeners(config: &Config) -> Vec<Listener> {
     let fixed = |owner, port| Listener { owner, address: None, port };
     let own = &config.machine.kubelet;
@@ -68,7 +74,7 @@ fn listeners(config: &Config) -> Vec<Listener> {
         Listener::new("machine.kubelet", health, kubelet("healthz-port", "healthzPort"), 10248),
     ];
     if config.cluster.dns_enabled {
-        all.extend([9153, 10053].map(|port| fixed("cluster DNS", port)));
+        all.extend(CLUSTER_DNS_PORTS.map(|port| fixed("cluster DNS", port)));
     }
     if config.cluster.telemetry.is_some() {
         all.push(fixed("telemetry", telemetry_api::PORT));
@@ -77,7 +83,7 @@ fn listeners(config: &Config) -> Vec<Listener> {
         all.push(Listener::at(
             "machine.devices",
             flag(&config.machine.devices.extra_args, "metrics-bind-address"),
-            9400,
+            DEVICE_METRICS_PORT,
         ));
     }
     if let Some(proxy) = &config.cluster.proxy {
@@ -98,12 +104,13 @@ fn listeners(config: &Config) -> Vec<Listener> {
         if config.cluster.dashboard.is_some() {
             all.push(fixed("the dashboard", machine_api::web::PORT));
         }
-        all.extend([2379, 2380].map(|port| fixed("the store", port)));
+        all.extend(STORE_PORTS.map(|port| fixed("the store", port)));
         all.push(fixed("local-storage's metrics", telemetry_api::metrics_port::LOCAL_STORAGE));
         all.push(fixed("metal-controller-manager's metrics", telemetry_api::metrics_port::METAL_CONTROLLER_MANAGER));
         let default = vec![crate::subsystems::services::args::STORE_METRICS.to_owned()];
         let urls =
             own.store_args.get("listen-metrics-urls").unwrap_or(&default).iter().flat_map(|list| list.split(','));
+        // `host:port` follows the second slash of a URL.
         all.extend(urls.map(|url| Listener::at("cluster.etcd", url.split('/').nth(2).map(str::to_owned), 0)));
     }
     all
@@ -119,7 +126,9 @@ fn evaluate(proposal: &Proposal, bind: impl Fn(IpAddr, u16) -> Option<ErrorKind>
     let new = &proposal.new.config;
     let before = proposal.old.as_deref().map(listeners).unwrap_or_default();
     let after = listeners(new);
+    // Binding port 0 fails only if the machine does not have the address.
     let lacks = |ip: &IpAddr| new.machine.network.static_addresses().all(|own| own != *ip) && bind(*ip, 0).is_some();
+    // Listeners are counted, so that a duplicate of an existing listener also counts as new.
     let count = |all: &[Listener], listener: &Listener| all.iter().filter(|other| *other == listener).count();
     for listener in after.iter().filter(|listener| count(&after, listener) > count(&before, listener)) {
         let Listener { owner, address, port } = *listener;
@@ -149,6 +158,7 @@ mod tests {
 
     #[test]
     fn every_service_can_bind_its_socket() {
+        // This fake machine has only loopback addresses, and another program uses port 9100.
         let bind = |ip: IpAddr, port| match port {
             9100 => Some(ErrorKind::AddrInUse),
             _ => (!ip.is_loopback() && !ip.is_unspecified()).then_some(ErrorKind::AddrNotAvailable),
@@ -168,6 +178,7 @@ mod tests {
         ] {
             assert_result(evaluate(&patched("{}", patch), bind), expected);
         }
+        // An unrelated change passes even if there already was a clash.
         assert_result(evaluate(&patched(clash, "machine: {token: null}"), bind), "");
     }
 }

@@ -1,8 +1,8 @@
-//! The review: the checks that a valid configuration must pass before a machine accepts it. While validation looks only
-//! at the text, these checks compare it with the machine and its cluster.
+//! The review: the checks that a valid configuration must pass before a machine accepts it. Validation looks only at
+//! the text, while these checks compare the proposed configuration with the machine and its cluster.
 //!
-//! A check changes nothing, so a dry run includes all of them. It rejects only what the proposal makes worse. Otherwise
-//! a machine with two problems could not have just one of them repaired.
+//! Checks change nothing, so a dry run includes all of them. A check rejects only what the proposal makes worse.
+//! Otherwise, a machine with two problems could not have just one of them repaired.
 
 pub(super) mod addresses;
 pub(super) mod cluster;
@@ -71,8 +71,9 @@ pub(crate) async fn run(machine: &Arc<Machine>, proposal: &Proposal, force: bool
     Ok(notes)
 }
 
-/// Checks a first configuration from a URL or a volume. Rejecting it leaves the machine in maintenance mode, open to
-/// anyone. So this runs only the checks for mistakes that the owner could not repair later.
+/// Checks a first configuration that the machine has fetched by itself, from a URL or a volume. A rejection leaves the
+/// machine in maintenance mode, open to anyone. So this runs only the checks for mistakes that the owner could not
+/// repair later.
 pub(crate) async fn unattended(machine: &Arc<Machine>, found: &ValidConfig) -> Result<(), ConfigError> {
     let proposal = Proposal::new(None, found.clone());
     for check in checks() {
@@ -87,7 +88,7 @@ fn refuse(reason: impl std::fmt::Display) -> Status {
     Status::failed_precondition(reason.to_string())
 }
 
-/// Refuses a change whose effects would outlast its trial.
+/// Returns the error for a change that `--mode try` could not revert.
 fn refuse_trial(reason: &str) -> Status {
     refuse(format!("{reason}; apply that without --mode try, and apart from any change of the network"))
 }

@@ -40,6 +40,7 @@ mod tests {
     #[test]
     fn a_subnet_is_added_unless_the_machine_is_in_it_and_is_not_removed() {
         let patch = |more: &str| format!("cluster: {{network: {{podSubnets: [10.244.0.0/16, {more}]}}}}");
+        // `before` and `after` are the subnets in addition to 10.244.0.0/16. An empty `expected` means success.
         for (before, after, expected) in [
             ("", "10.8.0.0/16", ""),
             ("", "192.0.0.0/16", "192.0.0.0/16 overlaps 192.0.2.0/23"),

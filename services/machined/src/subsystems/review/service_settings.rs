@@ -24,9 +24,9 @@ const CHECK_DEADLINE: Duration = Duration::from_secs(60);
 
 const SCRATCH: &str = "/run/corten/check";
 /// Makes a service exit once it has parsed the preceding flags.
-const FLAGS: &str = "--help";
+const CHECK_FLAGS: &str = "--help";
 /// Makes a service exit once it has also checked its flags against each other and read its configuration files.
-const FILES: &str = "--check-config";
+const CHECK_FILES: &str = "--check-config";
 
 /// A service to check.
 #[derive(Clone, Copy)]
@@ -34,7 +34,7 @@ struct Subject {
     service: &'static str,
     /// The service's section of the machine configuration.
     section: &'static str,
-    /// [`FLAGS`] or [`FILES`].
+    /// [`CHECK_FLAGS`] or [`CHECK_FILES`].
     check_flag: &'static str,
 }
 
@@ -44,41 +44,42 @@ fn subjects(config: &Config) -> Vec<Subject> {
     let mut add = |service, section, check_flag| all.push(Subject { service, section, check_flag });
     let kubelet = &config.machine.kubelet;
     if !kubelet.extra_args.is_empty() || !kubelet.extra_config.is_empty() {
-        add("kubelet", "machine.kubelet", FILES);
+        add("kubelet", "machine.kubelet", CHECK_FILES);
     }
     if config.cluster.proxy.as_ref().is_some_and(|proxy| !proxy.extra_args.is_empty() || proxy.config.is_some()) {
-        add("kube-proxy", "cluster.proxy", FILES);
+        add("kube-proxy", "cluster.proxy", CHECK_FILES);
     }
     if !config.machine.devices.extra_args.is_empty() {
-        add("device-manager", "machine.devices", FLAGS);
+        add("device-manager", "machine.devices", CHECK_FLAGS);
     }
     let Role::ControlPlane(own) = &config.role else { return all };
     let dashboard = config.cluster.dashboard.as_ref();
     if dashboard.is_some_and(|dashboard| dashboard.certificate.is_some() || dashboard.oidc.is_some()) {
-        add("dashboard", "cluster.dashboard", FILES);
+        add("dashboard", "cluster.dashboard", CHECK_FILES);
     }
     if !own.store_args.is_empty() {
-        add("store", "cluster.etcd", FILES);
+        add("store", "cluster.etcd", CHECK_FILES);
     }
     let server = &own.api_server;
     let documents = [&server.audit_policy, &server.authentication_config, &server.encryption_configuration];
     let has_files = !server.admission_control.is_empty() || documents.iter().any(|document| document.is_some());
     if !server.extra_args.is_empty() || has_files {
-        add("kube-apiserver", "cluster.apiServer", FILES);
+        add("kube-apiserver", "cluster.apiServer", CHECK_FILES);
     }
     if !own.controller_manager_args.is_empty() {
-        add("kube-controller-manager", "cluster.controllerManager", FILES);
+        add("kube-controller-manager", "cluster.controllerManager", CHECK_FILES);
     }
     if !own.scheduler.extra_args.is_empty() || own.scheduler.config.is_some() {
-        add("kube-scheduler", "cluster.scheduler", FILES);
+        add("kube-scheduler", "cluster.scheduler", CHECK_FILES);
     }
     all
 }
 
 fn render(config: &Config) -> Vec<Entry> {
-    // The machine may have no address yet.
+    // A placeholder Node is used, since the machine may have no address yet.
     let ip = Ipv4Addr::LOCALHOST.into();
-    args::files(config, &Node { hostname: "node".into(), ip, secondary_ip: None, addresses: vec![ip] }, true)
+    let cgroup_v2 = true;
+    args::files(config, &Node { hostname: "node".into(), ip, secondary_ip: None, addresses: vec![ip] }, cgroup_v2)
 }
 
 /// Returns the argument file of a service, followed by the files that it names; nothing if the service is off.
@@ -98,7 +99,7 @@ pub(crate) async fn check(paths: &Paths, proposal: &Proposal) -> CheckResult {
         let inputs = inputs(new, service);
         if proposal.old.as_ref().is_none_or(|old| self::inputs(old, service) != inputs) {
             let scratch = paths.at(SCRATCH).join(format!("{:x}", rand::random::<u64>()));
-            let outcome = ask(paths, subject, &inputs, &own_credentials(new), &scratch).await;
+            let outcome = run_check(paths, subject, &inputs, &own_credentials(new), &scratch).await;
             let _ = std::fs::remove_dir_all(scratch);
             outcome?;
         }
@@ -108,7 +109,7 @@ pub(crate) async fn check(paths: &Paths, proposal: &Proposal) -> CheckResult {
 
 /// Runs a service's check, with copies of its files in the directory `scratch`. `own` lists the credential files that
 /// machined will write, and which therefore need not exist yet.
-async fn ask(
+async fn run_check(
     paths: &Paths,
     Subject { service, section, check_flag }: Subject,
     inputs: &[Entry],
@@ -142,6 +143,7 @@ async fn ask(
 
 /// Lists the paths of the certificates and keys that machined makes for the services, which may not exist yet.
 fn own_credentials(config: &Config) -> Vec<String> {
+    // Without the extra flags, every path below the PKI directory is one that machined has chosen.
     let mut plain = config.clone();
     if let Role::ControlPlane(own) = &mut plain.role {
         own.api_server.extra_args.clear();

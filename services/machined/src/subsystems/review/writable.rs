@@ -25,7 +25,7 @@ fn outputs(config: &Config) -> Vec<Output<'_>> {
         flags.push(("cluster.apiServer", &own.api_server.extra_args, "audit-log-path"));
     }
     let outputs = flags.into_iter().filter_map(|(section, args, flag)| {
-        // These two values mean no log and standard output.
+        // An empty value means no log, and `-` means standard output.
         let path = args.get(flag)?.last().filter(|path| !["", "-"].contains(&path.as_str()))?;
         Some(Output { field: format!("{section}.extraArgs.{flag}"), path, is_directory: flag.ends_with("-dir") })
     });
@@ -51,7 +51,7 @@ pub(crate) async fn check(paths: &Paths, proposal: &Proposal) -> CheckResult {
 }
 
 /// Tests whether a path is writable, without leaving a file behind. The services create missing directories, so the
-/// nearest existing one is tested. Blocks.
+/// nearest existing ancestor is tested. This call blocks the thread.
 fn probe(path: &Path, is_directory: bool) -> io::Result<()> {
     match path.ancestors().find(|ancestor| ancestor.exists()) {
         Some(found) if found != path || is_directory => tempfile::tempfile_in(found).map(drop),

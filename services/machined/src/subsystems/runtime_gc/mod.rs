@@ -1,11 +1,13 @@
 //! Garbage collection of resources that the container runtime leaks.
 //!
-//! A killed runtime leaks the leases of in-flight calls, which pin their snapshots for at least a day, and the network
-//! namespaces of pods that it had not recorded yet. These are collected whenever a new runtime starts listening. A
-//! running one can also leak shims and runc's state without a bundle, and sockets without a shim. These are collected
-//! after containers are created or deleted.
+//! When containerd is killed, it leaks the leases of in-flight calls, which pin their snapshots for at least a day. It
+//! also leaks the network namespaces of pods that it had not recorded yet. Both are collected whenever a new containerd
+//! starts listening.
 //!
-//! The decisions are in `plan.rs` (pure).
+//! A running containerd can leak shims and runc state whose bundle directory is gone, and sockets whose shim is gone.
+//! These are collected after containers are created or deleted.
+//!
+//! `plan.rs` decides what is orphaned.
 
 mod plan;
 
@@ -45,6 +47,8 @@ const SECOND_PASS_DELAY: Duration = Duration::from_mins(1);
 const SHIM_EXIT_DELAY: Duration = Duration::from_secs(20);
 /// Minimum age of a socket file: it exists briefly before it is listed in [`BOUND`].
 const MIN_SOCKET_AGE: Duration = Duration::from_secs(1);
+/// The attempts to collect leases while the runtime starts. With the backoff, this allows about two minutes.
+const LEASE_ATTEMPTS: u32 = 60;
 
 /// Collects garbage after each runtime start and after container changes.
 pub(crate) async fn run(machine: Arc<Machine>) {
@@ -80,9 +84,9 @@ async fn watch_restarts(machine: &Machine, socket: &Path) -> std::io::Result<()>
             seen = started;
             let started = started.unwrap_or_default();
             collect_garbage(machine, socket, started).await;
-            let other = async { while listening_since(socket) == seen && watcher.changed().await.is_ok() {} };
+            let restarted = async { while listening_since(socket) == seen && watcher.changed().await.is_ok() {} };
             // If the runtime restarts in the meantime, the next iteration starts over.
-            if tokio::time::timeout(SECOND_PASS_DELAY, other).await.is_err() {
+            if tokio::time::timeout(SECOND_PASS_DELAY, restarted).await.is_err() {
                 let second_pass = move |paths: &Paths| {
                     collect_shims(paths);
                     collect_namespaces(paths, started, Some(&namespaces_in_use()));
@@ -108,7 +112,7 @@ async fn collect_garbage(machine: &Machine, socket: &Path, started: FileTime) {
     run_blocking(machine, move |paths| collect_namespaces(paths, started, None)).await;
     // The runtime listens before it is ready and sends no readiness event.
     let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
-    for _ in 0..60 {
+    for _ in 0..LEASE_ATTEMPTS {
         match collect_leases(&mut LeasesClient::new(cri_api::connect_unix(socket)), started.0).await {
             Ok(()) => break,
             Err(status) => tracing::debug!("leases: {status}"),
@@ -159,10 +163,10 @@ fn collect_namespaces(paths: &Paths, started: FileTime, in_use: Option<&BTreeSet
     }
 }
 
-/// Removes namespace files that predate the runtime's start: those with nothing mounted and, if the inodes in use are
-/// given, also unused namespaces.
+/// Removes the namespace files that predate the runtime's start and have nothing mounted on them. If `in_use` gives the
+/// inodes of the namespaces that contain a process, the other old namespaces are removed too.
 fn remove_namespaces(dir: &Path, started: FileTime, in_use: Option<&BTreeSet<u64>>) -> std::io::Result<()> {
-    let own = std::fs::metadata(dir)?.dev();
+    let directory_device = std::fs::metadata(dir)?.dev();
     for entry in std::fs::read_dir(dir)? {
         let path = entry?.path();
         // The runtime may have removed it already.
@@ -171,7 +175,7 @@ fn remove_namespaces(dir: &Path, started: FileTime, in_use: Option<&BTreeSet<u64
             continue;
         }
         // A mounted namespace has another device number. If a mount races with this check, the removal fails.
-        let removed = if file.dev() == own {
+        let removed = if file.dev() == directory_device {
             std::fs::remove_file(&path).map_err(|e| e.to_string())
         } else if in_use.is_some_and(|in_use| !in_use.contains(&file.ino())) {
             linux::netns::remove(&path).map_err(|e| e.to_string())
@@ -294,6 +298,7 @@ mod tests {
     fn removes_only_unused_namespaces_of_previous_runtimes() {
         let dir = std::env::temp_dir().join(format!("namespaces-{}", std::process::id()));
         fs::create_dir_all(&dir).unwrap();
+        // Runs a collection for a runtime that started at `started`, and lists the remaining files.
         let left = |started, in_use: Option<&BTreeSet<u64>>| {
             super::remove_namespaces(&dir, started, in_use).unwrap();
             let names = fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());

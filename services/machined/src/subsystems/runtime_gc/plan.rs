@@ -1,4 +1,4 @@
-//! Identifies orphaned leases, shims and sockets. Pure.
+//! Identifies the leases, shims and sockets that containerd has leaked. This module does no I/O.
 
 use std::collections::BTreeSet;
 
@@ -30,8 +30,9 @@ pub(super) fn orphaned_leases(leases: &[Lease], runtime_started: i64) -> Vec<&st
     leases.iter().filter(dead).map(|lease| lease.id.as_str()).collect()
 }
 
-/// Selects the shims of `namespace` that have neither a bundle nor children. A bundle is created before its shim starts
-/// and removed after it is told to exit, so callers must list processes before bundles.
+/// Selects the shims of `namespace` that have neither a bundle directory nor children. A bundle is created before its
+/// shim starts, and removed after the shim is told to exit. Callers must therefore list processes before bundles, or a
+/// new shim could look orphaned.
 pub(super) fn orphaned_shims<'a>(
     processes: &'a [Process],
     namespace: &str,
@@ -47,9 +48,9 @@ pub(super) fn orphaned_shims<'a>(
 }
 
 /// Selects the socket files that are missing from `bound`, the text of /proc/net/unix, whose eighth field is the path.
-/// Callers must list the files first.
+/// Callers must list the files before reading `bound`, or a new socket could look orphaned.
 ///
-/// The parser of `procfs` would reject the whole table if the name of one socket contained a line break.
+/// The text is parsed by hand, because the `procfs` crate rejects the whole table if a socket's name has a line break.
 pub(super) fn orphaned_sockets<'a>(files: &'a [String], bound: &str) -> Vec<&'a str> {
     let paths = bound.lines().filter_map(|line| line.split_whitespace().nth(7));
     let names: BTreeSet<&str> = paths.filter_map(|path| path.rsplit('/').next()).collect();
@@ -67,6 +68,7 @@ mod tests {
 
     #[test]
     fn only_expiring_leases_of_previous_runtimes_are_orphaned() {
+        let runtime_started = 10;
         let lease = |id: &str, created, labels: &[&str]| Lease {
             id: id.to_owned(),
             created,
@@ -78,7 +80,7 @@ mod tests {
             lease("kept-by-somebody", 1, &["containerd.io/gc.flat"]),
             lease("sandbox", 1, &[]),
         ];
-        assert_eq!(orphaned_leases(&leases, 10), ["killed"]);
+        assert_eq!(orphaned_leases(&leases, runtime_started), ["killed"]);
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! Command lines and configuration files of the other services. Pure.
+//! Renders the command lines and configuration files of the other services. This module does no I/O. The service
+//! `store` is Corten's etcd.
 
 use apimachinery::config_file::without_nulls;
 use init_api::Target;
@@ -26,7 +27,7 @@ const SCHEDULER: &str = "/etc/kubernetes/kube-scheduler.yaml";
 const PROXY: &str = "/etc/kubernetes/kube-proxy.yaml";
 const KUBELET: &str = "/etc/kubernetes/kubelet.yaml";
 const DEVICES: &str = "/etc/kubernetes/device-manager.json";
-/// The field from which each file is made, in its service's section of the configuration.
+/// Maps each file to the field from which it is rendered, within its service's section of the configuration.
 pub(crate) const FIELDS: [(&str, &str); 7] = [
     (AUDIT_POLICY, "auditPolicy"),
     (ADMISSION, "admissionControl"),
@@ -39,8 +40,9 @@ pub(crate) const FIELDS: [(&str, &str); 7] = [
 
 /// Renders each service's argument file, one argument per line, and the configuration files that they refer to.
 ///
-/// `cgroup_v2` is true on real machines. Nodes of the namespace driver may have cgroup v1.
+/// `cgroup_v2` is true on real machines. Test machines that are simulated in Linux namespaces may have cgroup v1.
 pub(crate) fn files(config: &Config, node: &Node, cgroup_v2: bool) -> Vec<Entry> {
+    // Targets are ordered, so a control-plane machine also runs the services of a worker.
     let services = SERVICES.iter().filter(|spec| spec.target <= target(config) && is_enabled(spec, config));
     let mut files: Vec<Entry> = services.filter_map(|spec| args_file(spec, config, node)).collect();
     files.push(Entry::secret(KUBELET, kubelet_configuration(config, node, cgroup_v2)));
@@ -74,6 +76,7 @@ pub(crate) fn is_enabled(spec: &Spec, config: &Config) -> bool {
         Switch::PodNetwork => cluster.cni.is_some(),
         Switch::Proxy => cluster.proxy.is_some(),
         Switch::Dns => cluster.dns_enabled,
+        // On a control-plane machine, the same service also runs controllers that are always needed.
         Switch::LoadBalancer => cluster.load_balancer_pools.is_some() || config.role != Role::Worker,
         Switch::Devices => config.machine.devices.enabled,
         Switch::Storage => cluster.storage.enabled,
@@ -85,7 +88,8 @@ pub(crate) fn is_enabled(spec: &Spec, config: &Config) -> bool {
         Switch::Gateway => cluster.gateway_enabled,
         Switch::Bgp => config.machine.network.bgp.is_some(),
         Switch::Netboot => cluster.netboot.is_some(),
-        // The subsystem of layers writes its arguments, and a layer stays until the next boot.
+        // The subsystem `layers` switches this service on when it mounts the optional storage image, which then stays
+        // mounted until the next boot.
         Switch::StorageLayer => true,
     })
 }
@@ -99,7 +103,7 @@ fn args_file(spec: &Spec, config: &Config, node: &Node) -> Option<Entry> {
     let args = match (spec.switch, &config.cluster.cni, &config.cluster.proxy) {
         (Some(Switch::PodNetwork), Some(cni), _) => [args, cni_flags(cni)].concat(),
         (Some(Switch::Proxy), _, Some(proxy)) => {
-            // Upstream ignores most flags beside a configuration file, so the file repeats ours.
+            // kube-proxy ignores most flags if it has a configuration file, so the file carries the same settings.
             let args = if proxy.config.is_some() { vec![format!("--config={PROXY}")] } else { args };
             with_extra(args, &proxy.extra_args)
         }
@@ -121,8 +125,8 @@ fn render(arg: Arg, service: &str, config: &Config, node: &Node) -> String {
     }
 }
 
-/// Returns the address that listens on every node IP. `::` takes IPv4 too, but would expose a node of an IPv4 cluster
-/// at whatever address SLAAC gives it.
+/// Returns the bind address that covers every node IP. `::` accepts IPv4 too, but is not used for an IPv4 cluster,
+/// where it would expose the node at whatever IPv6 address SLAAC gives it.
 fn any_address(node: &Node) -> &'static str {
     if node.ips().any(|ip| ip.is_ipv6()) { "::" } else { "0.0.0.0" }
 }
@@ -265,7 +269,7 @@ fn kube_apiserver(config: &Config, own: &ControlPlane, node: &Node) -> Vec<Strin
         // machined relies on this to validate the tokens of joining machines.
         "--enable-bootstrap-token-auth".to_owned(),
         "--enable-admission-plugins=NodeRestriction".to_owned(),
-        // At most 1.1 GB. `cortenctl logs audit` reads it.
+        // The audit log takes at most 11 files of 100 MB. `cortenctl logs audit` reads it.
         format!("--audit-policy-file={AUDIT_POLICY}"),
         "--audit-log-path=/var/log/services/audit.log".to_owned(),
         "--audit-log-maxage=30".to_owned(),
@@ -418,7 +422,7 @@ fn kubelet_configuration(config: &Config, node: &Node, cgroup_v2: bool) -> Strin
         },
         "authorization": {"mode": "Webhook", "webhook": {"cacheAuthorizedTTL": "4s", "cacheUnauthorizedTTL": "4s"}},
         "cgroupDriver": "cgroupfs",
-        // Every pod has the primary family, and musl would send each query to both addresses.
+        // One address is enough, since every pod has the primary family. musl would send each query to both.
         "clusterDNS": [config.cluster.dns_service_ips()[0]],
         "clusterDomain": config.cluster.dns_domain,
         "containerRuntimeEndpoint": "unix:///run/containerd/containerd.sock",
@@ -440,10 +444,12 @@ fn kubelet_configuration(config: &Config, node: &Node, cgroup_v2: bool) -> Strin
     fields.as_object().into_iter().flatten().map(|(name, value)| format!("{name}: {value}\n")).collect()
 }
 
-/// Replaces the fields of `base` that `own` has, at any depth.
-fn overlay(base: &mut Value, own: Value) {
-    match own {
-        Value::Object(own) if base.is_object() => own.into_iter().for_each(|(name, own)| overlay(&mut base[name], own)),
-        own => *base = own,
+/// Merges `overrides` into `base`, at any depth.
+fn overlay(base: &mut Value, overrides: Value) {
+    match overrides {
+        Value::Object(fields) if base.is_object() => {
+            fields.into_iter().for_each(|(name, value)| overlay(&mut base[name], value))
+        }
+        value => *base = value,
     }
 }

@@ -1,7 +1,7 @@
 //! Renders the arguments and the settings file of the service `bgp-speaker`.
 //!
-//! A service is restarted when a file that its arguments name changes. These arguments do not name the settings file on
-//! purpose: the service reloads it, and keeps its sessions.
+//! A service is restarted when a file that its arguments name changes. These arguments deliberately do not name the
+//! settings file: the speaker reloads the file by itself, and so keeps its sessions.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -18,7 +18,7 @@ pub(super) fn file(config: &Config) -> Option<Entry> {
 
 pub(super) fn args(config: &Config, node: &Node) -> Vec<String> {
     let mut args = vec![
-        // It shares the identity of the layer 2 announcer, since both read the same objects.
+        // The speaker shares the identity of the layer 2 (ARP and NDP) announcer, since both read the same objects.
         "--kubeconfig=/etc/kubernetes/announcer.conf".to_owned(),
         format!("--node-name={}", node.hostname),
         format!("--router-id={}", router_id(node)),
@@ -35,6 +35,7 @@ pub(super) fn args(config: &Config, node: &Node) -> Vec<String> {
 fn router_id(node: &Node) -> IpAddr {
     node.ips().find(IpAddr::is_ipv4).unwrap_or_else(|| {
         let hash = Sha256::digest(&node.hostname);
+        // A first byte from 1 to 126 avoids 0.0.0.0/8, the loopback range and multicast.
         Ipv4Addr::new(1 + hash[0] % 126, hash[1], hash[2], hash[3]).into()
     })
 }

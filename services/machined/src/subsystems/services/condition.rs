@@ -1,4 +1,5 @@
-//! The Node condition `CertificatesExpiring`, which monitoring sees without access to the machine API.
+//! Maintains the Node condition `CertificatesExpiring`, so that monitoring can see expiring certificates without access
+//! to the machine API.
 
 use std::sync::Arc;
 
@@ -24,6 +25,7 @@ pub(crate) async fn run(machine: Arc<Machine>, mut running: watch::Receiver<Arc<
     tokio::time::sleep(FIRST_CHECK).await;
     loop {
         let current = running.borrow_and_update().clone();
+        // This counts the steps of the clock. A step can change whether a certificate is about to expire.
         let steps = time.borrow().steps;
         let reported = report(&machine, &current).await;
         let is_reported = reported.inspect_err(|error| tracing::info!("cannot report {TYPE} yet: {error}")).is_ok();
@@ -76,6 +78,7 @@ mod tests {
     fn only_changes_are_written() {
         let old = json!({"type": TYPE, "status": "False", "message": "a", "lastTransitionTime": "then"});
         let node = json!({"status": {"conditions": [old]}});
+        // `expected` has the new condition's status, reason, message and transition time, or is null for no write.
         for (leaves, message, authorities, expected) in [
             (Status::Ok, "a", Status::Ok, Value::Null),
             (Status::Ok, "b", Status::Ok, json!(["False", "CertificatesValid", "b", "then"])),

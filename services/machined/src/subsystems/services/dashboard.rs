@@ -43,7 +43,8 @@ pub(super) fn args(config: &Config, own: &ControlPlane, pki: &str, bind_address:
         args.push(format!("--oidc-client-secret={OIDC_SECRET}"));
     }
     args.extend(client.scopes.iter().map(|scope| format!("--oidc-scope={scope}")));
-    // If there is no such provider, the service rejects its flags, and so the review of the configuration fails.
+    // If there is no such provider, the dashboard rejects its incomplete flags when the configuration is checked, so
+    // the configuration is refused.
     if let Some(Provider { discovery_url, ca, ca_file }) = provider(&own.api_server, &client.id) {
         args.push(format!("--oidc-discovery-url={discovery_url}"));
         if ca.is_some() {

@@ -1,5 +1,5 @@
 //! Renders the command line and the settings file of the service `local-storage`. The settings include the disk space
-//! that it must leave free, so that its volumes never make the kubelet evict pods.
+//! that the service must leave free, so that its volumes never make the kubelet evict pods.
 
 use apimachinery::config_file::without_nulls;
 use apimachinery::quantity::Quantity;
@@ -66,6 +66,7 @@ fn keep_free(kubelet: &Kubelet) -> (u8, u64) {
         line.override_fields(&mut fields);
     }
     let eviction: Eviction = serde_json::from_value(fields).unwrap_or_default();
+    // Setting any hard threshold disables the kubelet's defaults, unless it is told to merge them.
     let has_defaults = eviction.eviction_hard.is_null() || eviction.merge_default_eviction_settings;
     let thresholds = SIGNALS.iter().flat_map(|(signal, default)| {
         let hard = eviction.eviction_hard[signal].as_str().or(has_defaults.then_some(*default));
@@ -91,6 +92,7 @@ mod tests {
 
     #[test]
     fn what_the_kubelet_keeps_free_is_not_offered() {
+        // `expected` is the space to keep free, in percent and in bytes. Fractions of a percent are rounded up.
         for (kubelet, expected) in [
             ("", (15, 0)),
             ("extraConfig: {evictionHard: {memory.available: 1Gi}}", (0, 0)),

@@ -24,8 +24,8 @@ use crate::machine::Machine;
 use crate::subsystems::network::snapshot::{Nic, Snapshot};
 
 pub(crate) const ANNOTATION: &str = "corten.dev/macs";
-/// The drivers of the USB link between a host and its BMC. That link's MAC address is the same in whole series of
-/// servers, so it identifies nothing.
+/// The drivers of the USB link between a host and its BMC. Many servers of one model share that link's MAC address, so
+/// the address identifies nothing.
 pub(crate) const BMC_LINKS: [&str; 4] = ["cdc_eem", "cdc_ether", "cdc_ncm", "rndis_host"];
 
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
@@ -86,10 +86,11 @@ impl Reconciler<'_> {
     }
 }
 
-/// Enables Wake-on-LAN, since many drivers start with it off, whatever the firmware's setting is. Blocks.
+/// Enables Wake-on-LAN, since many drivers disable it by default, whatever the firmware's setting is. This call blocks
+/// the thread.
 #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 fn arm_wake_on_lan(snapshot: &Snapshot) {
-    for link in snapshot.links.iter().filter(|link| snapshot.nics.get(&link.index).is_some_and(is_own)) {
+    for link in snapshot.links.iter().filter(|link| snapshot.nics.get(&link.index).is_some_and(is_physical_nic)) {
         match linux::ethtool::arm_wake_on_lan(&link.name) {
             Ok(true) => tracing::info!("{} is armed for Wake-on-LAN", link.name),
             Ok(false) => tracing::info!("{} has no Wake-on-LAN", link.name),
@@ -98,12 +99,12 @@ fn arm_wake_on_lan(snapshot: &Snapshot) {
     }
 }
 
-fn is_own(nic: &Nic) -> bool {
+fn is_physical_nic(nic: &Nic) -> bool {
     !nic.is_virtual_function && !BMC_LINKS.contains(&nic.driver.as_str())
 }
 
 /// Formats the annotation's value: the sorted MAC addresses, separated by commas.
 fn list<'a>(nics: impl Iterator<Item = &'a Nic>) -> String {
-    let own = nics.filter(|nic| is_own(nic));
+    let own = nics.filter(|nic| is_physical_nic(nic));
     Vec::from_iter(own.map(|nic| nic.hardware_address.as_str()).collect::<BTreeSet<_>>()).join(",")
 }

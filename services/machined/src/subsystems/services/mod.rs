@@ -1,7 +1,7 @@
 //! Brings the network, the services' files and the services in line with each new configuration.
 //!
-//! Waiting for an address or for the control plane gives way to the next configuration. Otherwise a configuration that
-//! cuts the machine off could never be reverted.
+//! A newer configuration cancels any wait for an address or for the control plane. Otherwise, a configuration that cuts
+//! the machine off could never be reverted.
 //!
 //! Certificates are renewed here too, so that their files have one writer. Services reload them without a restart.
 
@@ -38,17 +38,20 @@ use crate::subsystems::network::{self, Desired, Network};
 
 /// Exists only with the unified cgroup v2 hierarchy (cgroups(7)).
 const CGROUP_V2: &str = "/sys/fs/cgroup/cgroup.controllers";
-/// Time until the first look at the certificates, which keeps it out of the boot.
+/// The delay before the certificates are first checked, so that the check does not slow down the boot.
 const FIRST_CHECK: Duration = Duration::from_secs(10);
-/// Timers do not follow the clock, so the certificates are compared with it this often, and after each step.
+/// The interval for checking whether certificates need renewal. They are also checked whenever the clock is stepped,
+/// since timers do not follow the wall clock.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 
 impl Running {
+    /// Returns true if a certificate is missing or needs to be renewed.
     fn is_due(&self) -> bool {
         self.lacks_certificate(&self.config) || self.leaves().iter().any(|leaf| leaf.is_due(pki::now()))
     }
 
-    /// Returns true if `config` needs a certificate that did not exist yet when this worker got its others.
+    /// Returns true if `config` enables the gateway, but the machine's credentials were issued without the gateway's
+    /// certificate.
     fn lacks_certificate(&self, config: &Config) -> bool {
         config.cluster.gateway_enabled && self.credentials.iter().all(|file| file.path != GATEWAY_PROXY_FILE)
     }
@@ -77,8 +80,8 @@ impl Running {
     }
 }
 
-/// Writes the files for the first configuration since machined started. If a `trial` was cut short, services still
-/// run with its files, and are restarted.
+/// Writes the files for the first configuration since machined started. `trial` is a configuration that was being tried
+/// (`--mode try`) when machined last exited. Services may still be running with its files, and are restarted.
 ///
 /// # Errors
 /// Signing, writing a file or switching a service fails. A worker that cannot join retries instead.
@@ -118,7 +121,7 @@ pub(crate) async fn run(
         Addresses { status: network.status(), previous_addresses: running.borrow().node.addresses.clone() };
     let mut task = Task { machine, network, config, running, is_network_settled: true };
     let mut time = task.machine.time.subscribe();
-    let mut steps = 0;
+    let mut clock_steps = 0;
     let mut renewal = Backoff::new(FIRST_CHECK, CHECK_INTERVAL);
     let mut pause = FIRST_CHECK;
     loop {
@@ -130,8 +133,8 @@ pub(crate) async fn run(
                 true
             }
             changed = task.config.changed() => if changed.is_err() { return } else { true },
-            Ok(now) = async { time.wait_for(|time| time.steps != steps).await.map(|time| time.steps) } => {
-                steps = now;
+            Ok(now) = async { time.wait_for(|time| time.steps != clock_steps).await.map(|time| time.steps) } => {
+                clock_steps = now;
                 false
             }
             () = tokio::time::sleep(pause) => false,
@@ -165,6 +168,7 @@ struct Addresses {
 }
 
 impl Addresses {
+    /// Waits until a node IP of `running` has been replaced by a new address, and returns that address.
     async fn renumbered(&mut self, running: &Node) -> Result<IpAddr, watch::error::RecvError> {
         loop {
             if let Some(now) = &self.status.borrow_and_update().node {
@@ -205,14 +209,18 @@ impl Task {
             let node = if is_moving { self.network.wait_for_address().await } else { old.node.clone() };
             // A name from DHCP may change with the network, but the Node keeps its name until the next boot.
             let node = Node { hostname: old.node.hostname.clone(), ..node };
-            let is_current = !old.is_due() && certificates::issuers(&old.config) == certificates::issuers(wanted);
+            let are_certificates_current =
+                !old.is_due() && certificates::issuers(&old.config) == certificates::issuers(wanted);
             let trusted = |config: &Config| (config.machine.trusted_cas(), config.cluster.trusted_cas());
-            let is_same = is_current && node == old.node && trusted(&old.config) == trusted(wanted);
-            let credentials = if is_same && wanted.role == Role::Worker && !old.lacks_certificate(wanted) {
+            let is_unchanged = are_certificates_current && node == old.node && trusted(&old.config) == trusted(wanted);
+            // A worker needs the control plane for new certificates, so it keeps the old ones if nothing has changed.
+            let credentials = if is_unchanged && wanted.role == Role::Worker && !old.lacks_certificate(wanted) {
                 old.credentials.clone()
             } else {
                 let issued = issue(&self.machine, wanted, &node).await?;
-                let is_kept = is_current && plan::restart_triggers(&old.credentials) == plan::restart_triggers(&issued);
+                // New certificates for the same names and CAs would only rewrite the files needlessly.
+                let is_kept = are_certificates_current
+                    && plan::restart_triggers(&old.credentials) == plan::restart_triggers(&issued);
                 if is_kept { old.credentials.clone() } else { issued }
             };
             Running::new(wanted.clone(), node, credentials)
@@ -226,7 +234,8 @@ impl Task {
         let restarts = if old.leaves().iter().all(|leaf| leaf.is_valid(pki::now())) {
             plan::restarts(&old.restart_triggers(&self.machine), &new.restart_triggers(&self.machine))
         } else {
-            // The clock was far off, so the services' tokens, leases and timers are wrong too.
+            // An invalid certificate means that the clock was far off. The services' tokens, leases and timers are then
+            // wrong too, so any changed file causes a restart.
             plan::restarts(&before, &after)
         };
         switches::turn_off(&self.machine, wanted).await?;
@@ -240,7 +249,7 @@ impl Task {
     }
 }
 
-/// Waits for a configuration that the receiver has not seen, and leaves it unseen.
+/// Waits for a newer configuration, without marking it as seen in `config`.
 async fn superseded(config: &watch::Receiver<Arc<Config>>) {
     let _ = config.clone().changed().await;
 }
@@ -263,8 +272,8 @@ async fn replace(machine: &Machine, old: &[Entry], new: &[Entry], restarts: &[&s
     for path in plan::obsolete(old, new) {
         let path = machine.paths.at(path);
         files::remove(&path)?;
-        // For containerd, even an empty directory of a registry hides the mirror for all registries. One that still has
-        // files stays.
+        // For containerd, even an empty directory of a registry hides the mirror for all registries. `remove_dir`
+        // leaves a directory alone that still has files.
         let _ = path.parent().map(std::fs::remove_dir);
     }
     let Reply::Services(services) = machine.init.call(Request::ServiceList).await? else {

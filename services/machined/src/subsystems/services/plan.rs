@@ -1,4 +1,5 @@
-//! Decides which files a new configuration changes, and which services must restart to read them. Pure.
+//! Decides which files a new configuration changes, and which services must restart to read them. This module does no
+//! I/O.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -10,8 +11,9 @@ use crate::host::files::Entry;
 use crate::identity::credentials::Node;
 use crate::identity::kubeconfig;
 
-/// Reduces credential files to the parts for which a service restarts: CAs, signing keys, and the names that it serves.
-/// Certificates and their keys are reloaded.
+/// Reduces credential files to the parts whose change needs a restart. A kubeconfig is reduced to its server, and a
+/// leaf certificate or its key to the certificate's names, since services reload the rest. CAs and signing keys are
+/// kept whole.
 pub(super) fn restart_triggers(credentials: &[Entry]) -> Vec<Entry> {
     let part = |entry: &Entry| {
         if entry.path.ends_with(".conf") {
@@ -26,8 +28,8 @@ pub(super) fn restart_triggers(credentials: &[Entry]) -> Vec<Entry> {
     credentials.iter().map(reduce).collect()
 }
 
-/// Returns the address that replaces a lost node IP. Any of the `previous_addresses` is on another network,
-/// to which the node must not move just because a DHCP server is down.
+/// Returns the new address that replaces a lost node IP. The `previous_addresses` do not qualify: they are on other
+/// networks, to which the node must not move just because a DHCP server is down.
 pub(super) fn replacement_ip(running: &Node, previous_addresses: &[IpAddr], now: &Node) -> Option<IpAddr> {
     let is_lost =
         |like: &IpAddr| running.ips().any(|ip| ip.is_ipv4() == like.is_ipv4() && !now.addresses.contains(&ip));
@@ -39,8 +41,8 @@ pub(super) fn obsolete<'a>(old: &'a [Entry], new: &[Entry]) -> Vec<&'a str> {
     old.iter().map(|entry| entry.path.as_str()).filter(|path| content(new, path).is_none()).collect()
 }
 
-/// Lists the services that read a changed file, in start order. A service reads its argument file and, recursively,
-/// the files that are named in one that it reads.
+/// Lists the services that read a changed file, in start order. A service is assumed to read its argument file and,
+/// recursively, every file whose path appears in a file that it reads.
 pub(super) fn restarts(old: &[Entry], new: &[Entry]) -> Vec<&'static str> {
     let is_affected = |args_file: String| {
         let mut read: Vec<&Entry> = new.iter().filter(|entry| entry.path == args_file).collect();
@@ -67,6 +69,7 @@ mod tests {
 
     #[test]
     fn only_a_new_address_succeeds_a_lost_one() {
+        // The first address of a list is the node IP, and the first IPv6 address is the secondary node IP.
         let with = |list: &str| {
             let addresses: Vec<IpAddr> = list.split(' ').map(|ip| ip.parse().unwrap()).collect();
             Node {
@@ -94,12 +97,14 @@ mod tests {
         let render = |patch: &str, node: &Node| {
             let config = base.clone().patch("p", patch).unwrap().check().unwrap();
             let mut files = restart_triggers(&credentials::own_files(&config, keys(&config), node, "").unwrap());
-            files.extend(crate::subsystems::services::args::files(&config, node, true));
+            let cgroup_v2 = true;
+            files.extend(crate::subsystems::services::args::files(&config, node, cgroup_v2));
             files
         };
         let old = render("{}", &node());
         let other = base.tree()["cluster"]["ca"]["crt"].to_string();
         let accepting = |patch: &str| patch.replace("LIST", &format!("[{{crt: {other}}}]"));
+        // Each row has a patch and the services that it restarts. A service that is switched off is not restarted.
         let table: &[(&str, &[&str])] = &[
             ("{}", &[]),
             ("cluster: {name: other}", &["dashboard"]),

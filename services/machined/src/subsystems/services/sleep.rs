@@ -48,8 +48,9 @@ async fn follow(machine: &Machine, name: &str) -> Outcome {
     let api = Client::from_kubeconfig(&machine.paths.at(KUBECONFIG))?;
     let nodes = NodeMetadata::informer(&api.with_watch_proxy(), name);
     if !machine.owns_kernel {
-        // Under the namespace driver all boots have the host's ID, so an annotation that is already there may be left
-        // from an earlier boot. It is removed. If it was meant for this boot, the controller sets it again.
+        // A test machine that is simulated in namespaces has the host's boot ID at every boot. An existing annotation
+        // may thus be left from an earlier boot, and is removed. If the request was meant for this boot, the controller
+        // sets the annotation again.
         let mut current = nodes.wait_for("", name, |node| node.is_some()).await;
         while let Some(stale) = current.filter(|node| is_requested(node)) {
             let patch = Patch::Merge(json!({"metadata": {"annotations": {ANNOTATION: null}}}));

@@ -1,9 +1,9 @@
 //! Switches off the services that the configuration no longer enables, and removes what they leave behind.
 //!
-//! A service keeps its nftables rules and addresses when it stops, so that a restart interrupts no traffic. They are
-//! removed here. The service's argument file is removed last, so its presence shows that the cleanup is still due, even
-//! if machined dies halfway. Without that file nothing is touched, since a third-party replacement may use the same
-//! names.
+//! A service keeps its nftables rules and addresses when it stops, so that a restart interrupts no traffic. This module
+//! removes them. The service's argument file is removed last, so the file shows that a cleanup is still due, even if
+//! machined dies halfway. Without that file nothing is touched, since a third-party replacement may use the same table
+//! names and addresses.
 
 use daemon::Outcome;
 use init_api::Request;
@@ -25,8 +25,8 @@ pub(super) async fn turn_off(machine: &Machine, config: &Config) -> Outcome {
     for spec in SERVICES.iter().filter(|spec| !args::is_enabled(spec, config) && !machine.is_switched_off(spec)) {
         tracing::info!("switching off {}", spec.name);
         if spec.switch == Some(Switch::Bgp) {
-            // Without its settings the speaker withdraws its routes when it stops. Otherwise it would leave them with
-            // the routers, as for a restart.
+            // The speaker withdraws its routes when it stops only if its settings file is gone. Otherwise it assumes a
+            // restart, and leaves the routes with the routers.
             files::remove(&machine.paths.at(bgp_api::SETTINGS_FILE))?;
         }
         machine.init.stop(spec.name).await?;
@@ -66,7 +66,7 @@ pub(super) async fn turn_off(machine: &Machine, config: &Config) -> Outcome {
             | None => {}
         }
         files::remove(&machine.paths.at(spec.args_file()))?;
-        // This only lifts the stop: the service starts once it has arguments again.
+        // This only clears the stopped state in PID 1. The service starts once it has an argument file again.
         machine.init.call(Request::ServiceStart(spec.name.to_owned())).await?;
     }
     // Data directories are removed even if the service had no argument file, since a machine can boot into a

@@ -1,5 +1,5 @@
-//! Renders the command line and the settings file of the service `telemetry`. It also runs that program in a reduced
-//! mode on a worker that cannot join, so that the worker's logs still reach their destinations.
+//! Renders the command line and the settings file of the service `telemetry`. This module also runs `telemetry` in a
+//! reduced mode on a worker that cannot join, so that the worker's logs still reach their destinations.
 
 use std::convert::Infallible;
 use std::process::Command;
@@ -17,8 +17,8 @@ use crate::machine::Machine;
 
 const FILE: &str = "/etc/kubernetes/telemetry.json";
 
-/// Builds the arguments. The service uses the kubelet's identity and serving certificate, so the API server confines it
-/// to this node and can verify it there.
+/// Builds the arguments. The service uses the kubelet's identity, which the API server confines to this node. It also
+/// uses the kubelet's serving certificate, which the API server can verify when it connects.
 pub(super) fn args(config: &Config, node: &Node, pki: &str, bind_address: &str) -> Vec<String> {
     let mut args = vec![
         "--kubeconfig=/etc/kubernetes/kubelet.conf".to_owned(),
@@ -50,6 +50,7 @@ pub(super) fn file(config: &Config) -> Option<Entry> {
 /// Ships the logs of a worker that cannot join and therefore runs no services, since these logs explain the failure.
 /// Dropping the future stops the shipping.
 pub(crate) async fn ship_logs(machine: &Machine, config: &Config, hostname: &str) -> Infallible {
+    // `child::run` needs a timeout, and this one is effectively unlimited.
     const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
     let shipping = async {
         if config.machine.settings.log_destinations.is_empty() {
@@ -70,7 +71,7 @@ pub(crate) async fn ship_logs(machine: &Machine, config: &Config, hostname: &str
     std::future::pending().await
 }
 
-/// Logs again and again why the machine cannot join, because a new log destination gets no earlier lines.
+/// Repeatedly logs why the machine cannot join, because a new log destination does not receive earlier lines.
 async fn repeat_reason(machine: &Machine) -> Infallible {
     let mut backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(300));
     loop {

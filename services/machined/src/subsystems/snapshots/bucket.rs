@@ -1,5 +1,5 @@
-//! Lists, uploads, downloads and deletes snapshots of the store in an S3 bucket. Nothing is retried here, since the
-//! snapshot job retries and reports each failure.
+//! Lists, uploads, downloads and deletes snapshots of the store (Corten's etcd) in an S3 bucket. Nothing is retried
+//! here, since the snapshot job retries and reports each failure.
 
 use daemon::Failure;
 use daemon::tls::SYSTEM_CA_BUNDLE;

@@ -1,4 +1,5 @@
-//! Snapshots in a directory. A file gets its name only once it is complete and on the disk.
+//! Keeps snapshots of the store (Corten's etcd) in a directory. A file gets its final name only once it is complete and
+//! synced.
 
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -10,7 +11,8 @@ use tokio_stream::StreamExt as _;
 
 use super::{Chunks, Snapshot};
 
-/// Always the same name, so that the next snapshot replaces what a power cut has left.
+/// The temporary name of the file being written. It is fixed, so that the next snapshot replaces what a power cut has
+/// left.
 const PARTIAL: &str = ".snapshot.partial";
 
 pub(super) async fn list(directory: &Path) -> io::Result<Vec<String>> {
@@ -28,7 +30,7 @@ pub(super) async fn list(directory: &Path) -> io::Result<Vec<String>> {
 pub(super) async fn put(directory: &Path, name: &str, snapshot: Snapshot) -> io::Result<()> {
     fs::create_dir_all(directory).await?;
     let partial = directory.join(PARTIAL);
-    // Pods can write to a user volume, so the file is created anew instead of following a link of that name.
+    // Pods may be able to write to this directory, so an existing file is removed in case it is a symlink.
     let _ = fs::remove_file(&partial).await;
     if let Err(error) = write(&partial, snapshot).await {
         let _ = fs::remove_file(&partial).await;
@@ -38,7 +40,7 @@ pub(super) async fn put(directory: &Path, name: &str, snapshot: Snapshot) -> io:
     File::open(directory).await?.sync_all().await
 }
 
-/// Follows no link and waits for no pipe, either of which a pod may have left on a user volume.
+/// Reads a snapshot. Symlinks and FIFOs are rejected, since a pod with access to the directory may have left them.
 pub(super) async fn get(path: &Path) -> io::Result<Chunks> {
     let flags = OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK;
     let file = OpenOptions::new().read(true).custom_flags(flags.bits()).open(path).await?;
@@ -65,7 +67,7 @@ async fn write(path: &Path, mut snapshot: Snapshot) -> io::Result<()> {
     while let Some(chunk) = snapshot.chunks.next().await {
         file.write_all(&chunk.map_err(io::Error::other)?).await?;
     }
-    // Only this reports the failure of the last write.
+    // tokio writes in the background, so only the flush reports a failure of the last write.
     file.flush().await?;
     if file.metadata().await?.len() != snapshot.bytes {
         return Err(io::Error::other("the store's snapshot is incomplete"));

@@ -1,5 +1,5 @@
-//! Lists and reads the scheduled snapshots of the store, for `cortenctl`. Both work while the store and the API server
-//! are down, which is when a snapshot is needed.
+//! Lists and reads the scheduled snapshots of the store (Corten's etcd), for `cortenctl`. Both operations work while
+//! the store and the API server are down, which is when a snapshot is needed.
 
 use machine_api::v1::{StoreBackup, StoreBackupsResponse};
 use machine_config::Cluster;
@@ -8,8 +8,8 @@ use tonic::Status;
 use super::{Chunks, Destination, plan};
 use crate::machine::Paths;
 
-/// Lists the snapshots in all destinations, oldest first. Those of an earlier cluster with the same name are included,
-/// since its successor may want to restore one.
+/// Lists the snapshots in all destinations, oldest first. Snapshots of an earlier cluster with the same name are
+/// included, since the administrator may want to restore one of them.
 pub(crate) async fn list(paths: &Paths, cluster: &Cluster) -> StoreBackupsResponse {
     let mut found = StoreBackupsResponse::default();
     for destination in cluster.snapshots.as_ref().map(Destination::all).unwrap_or_default() {
@@ -30,7 +30,8 @@ pub(crate) async fn list(paths: &Paths, cluster: &Cluster) -> StoreBackupsRespon
 /// Reads a snapshot that [`list`] has named. No other file can be reached.
 ///
 /// # Errors
-/// `NotFound` for a foreign name or place, and `Unavailable` if the destination fails.
+/// `NotFound` if the name is not that of a snapshot of this cluster, or the place is not a configured destination.
+/// `Unavailable` if the destination fails.
 pub(crate) async fn read(paths: &Paths, cluster: &Cluster, backup: &StoreBackup) -> Result<Chunks, Status> {
     let StoreBackup { name, place, .. } = backup;
     let is_snapshot = !plan::own(&cluster.name, std::slice::from_ref(name)).is_empty();

@@ -1,7 +1,8 @@
-//! Scheduled snapshots of the store, in a directory of each control-plane machine and in a bucket that they share.
+//! Takes scheduled snapshots of the store (Corten's etcd). The destinations are a directory on each control-plane
+//! machine, and an S3 bucket that all share. Only the store's leader writes to the bucket.
 //!
-//! The only state is the destination itself: a snapshot is due if it has none from the current period of the schedule.
-//! That covers restarts, missed times and changes of the leader, who alone writes to the bucket.
+//! The only state is the destination itself: a snapshot is due if the destination has none from the current period of
+//! the schedule. This rule copes with restarts, missed times and changes of the leader.
 
 mod bucket;
 mod directory;
@@ -39,14 +40,15 @@ use crate::subsystems::membership;
 use take::Snapshot;
 pub(crate) use take::{Chunks, take};
 
-/// Any other directory is on a user volume.
+/// Directories below this path share the disk with the store. Any other directory is on a user volume.
 const ON_STORE_DISK: &str = "/var/backups";
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(120));
 /// Time for the store to start or the leader to upload, before a missing snapshot counts as overdue.
 const GRACE_PERIOD: Duration = Duration::from_secs(300);
 const STORE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Time for a snapshot that is being written when the settings change. A server may complete an abandoned upload after
-/// the next job has listed the bucket, and that snapshot would be neither counted nor reported for a whole period.
+/// The time that a snapshot in progress gets to finish when the settings change. An S3 server may complete an abandoned
+/// upload after the next job has listed the bucket. That snapshot would be neither counted nor reported for a whole
+/// period.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Debug, thiserror::Error)]
@@ -61,7 +63,7 @@ enum Error {
     Destination(Failure),
 }
 
-/// Follows the configuration. A change of the section starts the jobs anew.
+/// Runs one job per destination. The jobs are restarted when `cluster.snapshots` or the cluster's identity changes.
 pub(crate) async fn run(machine: Arc<Machine>, mut running: watch::Receiver<Arc<Running>>) {
     let of = |running: &Running| {
         let cluster = &running.config.cluster;
@@ -100,7 +102,7 @@ struct Job<'a> {
     cluster: &'a str,
     settings: &'a Snapshots,
     destination: Destination<'a>,
-    /// Shared by the jobs that are writing a snapshot.
+    /// Each job holds a read lock while it saves a snapshot, so taking the write lock waits for all of them.
     writing: &'a RwLock<()>,
 }
 
@@ -111,9 +113,9 @@ impl Job<'_> {
         loop {
             let mut backoff = RETRY;
             let mut since = Instant::now();
-            let served = loop {
+            let finished_period = loop {
                 let period = plan::period(&self.settings.schedule, Timestamp::now());
-                let outcome = self.serve(&period, &mut backup.newest).await;
+                let outcome = self.reconcile(&period, &mut backup.newest).await;
                 let has_store = membership::has_store(self.machine).await;
                 match outcome {
                     Ok(()) => break period,
@@ -132,7 +134,7 @@ impl Job<'_> {
             };
             backup.failure = None;
             self.publish(&backup);
-            daemon::clock::sleep_through(served).await;
+            daemon::clock::sleep_through(finished_period).await;
         }
     }
 
@@ -143,8 +145,8 @@ impl Job<'_> {
             .send_modify(|all| drop(all.insert(self.destination.to_string(), backup.clone())));
     }
 
-    /// Ensures that the destination has a snapshot from `period`, and no more old ones than it should.
-    async fn serve(&self, period: &Range<Timestamp>, newest: &mut Option<Timestamp>) -> Result<(), Error> {
+    /// Ensures that the destination has a snapshot from `period`, and deletes the snapshots beyond the retention count.
+    async fn reconcile(&self, period: &Range<Timestamp>, newest: &mut Option<Timestamp>) -> Result<(), Error> {
         let paths = &self.machine.paths;
         let destination = self.destination;
         let names = destination.list(paths, self.cluster).await.map_err(Error::Destination)?;
@@ -160,7 +162,8 @@ impl Job<'_> {
             return if plan.is_due { Err(Error::NotUploaded) } else { Ok(()) };
         }
         if plan.is_due {
-            // Rounded down, as in the name. A step of the clock must not give it the name of an expired one.
+            // The time is rounded down to seconds, as in the name. It is kept within the period, so that a backward
+            // step of the clock cannot give the new snapshot the name of an expired one.
             let time = Timestamp::from_second(Timestamp::now().as_second()).unwrap_or_default().max(period.start);
             let name = plan::name(self.cluster, time);
             let snapshot = with_timeout(take(channel, self.running.config.cluster_identity())).await?;
@@ -186,8 +189,8 @@ impl Job<'_> {
         Ok(())
     }
 
-    /// Connects to the local member, and returns true with it if it leads. The linearizable read fails on a member that
-    /// is cut off, whose old data would otherwise pass for a new snapshot.
+    /// Connects to the local member, and also returns whether that member is the leader. The linearizable read fails on
+    /// a member that is cut off from the quorum, whose old data would otherwise be saved as a new snapshot.
     async fn current_member(&self) -> Result<(Channel, bool), Status> {
         let channel = membership::connect(self.machine, self.running).await?;
         ClusterClient::new(channel.clone()).member_list(pb::MemberListRequest { linearizable: true }).await?;
@@ -196,7 +199,8 @@ impl Job<'_> {
     }
 }
 
-/// Returns the time at which the first API server created its Service. A restore keeps it, and a bootstrap does not.
+/// Returns the time at which the cluster was founded, which is the creation time of the Service `kubernetes`. A restore
+/// keeps this time, while a new bootstrap resets it.
 async fn founded(paths: &Paths) -> Option<Timestamp> {
     let client = Client::from_kubeconfig(&paths.at(discovery::KUBECONFIG)).ok()?;
     let params = ListParams { field_selector: "metadata.name=kubernetes".to_owned(), ..ListParams::default() };
@@ -227,7 +231,7 @@ impl<'a> Destination<'a> {
         }
     }
 
-    /// Lists at least the names that begin with the cluster's.
+    /// Lists the file names that begin with the cluster's name, and possibly others.
     async fn list(self, paths: &Paths, cluster: &str) -> Result<Vec<String>, Failure> {
         match self {
             Self::Directory(path) => Ok(directory::list(&paths.at(path)).await?),

@@ -1,4 +1,4 @@
-//! Names the snapshots of a cluster, and decides which to take and which to delete. Pure.
+//! Names the etcd snapshots of a cluster, and decides which to take and which to delete. This module does no I/O.
 
 use std::ops::Range;
 
@@ -26,13 +26,15 @@ pub(super) fn own(cluster: &str, names: &[String]) -> Vec<Timestamp> {
     times
 }
 
-/// Leaves out the snapshots of an earlier cluster of the same name, unless a wrong clock has dated this one's founding.
+/// Leaves out the snapshots from before this cluster was founded, which belong to an earlier cluster of the same name.
+/// If `founded` is in the future, it came from a wrong clock, and nothing is left out.
 pub(super) fn since(mut times: Vec<Timestamp>, founded: Timestamp, period: &Range<Timestamp>) -> Vec<Timestamp> {
     times.retain(|time| *time >= founded || founded >= period.end);
     times
 }
 
-/// Returns the span from the last scheduled time to the next. Intervals count from 1970, so that all machines agree.
+/// Returns the current period: the span from the last scheduled time to the next. `@every` intervals count from 1970,
+/// so that all machines agree.
 pub(super) fn period(schedule: &Schedule, now: Timestamp) -> Range<Timestamp> {
     let start = schedule.last(Timestamp::UNIX_EPOCH, now).unwrap_or(Timestamp::UNIX_EPOCH);
     start..schedule.next(start).unwrap_or(Timestamp::MAX)
@@ -47,7 +49,8 @@ pub(super) struct Plan {
     pub(super) expired: Vec<Timestamp>,
 }
 
-/// Plans for one snapshot in each period. Those from the future, after a wrong clock, are neither counted nor deleted.
+/// Plans for one snapshot in each period, and keeps at most `retention` snapshots. Snapshots with a future time, which
+/// come from a wrong clock, are neither counted nor deleted.
 pub(super) fn plan(existing: &[Timestamp], period: &Range<Timestamp>, retention: u32) -> Plan {
     let past = &existing[..existing.partition_point(|time| *time < period.end)];
     let newest = past.last().copied();
@@ -93,6 +96,8 @@ mod tests {
 
     #[test]
     fn each_period_has_a_snapshot_and_the_oldest_expire() {
+        // The current period is 100..110. Each row has the existing snapshots, the retention count, whether a snapshot
+        // is due, and the snapshots to delete.
         let table: &[(&[i64], u32, bool, &[i64])] = &[
             (&[], 2, true, &[]),
             (&[90], 2, true, &[]),
@@ -111,6 +116,7 @@ mod tests {
 
     #[test]
     fn the_snapshots_of_a_lost_cluster_are_not_its_successors() {
+        // `expected` is the number of snapshots that count. The last founding time is in the future, and is ignored.
         for (founded, expected) in [(0, 3), (90, 2), (105, 0), (5000, 3)] {
             let left = since([80, 90, 100].map(at).into(), at(founded), &(at(100)..at(110)));
             assert_eq!(left.len(), expected, "{founded}");

@@ -1,13 +1,13 @@
-//! Limits the space that snapshots take on the store's own disk, so that they never fill it. Old snapshots are deleted
-//! early if necessary.
+//! Limits the space that snapshots take on the disk of the store (Corten's etcd), so that they never fill the disk. Old
+//! snapshots are deleted early if necessary.
 
 use std::io;
 use std::path::Path;
 
 use disk_layout::format_size;
 
-/// Snapshots may take the disk's size divided by this. Beyond that, old ones are deleted for a new one.
-const SHARE: u64 = 10;
+/// Snapshots may take a tenth of the disk. Beyond that, old snapshots are deleted to make room for a new one.
+const DISK_SHARE_DIVISOR: u64 = 10;
 /// The space that must remain free after a snapshot, or a fifth of the disk if that is less. The store's own size must
 /// be free in addition, for a compaction.
 const HEADROOM_BYTES: u64 = 1 << 30;
@@ -41,7 +41,11 @@ fn surplus(total: u64, available: u64, old: &[u64], new: u64) -> Option<usize> {
     (0..=most).find(|&count| {
         let freed: u64 = old[..count].iter().sum();
         let kept: u64 = old[count..].iter().sum();
-        available + freed >= 2 * new + HEADROOM_BYTES.min(total / 5) && (kept + new <= total / SHARE || count == most)
+        // `new` counts twice: once for the snapshot, and once for a compaction of the store, which has about that size.
+        let leaves_room = available + freed >= 2 * new + HEADROOM_BYTES.min(total / 5);
+        let is_within_share = kept + new <= total / DISK_SHARE_DIVISOR;
+        // The share may be exceeded if nothing more can be deleted.
+        leaves_room && (is_within_share || count == most)
     })
 }
 
@@ -51,6 +55,8 @@ mod tests {
 
     #[test]
     fn old_snapshots_give_way_but_the_newest_and_the_headroom_stay() {
+        // The disk has 1000 bytes, so the headroom is 200 and the share is 100. Each row has the available space, the
+        // sizes of the old snapshots, the size of the new snapshot, and the number to delete.
         let table: &[(u64, &[u64], u64, Option<usize>)] = &[
             (220, &[], 10, Some(0)),
             (219, &[], 10, None),

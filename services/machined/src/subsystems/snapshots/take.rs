@@ -15,6 +15,7 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 const DIGEST_BYTES: usize = 32;
+/// The block size of a tar archive.
 const BLOCK_BYTES: usize = 512;
 
 pub(crate) type Chunks = BoxStream<'static, Result<Bytes, Status>>;
@@ -52,6 +53,7 @@ fn entry(text: &str) -> std::io::Result<Bytes> {
 /// data never gets a valid new one.
 fn prepend(entry: Bytes, snapshot: Snapshot) -> Snapshot {
     let mut archive_left = (snapshot.bytes as usize).saturating_sub(DIGEST_BYTES);
+    // `old` hashes the original archive, and `new` the labelled one. `trailer` collects the store's digest.
     let mut old = Sha256::new();
     let mut new = Sha256::new_with_prefix(&entry);
     let mut trailer = Vec::new();

@@ -1,4 +1,4 @@
-//! Performs the steps of a plan.
+//! Applies the planned steps to an SR-IOV physical function (PF) and its virtual functions, through sysfs and netlink.
 
 use std::io;
 use std::path::PathBuf;
@@ -40,6 +40,8 @@ pub(super) async fn apply(machine: &Machine, handle: &Handle, pf: &PhysicalFunct
     }
 }
 
+/// Has the kernel bind a driver to a function. If no loaded driver takes the function, this loads the module `driver`,
+/// or else the module for the function's modalias, and tries again.
 async fn bind(machine: &Machine, address: &str, driver: Option<&str>) -> Result<(), Error> {
     let bus = machine.paths.at(BUS);
     let directory = pf::directory(&machine.paths, address);
@@ -56,7 +58,8 @@ async fn bind(machine: &Machine, address: &str, driver: Option<&str>) -> Result<
     if probe().await? { Ok(()) } else { Err(Error::NotTaken) }
 }
 
-/// Writes on another thread, because a driver may take seconds. The line break lets an empty value arrive.
+/// Writes to sysfs on another thread, because a driver may take seconds. Without the line break, an empty value would
+/// not be written at all.
 async fn write(file: PathBuf, value: String) -> Result<(), Error> {
     tokio::fs::write(&file, value + "\n").await.map_err(|error| Error::Write(file, error))
 }

@@ -1,4 +1,5 @@
-//! Matches the entries of `machine.devices.sriov` to PFs. Pure.
+//! Matches the entries of `machine.devices.sriov` to physical functions (PFs), which are usually ports of NICs.
+//! "Function" alone means a virtual function. This module does no I/O.
 
 use std::collections::BTreeMap;
 use std::mem::discriminant;
@@ -10,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::problem::{Problem, Reason};
 
-/// The configuration of one virtual function. Whatever it does not mention is left as it is.
+/// The configuration of one virtual function. Settings that are not listed are left as they are.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct DesiredFunction {
     pub(super) settings: Vec<FunctionSetting>,
@@ -24,7 +25,7 @@ pub(super) type Record = BTreeMap<String, Vec<DesiredFunction>>;
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Job {
     pub(super) address: String,
-    /// The index of its entry; `None` if it has lost it.
+    /// The index of the PF's entry in the configuration; `None` if the PF no longer has an entry.
     pub(super) entry: Option<usize>,
     pub(super) functions: Vec<DesiredFunction>,
 }
@@ -55,15 +56,15 @@ impl DesiredFunction {
         earlier.settings.iter().copied().filter(is_dropped)
     }
 
-    /// Adds what may still have to be undone of `earlier`.
+    /// Returns this configuration plus the settings and the driver of `earlier` that may still have to be undone.
     pub(super) fn with(&self, earlier: &Self) -> Self {
         let settings = self.settings.iter().copied().chain(self.dropped(earlier)).collect();
         Self { settings, driver: self.driver.clone().or(earlier.driver.clone()) }
     }
 }
 
-/// Lists the PFs to converge. A PF without an entry is among them only if the record has it, and one whose entry is
-/// in doubt stays as it is.
+/// Lists the PFs to reconcile. A PF without an entry is included only if `record` shows that machined configured it
+/// earlier. A PF is left alone if several entries select it, or if evaluating a selector fails.
 pub(super) fn jobs(entries: &[SriovCard], devices: &[Device], record: &Record) -> (Vec<Job>, Vec<Problem>) {
     let mut jobs = Vec::new();
     let mut problems = Vec::new();

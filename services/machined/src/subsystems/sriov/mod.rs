@@ -1,9 +1,9 @@
 //! Creates and configures the SR-IOV virtual functions of `machine.devices.sriov`. A physical function (PF) is the
 //! device that provides them, usually a port of a NIC. "Function" alone means a virtual function.
 //!
-//! A task converges on the configuration whenever that changes or a device does. `pf.rs` observes, `desired.rs`,
-//! `plan.rs` and `executor.rs` decide, and `apply.rs` acts. Only what the record lists is ever undone, and nothing is
-//! done to a function that would cut off whoever has it.
+//! A task reconciles the functions whenever the configuration or a device changes. `pf.rs` observes, `desired.rs`,
+//! `plan.rs` and `executor.rs` decide, and `apply.rs` acts. Only settings that machined has recorded as its own are
+//! ever undone, and a function in use is never changed in a way that would disconnect its user.
 
 mod apply;
 mod desired;
@@ -30,7 +30,7 @@ use problem::Problem;
 pub(super) use task::run;
 
 pub(super) const NAME: &str = "SR-IOV";
-/// Outlasts machined, but not the functions.
+/// The record of what machined has configured. Like the functions, it survives a restart of machined, but not a reboot.
 const RECORD: &str = "/run/corten/sriov.json";
 /// Time for which the boot waits for the functions. A driver that hangs must not keep the machine off the network.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -43,17 +43,18 @@ pub(crate) enum ReviewError {
     Unobservable(#[from] netlink::Error),
 }
 
-/// Holds up the boot for the task's first pass: a change of a PF's count interrupts its link.
+/// Delays the boot until the task's first pass is done, because changing a PF's number of functions interrupts its
+/// link.
 pub(crate) async fn wait_for_functions(machine: &Machine, publisher: &Publisher) {
     if tokio::time::timeout(BOOT_TIMEOUT, publisher.started(NAME)).await.is_err() {
         machine.console_warn("machine.devices.sriov: the functions are not ready yet; the boot goes on");
     }
 }
 
-/// Checks a change that is to take effect at once, and returns the parts of it that will not.
+/// Checks a change that is applied without a reboot, and returns a note for each part that cannot take effect.
 ///
 /// # Errors
-/// It would disturb a function that is in use, or the PFs cannot be read.
+/// Fails if the change would disturb a function that is in use, or if the PFs cannot be read.
 pub(crate) async fn review(machine: &Machine, old: &Config, new: &Config) -> Result<Vec<String>, ReviewError> {
     let entries = &new.machine.devices.sriov;
     if *entries == old.machine.devices.sriov || !machine.owns_kernel {
@@ -81,6 +82,7 @@ async fn scan(paths: &Paths) -> Vec<Device> {
     tokio::task::spawn_blocking(move || device_inventory::scan(&root)).await.unwrap_or_default()
 }
 
+/// Asks `device-manager` which pods and claims the devices are allocated to.
 async fn holders(machine: &Machine) -> Holders {
     let held = |status: DeviceStatus| {
         let names: Vec<String> = status.allocations.iter().map(ToString::to_string).collect();

@@ -18,8 +18,9 @@ pub(super) struct PhysicalFunction {
     pub(super) address: String,
     pub(super) has_driver: bool,
     pub(super) is_network: bool,
+    /// The maximum number of virtual functions.
     pub(super) limit: u16,
-    /// False while the kernel keeps drivers away from the functions.
+    /// True if the kernel binds drivers to new virtual functions automatically.
     pub(super) autoprobe: bool,
     /// The index of its interface, if that is in the machine's network namespace.
     pub(super) link: Option<u32>,
@@ -55,12 +56,13 @@ impl PhysicalFunction {
         Ok(pf)
     }
 
-    /// Reads all but the functions' settings. A PF that has gone looks like one without a driver.
+    /// Reads everything except the functions' settings. A PF that has disappeared looks like a PF without a driver.
     /// `addressed` has the indexes of the interfaces with an address.
     pub(super) fn from_sysfs(paths: &Paths, address: &str, addressed: &[u32]) -> Self {
         let directory = directory(paths, address);
         let indexed = |interface: PathBuf| Some((index(&interface)?, interface));
-        // In switchdev mode, the representors of the functions follow the PF's own interface.
+        // In switchdev mode, the PF also has a representor interface for each function. The PF's own interface was
+        // created first, and so has the lowest index.
         let link = entries(&directory.join("net")).filter_map(indexed).min();
         let flags = link.as_ref().and_then(|(_, interface)| text(&interface.join("flags")));
         let flags = flags.and_then(|flags| i32::from_str_radix(flags.strip_prefix("0x")?, 16).ok());
@@ -68,6 +70,7 @@ impl PhysicalFunction {
         Self {
             address: address.to_owned(),
             has_driver: driver(&directory).is_some(),
+            // PCI class 0x02 is a network controller.
             is_network: text(&directory.join("class")).is_some_and(|class| class.starts_with("0x02")),
             limit: text(&directory.join("sriov_totalvfs")).and_then(|limit| limit.parse().ok()).unwrap_or(0),
             autoprobe: text(&directory.join("sriov_drivers_autoprobe")).is_none_or(|value| value != "0"),
@@ -82,6 +85,7 @@ impl Function {
     fn read(paths: &Paths, address: String, addressed: &[u32]) -> Self {
         let directory = directory(paths, &address);
         let net = directory.join("net");
+        // An interface has an `upper_*` link for each bond, bridge or VLAN on top of it.
         let is_upper =
             |file: PathBuf| file.file_name().is_some_and(|name| name.to_string_lossy().starts_with("upper_"));
         let is_used = |interface: PathBuf| {
@@ -92,6 +96,7 @@ impl Function {
             driver: driver(&directory),
             driver_override: text(&directory.join("driver_override")).filter(|name| name != "(null)"),
             settings: Vec::new(),
+            // sysfs hides the interfaces of other network namespaces, which leaves `net` empty.
             is_away: net.exists() && entries(&net).next().is_none(),
             is_used_by_machine: entries(&net).any(is_used),
             has_iommu: directory.join("iommu_group").exists(),

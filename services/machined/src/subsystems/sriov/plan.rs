@@ -1,7 +1,8 @@
-//! Decides the steps from an observed PF to the desired one. Pure.
+//! Decides the steps that bring an SR-IOV physical function (PF) to its desired state. "Function" alone means a virtual
+//! function. This module does no I/O.
 //!
-//! New functions get their settings in the next plan, once they have addresses. No driver may bind before that: it
-//! would miss the MAC address, and a pod could get the function while it is still outside its VLAN.
+//! New functions get their settings in the next plan, once they have PCI addresses. No driver may bind before then: the
+//! driver would miss the MAC address, and a pod could get the function while it is still outside its VLAN.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,30 +17,33 @@ use crate::subsystems::network::snapshot::mac_text;
 /// The `driver_override` of a function whose settings were refused. No driver has this name.
 pub(super) const NO_DRIVER: &str = "none";
 
-/// A change of a PF. The first number of the last four is that of a function.
+/// A change of a PF or of one of its functions. A leading `u16` is the function's number.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Step {
+    /// Sets the PF's link up.
     Raise,
     Autoprobe(bool),
+    /// Sets the number of functions.
     Count(usize),
     Unbind(u16),
     Set(u16, FunctionSetting),
-    /// Reserves the function for a driver, or for none in particular.
+    /// Sets the function's `driver_override`, or clears it with `None`.
     Override(u16, Option<String>),
-    /// Loads that driver, or the function's usual one, and has the kernel bind it.
+    /// Loads the named driver, or else the function's usual driver, and has the kernel bind it.
     Bind(u16, Option<String>),
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Plan {
     pub(super) steps: Vec<Step>,
+    /// The reasons why parts of the configuration cannot be applied.
     pub(super) reasons: Vec<Reason>,
 }
 
 /// The pods and claims that have devices.
 #[derive(Debug)]
 pub(super) enum Holders {
-    /// Names them by the address of the device.
+    /// Maps each allocated device's PCI address to the names of its holders.
     Known(BTreeMap<String, String>),
     /// `device-manager` does not answer, so any function may be allocated.
     Unknown,
@@ -55,7 +59,8 @@ impl Holders {
         }
     }
 
-    /// A function without a driver is of no use to its holder, who may be waiting for it since before a reboot.
+    /// Describes who is using a function. A function without a driver counts as unused, even if it is allocated: after
+    /// a reboot, its holder may be waiting for the function to be set up.
     pub(super) fn of(&self, function: &Function) -> Option<String> {
         let driver = function.driver.as_ref()?;
         if function.is_used_by_machine {
@@ -64,7 +69,7 @@ impl Holders {
         let holder = match self {
             Self::Known(holders) => holders.get(&function.address).cloned(),
             Self::Unknown => Some("a pod, for all that is known while device-manager does not answer".to_owned()),
-            // Unlike an interface that is away, the use of VFIO leaves no trace in sysfs.
+            // sysfs does not show whether a VFIO device is in use, so it has to be assumed.
             Self::Unmanaged => {
                 is_vfio(driver).then(|| "a pod, for all that is known while machine.devices is disabled".to_owned())
             }
@@ -73,7 +78,7 @@ impl Holders {
     }
 }
 
-/// Some PFs have a variant of their own, such as `mlx5_vfio_pci`.
+/// Returns true for `vfio-pci` and for its vendor variants, such as `mlx5_vfio_pci`.
 fn is_vfio(driver: &str) -> bool {
     driver.contains("vfio")
 }
@@ -98,6 +103,7 @@ pub(super) fn plan(
         plan.steps.push(Step::Raise);
     }
     if wanted.len() != pf.functions.len() {
+        // The kernel changes the number of functions only to or from 0.
         if !pf.functions.is_empty() {
             plan.steps.push(Step::Count(0));
         }
@@ -139,7 +145,7 @@ fn blockers(pf: &PhysicalFunction, wanted: &[DesiredFunction], holders: &Holders
     } else if !pf.is_network && wanted.iter().any(|function| !function.settings.is_empty()) {
         vec![Reason::NotANic]
     } else {
-        // The kernel would take them out of their pods without a word.
+        // Changing the count destroys all functions, and the kernel would silently remove them from their pods.
         let doomed = (0..).zip(&pf.functions).filter(|_| is_recounted);
         doomed.filter_map(|(number, function)| Some(in_use("count", number, function, holders.of(function)?))).collect()
     }
@@ -162,6 +168,7 @@ impl Change {
         let is_in_effect = |setting: &FunctionSetting| function.settings.contains(setting);
         let undone = wanted.dropped(earlier).filter(is_in_effect).map(initial);
         let settings = wanted.settings.iter().copied().chain(undone).filter(|setting| !is_in_effect(setting)).collect();
+        // An override that machined did not set is kept, unless the configuration names a driver.
         let is_foreign = |driver: &String| driver != NO_DRIVER && Some(driver) != earlier.driver.as_ref();
         let foreign = function.driver_override.clone().filter(is_foreign);
         let has_wrong_driver = match wanted.driver {

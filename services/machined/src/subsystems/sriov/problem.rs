@@ -6,8 +6,9 @@ const FIELD: &str = "machine.devices.sriov";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Problem {
+    /// The index of the entry in `machine.devices.sriov`.
     pub(super) entry: Option<usize>,
-    /// The address of the PF.
+    /// The PCI address of the physical function.
     pub(super) pf: Option<String>,
     pub(super) reason: Reason,
 }

@@ -1,4 +1,4 @@
-//! The task that keeps the virtual functions as they are configured.
+//! The task that keeps the SR-IOV virtual functions as they are configured. PF stands for physical function.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -18,11 +18,11 @@ use crate::config::Subscription;
 use crate::host::files;
 use crate::machine::Machine;
 
-/// Two plans make the functions and configure them. The others are further attempts.
+/// The limit on plans per PF. The first creates the functions, the second configures them, and the others are retries.
 const MAX_ROUNDS: u32 = 4;
-/// Pauses after a failed step. Some PFs refuse settings until a new function has finished its reset.
+/// The backoff after a failed step. Some PFs refuse settings until a new function has finished its reset.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(300), Duration::from_secs(2));
-/// Pauses while a change waits for a function, since the end of an allocation causes no event in the kernel.
+/// The backoff while a change waits for a function to be released, since the end of an allocation causes no uevent.
 const RECHECK: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 
 struct Task {
@@ -62,7 +62,7 @@ pub(crate) async fn run(machine: Arc<Machine>, mut updates: Subscription) {
     }
 }
 
-/// Leaves out the uevents that every pod causes.
+/// Returns false for the uevents of virtual devices, which every pod causes.
 fn is_of_hardware(uevent: &str) -> bool {
     uevent.contains("@/devices/") && !uevent.contains("@/devices/virtual/")
 }
@@ -82,7 +82,7 @@ impl Task {
         problems
     }
 
-    /// Plans and applies until no step is left. Returns what is not in effect then.
+    /// Plans and applies until no step is left. Returns the reasons for whatever is still not in effect.
     async fn converge_pf(&mut self, job: &Job) -> Result<Vec<Reason>, netlink::Error> {
         let handle = Handle::new()?;
         let mut retry = RETRY;
@@ -92,20 +92,21 @@ impl Task {
             let pf = PhysicalFunction::read(&handle, &self.machine.paths, &job.address).await?;
             let earlier = self.record.get(&job.address).cloned().unwrap_or_default();
             let mut plan = plan(&pf, &job.functions, &earlier, &holders(&self.machine).await);
-            let before = self.failed.remove(&job.address).filter(|(steps, _)| *steps == plan.steps);
+            let earlier_failure = self.failed.remove(&job.address).filter(|(steps, _)| *steps == plan.steps);
             let Some(first) = plan.steps.first() else {
                 if plan.reasons.is_empty() {
                     self.remember(&job.address, job.functions.clone());
                 }
                 return Ok(plan.reasons);
             };
-            if before.is_some() || round == MAX_ROUNDS {
+            if earlier_failure.is_some() || round == MAX_ROUNDS {
                 let in_vain = || Reason::Failed { step: first.to_string(), reason: "no lasting effect".to_owned() };
-                let reason = before.map(|(_, reason)| reason).or(failure).unwrap_or_else(in_vain);
+                let reason = earlier_failure.map(|(_, reason)| reason).or(failure).unwrap_or_else(in_vain);
                 plan.reasons.push(reason.clone());
                 self.failed.insert(job.address.clone(), (plan.steps, reason));
                 return Ok(plan.reasons);
             }
+            // Both the new and the old settings are recorded first, so that either can be undone after a crash.
             if !job.functions.is_empty() {
                 let earlier = earlier.into_iter().chain(std::iter::repeat(DesiredFunction::default()));
                 self.remember(
@@ -121,7 +122,8 @@ impl Task {
         }
     }
 
-    /// Returns the first failure. A step whose function has got a holder is left out, and the next plan says why.
+    /// Performs the steps, and returns the first failure. A step is skipped if its function has been allocated since
+    /// the plan was made. The next plan then reports the function as in use.
     async fn perform(
         &self,
         handle: &Handle,

@@ -1,4 +1,8 @@
-//! Runs plans against a model of the kernel, which fails the test for whatever the real one refuses or gets wrong.
+//! Runs SR-IOV plans against a model of the kernel. The model fails the test for any step that the real kernel would
+//! refuse or mishandle. PF stands for physical function.
+//!
+//! In the expected text, a step that begins with a number applies to that virtual function: `0 vlan 9` puts function 0
+//! into VLAN 9. Function `n` has the PCI address `0000:01:10.{2n}`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs;
@@ -53,7 +57,8 @@ impl Model {
         Self { pf, has_iommu: true, holders, record: Record::new(), refused: "", taken: None }
     }
 
-    /// Converges on an entry with these fields, or on none. Returns the steps and then the faults as text.
+    /// Applies an entry with these fields, or no entry if `fields` is empty. Returns the steps and then the problems as
+    /// text.
     fn settle(&mut self, fields: &str) -> String {
         let item = if fields.is_empty() { String::new() } else { format!("{{selector: sriov, {fields}}}") };
         let Some(job) = jobs(&entries(&item), &[device(PF_ADDRESS)], &self.record).0.pop() else {
@@ -142,9 +147,10 @@ impl Model {
 const ONE: &str = "count: 1";
 const MAC: &str = "count: 1, functions: [{number: 0, mac: '02:00:00:00:00:01'}]";
 const VFIO: &str = "count: 1, driver: vfio-pci";
+/// The steps that create one function on a PF whose link needs no change.
 const MADE: &str = "autoprobe false, count 1, autoprobe true, 0 driver default";
 
-/// The earlier entry, an event, the next entry, and the steps and faults that follow.
+/// The earlier entry, a change to the model, the next entry, and the expected steps and problems.
 type Case = (&'static str, fn(&mut Model), &'static str, &'static str);
 
 fn check(cases: &[Case]) {
@@ -168,7 +174,7 @@ fn functions_are_made_on_a_card_that_is_up_and_bound_last() {
             "autoprobe false, count 2, 0 mac 02:00:00:00:00:01, 0 trust true, 0 spoofCheck false, 0 override igbvf, \
              1 vlan 9, 1 trust true, 1 override vfio-pci, autoprobe true, 0 driver igbvf, 1 driver vfio-pci",
         ),
-        // The count changes only through 0, which forgets the address.
+        // The count must go to 0 first, which loses the MAC address.
         (
             "count: 2, functions: [{number: 0, mac: '02:00:00:00:00:01'}]",
             |_| {},
@@ -363,6 +369,7 @@ fn functions_are_found_by_their_links() {
     for (address, name, content) in [
         (PF_ADDRESS, "sriov_totalvfs", "7\n"),
         (PF_ADDRESS, "net/eth1/ifindex", "3\n"),
+        // The lowest bit is IFF_UP.
         (PF_ADDRESS, "net/eth1/flags", "0x1003\n"),
         (first, "driver_override", "(null)\n"),
         (second, "driver_override", "vfio-pci\n"),

@@ -1,4 +1,5 @@
-//! The clock at boot. A dead RTC battery leaves it years behind, where no certificate is valid.
+//! Corrects the clock at boot by raising it to a floor: the latest time that is known to have passed. A dead RTC
+//! battery leaves the clock years behind, where no certificate is valid.
 
 use std::ops::RangeInclusive;
 
@@ -12,7 +13,8 @@ use super::plan::{self, Plausibility};
 use crate::host::files;
 use crate::machine::{Machine, Paths};
 
-/// Holds the last synchronized time in Unix seconds. Any other time could be in the future and would then stick.
+/// Holds the last synchronized time in Unix seconds. An unsynchronized time is never stored: it could be in the future,
+/// and every later boot would then advance the clock to it.
 pub(super) const STORED: &str = "/var/lib/corten/time";
 
 /// Moves the clock forward to the latest time that is known to have passed. Returns false if the clock was implausible.
@@ -63,7 +65,8 @@ pub(super) fn read(paths: &Paths, file: &str) -> Option<i64> {
     std::fs::read_to_string(paths.at(file)).ok()?.trim().parse().ok()
 }
 
-/// Waits for the disk only the first time: after a power cut an older time will do, but none will not.
+/// Writes a time in Unix seconds. Only the first write is synced: after a power cut an older time is good enough, but
+/// the file must exist.
 #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 pub(super) fn write(paths: &Paths, file: &str, time: i64) {
     let path = paths.at(file);

@@ -15,8 +15,8 @@ use crate::machine::{Machine, Paths};
 const DAY: i64 = 24 * 3600;
 /// The limit for steps backwards. It is less than the time by which CAs are backdated.
 const BACK: i64 = DAY / 2;
-/// The limit for steps forwards. It is enough for a paused virtual machine, and far less than a certificate has left
-/// when it is renewed.
+/// The limit for steps forwards. It is enough for a paused virtual machine, and far less than the remaining lifetime at
+/// which a certificate is renewed.
 const FORWARD: i64 = 30 * DAY;
 /// The limit for a machine without a clock battery, which cannot know for how long it was off.
 const FORWARD_WITHOUT_RTC: i64 = 365 * DAY;
@@ -71,7 +71,8 @@ impl Limit {
 
     /// Returns the range of times to accept from a single server, or `None` to accept any.
     ///
-    /// A last known time at which the CAs are not valid sets no limit, since no administrator could connect to lift it.
+    /// There is no limit if the CAs are not valid at the last known time, since no administrator could then connect to
+    /// lift the limit.
     pub(super) fn credible(&self, history: History) -> Option<RangeInclusive<i64>> {
         let History { clock, uptime, boot_time, last_synchronized } = history;
         let known = boot_time.map(|time| time.saturating_add(uptime)).or(last_synchronized);

@@ -34,7 +34,8 @@ use crate::host::blocking::STATE_WRITES;
 use crate::machine::Machine;
 use crate::subsystems::network;
 
-/// A service that is open to anybody. The NTP Pool asks products not to use its general names as their default.
+/// The default server, which is open to anybody. The NTP Pool is not used, because it asks products not to use its
+/// general names as their default.
 const PUBLIC_SERVER: &str = "time.cloudflare.com";
 const RETRY: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(64));
 
@@ -89,8 +90,8 @@ pub(crate) async fn run(
     }
 }
 
-/// Advances the clock of a machine that has no configuration yet; returns false if no server answers. It never goes
-/// back, since NTP is not authenticated and an earlier time would revive expired certificates.
+/// Advances the clock of a machine that has no configuration yet, and returns false if that fails. The clock is never
+/// set back, since NTP is not authenticated and an earlier time would revive expired certificates.
 pub(crate) async fn catch_up(machine: &Machine, offered: &[IpAddr]) -> bool {
     let mut sources: Vec<Source> = servers(&Time::default(), offered).into_iter().map(Source::new).collect();
     let outcome = match measure(&mut sources).await {
@@ -166,6 +167,8 @@ async fn measure(sources: &mut [Source]) -> Result<Measurement, Error> {
     Ok(Measurement { server: servers[best].clone(), sample: samples[best], votes })
 }
 
+/// Steps or slews the clock according to a measurement, and publishes the new state. A step beyond `limit` is refused
+/// unless enough servers agree on it.
 async fn correct(
     machine: &Machine,
     discipline: &mut Discipline,
@@ -201,6 +204,7 @@ async fn correct(
         }
     };
     if action != Action::Wait {
+        // The limit is measured from the first synchronization. It starts anew if it did not apply or was outvoted.
         if history.boot_time.is_none() || credible.is_none() || is_large {
             history.anchor(&machine.paths, time.as_second());
         }

@@ -1,4 +1,4 @@
-//! NTP packets in client mode (RFC 5905, sections 7 and 8). Pure.
+//! Encodes and decodes NTP packets in client mode (RFC 5905, sections 7 and 8).
 
 use jiff::{SignedDuration, Timestamp};
 use linux::clock::Leap;
@@ -8,12 +8,19 @@ pub(super) const LENGTH: usize = 48;
 /// Seconds from 1900, NTP's epoch, to 1970.
 const UNIX_EPOCH: i128 = 2_208_988_800;
 const NANOS: i128 = 1_000_000_000;
+// The values of the mode field.
 const CLIENT: u8 = 3;
 const SERVER: u8 = 4;
-/// Offsets of the three timestamps that a client uses.
+// The byte offsets of the fields that a client uses.
+const ROOT_DELAY: usize = 4;
+const ROOT_DISPERSION: usize = 8;
+const REFERENCE_ID: usize = 12;
 const ORIGIN: usize = 24;
 const RECEIVE: usize = 32;
 const TRANSMIT: usize = 40;
+const VERSION: u8 = 4;
+/// The leap indicator of a server whose own clock is not synchronized.
+const LEAP_UNSYNCHRONIZED: u8 = 3;
 /// A lower bound for the round trip, so that good servers on a fast network do not contradict each other.
 const MIN_DELAY: SignedDuration = SignedDuration::from_millis(10);
 /// A server that may be further off than this is of no use.
@@ -49,7 +56,7 @@ pub(super) enum Rejection {
 /// Builds a request. A random `nonce` in place of the time hides the local clock and makes replies hard to forge.
 pub(super) fn request(nonce: u64) -> [u8; LENGTH] {
     let mut packet = [0; LENGTH];
-    packet[0] = (4 << 3) | CLIENT;
+    packet[0] = (VERSION << 3) | CLIENT;
     packet[TRANSMIT..].copy_from_slice(&nonce.to_be_bytes());
     packet
 }
@@ -62,6 +69,7 @@ pub(super) fn evaluate(
     round_trip: SignedDuration,
 ) -> Result<Sample, Rejection> {
     let number = |at: usize, length: usize| reply[at..at + length].iter().fold(0, |n, b| (n << 8) | u64::from(*b));
+    // The first byte has the leap indicator (2 bits), the version (3 bits) and the mode (3 bits).
     let leap = reply[0] >> 6;
     let version = (reply[0] >> 3) & 7;
     let mode = reply[0] & 7;
@@ -71,15 +79,16 @@ pub(super) fn evaluate(
     }
     let received = number(RECEIVE, 8);
     let transmitted = number(TRANSMIT, 8);
-    // With stratum 0, the reference ID is a kiss code.
-    match (stratum, &reply[12..16]) {
+    // With stratum 0, the reference ID is a "kiss code" that says why the server gives no time.
+    match (stratum, &reply[REFERENCE_ID..REFERENCE_ID + 4]) {
         (0, b"DENY" | b"RSTR") => return Err(Rejection::Denied),
         (0, b"RATE") => return Err(Rejection::RateExceeded),
-        (1..=15, _) if leap != 3 && received != 0 && transmitted != 0 => {}
+        (1..=15, _) if leap != LEAP_UNSYNCHRONIZED && received != 0 && transmitted != 0 => {}
         _ => return Err(Rejection::Unsynchronized),
     }
     let delay = round_trip - between(received, transmitted);
-    let [root_delay, root_dispersion] = [4, 8].map(|at| between(0, number(at, 4) << 16));
+    // These two fields are in 16.16 fixed point, and the shift converts them to the 32.32 format of timestamps.
+    let [root_delay, root_dispersion] = [ROOT_DELAY, ROOT_DISPERSION].map(|at| between(0, number(at, 4) << 16));
     let distance = (root_delay + delay.abs()).max(MIN_DELAY) / 2 + root_dispersion;
     if distance > MAX_DISTANCE {
         return Err(Rejection::Distant);
@@ -110,11 +119,12 @@ mod tests {
     #[test]
     fn fuzz_ntp() {
         let sent = Timestamp::from_second(1_800_000_000).unwrap();
-        let times = [7, timestamp(sent), timestamp(sent)].map(u64::to_be_bytes);
-        let reply = [&[(4 << 3) | SERVER, 2][..], &[0; ORIGIN - 2], times.as_flattened()].concat();
+        let nonce: u64 = 7;
+        let times = [nonce, timestamp(sent), timestamp(sent)].map(u64::to_be_bytes);
+        let reply = [&[(VERSION << 3) | SERVER, 2][..], &[0; ORIGIN - 2], times.as_flattened()].concat();
         fuzzing::check(10_000, &[reply], |packet| {
             let Some(reply) = packet.first_chunk() else { return false };
-            let Ok(sample) = evaluate(reply, 7, sent, MIN_DELAY) else { return false };
+            let Ok(sample) = evaluate(reply, nonce, sent, MIN_DELAY) else { return false };
             assert!(sample.distance.is_positive() && sample.distance <= MAX_DISTANCE);
             true
         });

@@ -1,4 +1,5 @@
-//! Decisions about the clock: its floor at boot, which server to believe, and how to correct it. Pure.
+//! Decides whether the clock is plausible at boot, which NTP server to believe, and how to correct the clock. This
+//! module does no I/O.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use super::packet::Sample;
 
 /// Larger offsets are stepped. The kernel slews at most half a second.
 pub(super) const STEP_THRESHOLD: SignedDuration = SignedDuration::from_millis(400);
-/// Below this offset the polling interval grows, above it shrinks.
+/// The polling interval grows while the offset is below this value, and shrinks otherwise.
 const STEADY: SignedDuration = SignedDuration::from_millis(25);
 pub(super) const MIN_POLL: Duration = Duration::from_secs(32);
 pub(super) const MAX_POLL: Duration = Duration::from_secs(1024);
@@ -21,7 +22,7 @@ const BACKDATED: i64 = 24 * 3600;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Plausibility {
     Plausible,
-    /// The clock is behind, and it is at least this Unix time.
+    /// The clock is behind. The true time is at least this Unix time.
     Behind(i64),
     /// The clock is past the end of a CA's life.
     Ahead,
@@ -31,7 +32,8 @@ pub(super) enum Plausibility {
 pub(super) fn plausibility(now: i64, authorities: RangeInclusive<i64>, stored: Option<i64>) -> Plausibility {
     let stored = stored.filter(|time| authorities.contains(time));
     if now < stored.unwrap_or(*authorities.start()) {
-        // Before the CAs were really made, the administrator's certificate is not valid yet.
+        // The backdating is added back, since the administrator's certificate is valid only from the time at which the
+        // CAs were really created.
         Plausibility::Behind(stored.unwrap_or(authorities.start() + BACKDATED))
     } else if now > *authorities.end() {
         Plausibility::Ahead
@@ -79,8 +81,13 @@ impl Discipline {
     pub(super) fn update(&mut self, offset: SignedDuration) -> Action {
         if offset.abs() > STEP_THRESHOLD {
             self.interval = MIN_POLL;
-            self.is_trusted = !self.is_trusted;
-            return if self.is_trusted { Action::Step } else { Action::Wait };
+            // A trusted clock is stepped only if the next sample confirms the large offset.
+            if self.is_trusted {
+                self.is_trusted = false;
+                return Action::Wait;
+            }
+            self.is_trusted = true;
+            return Action::Step;
         }
         let interval = if self.is_trusted && offset.abs() < STEADY { self.interval * 2 } else { self.interval / 2 };
         *self = Self { interval: interval.clamp(MIN_POLL, MAX_POLL), is_trusted: true };
@@ -98,7 +105,8 @@ impl Discipline {
     }
 }
 
-/// Servers may announce a leap second all month, but the kernel applies it at the next midnight.
+/// Returns the announced leap second only on the last day of the month. Servers may announce it all month, but the
+/// kernel would apply it at the next midnight.
 pub(super) fn leap_today(announced: Option<Leap>, now: Timestamp) -> Option<Leap> {
     let today = now.to_zoned(TimeZone::UTC).date();
     announced.filter(|_| today == today.last_of_month())

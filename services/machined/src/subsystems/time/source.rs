@@ -34,7 +34,7 @@ pub(super) enum Error {
 pub(super) struct Source {
     pub(super) server: HostPort,
     is_denied: bool,
-    /// The least time between two requests, which doubles whenever the server complains.
+    /// The minimum time between two requests. It doubles whenever the server reports that its rate limit is exceeded.
     spacing: Duration,
     next_request: Instant,
 }

@@ -1,3 +1,5 @@
+//! Tests of the NTP client. The packet's layout is in RFC 5905, section 7.3.
+
 use linux::clock::Leap;
 use tokio::net::UdpSocket;
 
@@ -5,11 +7,14 @@ use super::packet::{LENGTH, Rejection, evaluate, request, timestamp};
 use super::plan::{MAX_POLL, MIN_POLL, Plausibility, leap_today, plausibility, select};
 use super::*;
 
+const NONCE: u64 = 7;
+
 fn millis(count: i64) -> SignedDuration {
     SignedDuration::from_millis(count)
 }
 
-/// The reply of a server of stratum 2 that answers at once.
+/// Builds the reply of a server of stratum 2 that answers at once. The first byte, 0x24, means version 4 and server
+/// mode. The origin, receive and transmit timestamps are at the offsets 24, 32 and 40.
 fn reply(request: &[u8; LENGTH], time: Timestamp) -> [u8; LENGTH] {
     let mut reply = [0; LENGTH];
     reply[..2].copy_from_slice(&[0x24, 2]);
@@ -29,7 +34,8 @@ fn the_offset_is_right_in_any_era() {
     ] {
         let local: Timestamp = local.parse().unwrap();
         let server: Timestamp = server.parse().unwrap();
-        let sample = evaluate(&reply(&request(7), server + millis(20)), 7, local, millis(40)).unwrap();
+        // The round trip takes 40 ms, so the server reads its clock 20 ms after the request was sent.
+        let sample = evaluate(&reply(&request(NONCE), server + millis(20)), NONCE, local, millis(40)).unwrap();
         let error = sample.offset - server.duration_since(local);
         assert!(error.abs() < SignedDuration::from_micros(1), "{local} {server}: {error}");
         assert_eq!(sample.distance, millis(20));
@@ -39,28 +45,31 @@ fn the_offset_is_right_in_any_era() {
 #[test]
 fn unusable_replies_are_rejected() {
     let now = Timestamp::now();
+    // A kiss-o'-death packet has stratum 0, and its code at offset 12.
     let kiss = |code: &[u8]| [&[0xe4, 0][..], &[0; 10], code].concat();
+    // Each row overwrites a valid reply with `bytes` at the offset `at`.
     for (at, bytes, expected) in [
-        (31, vec![8], Rejection::Unrelated),
-        (0, vec![0x23], Rejection::Unrelated),
-        (0, vec![0x0c], Rejection::Unrelated),
-        (0, vec![0xe4], Rejection::Unsynchronized),
-        (1, vec![16], Rejection::Unsynchronized),
-        (40, vec![0; 8], Rejection::Unsynchronized),
+        (31, vec![8], Rejection::Unrelated),         // wrong nonce
+        (0, vec![0x23], Rejection::Unrelated),       // client mode
+        (0, vec![0x0c], Rejection::Unrelated),       // version 1
+        (0, vec![0xe4], Rejection::Unsynchronized),  // leap indicator 3
+        (1, vec![16], Rejection::Unsynchronized),    // stratum 16
+        (40, vec![0; 8], Rejection::Unsynchronized), // no transmit time
         (0, kiss(b"INIT"), Rejection::Unsynchronized),
         (0, kiss(b"DENY"), Rejection::Denied),
         (0, kiss(b"RATE"), Rejection::RateExceeded),
-        (0, [kiss(b"DENY"), vec![0; 16]].concat(), Rejection::Unrelated),
-        (8, vec![0, 6], Rejection::Distant),
+        (0, [kiss(b"DENY"), vec![0; 16]].concat(), Rejection::Unrelated), // a kiss code without the nonce
+        (8, vec![0, 6], Rejection::Distant),                              // a root dispersion of 6 s
     ] {
-        let mut packet = reply(&request(7), now);
+        let mut packet = reply(&request(NONCE), now);
         packet[at..at + bytes.len()].copy_from_slice(&bytes);
-        assert_eq!(evaluate(&packet, 7, now, millis(1)), Err(expected), "{bytes:?} at {at}");
+        assert_eq!(evaluate(&packet, NONCE, now, millis(1)), Err(expected), "{bytes:?} at {at}");
     }
 }
 
 #[test]
 fn falsetickers_are_outvoted() {
+    // Each sample is an offset and its maximum error, in milliseconds. The result is the index of the chosen sample.
     type Interval = (i64, i64);
     let cases: &[(&[Interval], Option<usize>)] = &[
         (&[], None),
@@ -108,6 +117,7 @@ fn a_leap_second_waits_for_the_last_day_of_the_month() {
 #[test]
 fn the_floor_comes_from_the_authorities_and_the_stored_time() {
     use Plausibility::{Ahead, Behind, Plausible};
+    // The CAs are valid from 100,000 to 900,000. Their real creation was a day (86,400 s) after the start.
     for (now, stored, expected) in [
         (100_000, None, Plausible),
         (5, None, Behind(186_400)),
@@ -176,6 +186,8 @@ async fn a_server_that_sends_a_kiss_code_is_left_alone() {
 fn one_server_is_believed_only_near_what_the_machine_knows() {
     let days = |count: i64| count * 24 * 3600;
     let limit = Limit { authorities: days(1000)..=days(4650) };
+    // Times are in days: the clock, this boot's start according to NTP, the last synchronized time, and the time that
+    // the server tells. `expected` is true if the server is believed.
     for (case, clock, boot_time, last, told, expected) in [
         ("never synchronized", 2000, None, None, 4000, true),
         ("a paused machine", 2000, Some(2000), Some(2000), 2020, true),
@@ -210,6 +222,7 @@ async fn a_step_of_years_takes_three_servers() {
     let right: fn(&[u8; LENGTH]) -> [u8; LENGTH] = |asked| reply(asked, Timestamp::now());
     let ahead: fn(&[u8; LENGTH]) -> [u8; LENGTH] =
         |asked| reply(asked, Timestamp::now() + SignedDuration::from_hours(20_000));
+    // The rows build on each other: once three servers have confirmed the new time, one server is enough.
     for (answer, servers, is_believed) in
         [(right, 1, true), (ahead, 1, false), (ahead, 2, false), (ahead, 3, true), (ahead, 1, true)]
     {

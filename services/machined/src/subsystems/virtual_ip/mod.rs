@@ -1,7 +1,9 @@
-//! The virtual IP: control-plane machines elect its holder by VRRP, which needs neither the store nor a majority.
+//! The control plane's virtual IP. The control-plane machines elect its holder by VRRP, which needs neither etcd nor a
+//! majority.
 //!
-//! `priority.rs` judges this machine, `router.rs` decides, `packet.rs` is the wire format and `port.rs` acts. The
-//! holder uses its own MAC address. The address is no part of the network's plan, so it never becomes the node IP.
+//! `priority.rs` computes this machine's priority, `router.rs` is the VRRP state machine, `packet.rs` is the wire
+//! format, and `port.rs` owns the sockets and the address. The holder uses its own MAC address. The network subsystem
+//! does not manage the virtual IP, so it never becomes the node IP.
 
 mod packet;
 mod port;
@@ -52,7 +54,8 @@ pub(crate) async fn run(machine: Arc<Machine>, mut updates: Subscription, shutdo
     }
 }
 
-/// Keeps the open port in `slot`, so that the caller can resign after it has cancelled this.
+/// Takes part in the election, and retries after errors. The open port is kept in `slot`, so that the caller can still
+/// resign after cancelling this future.
 async fn run_election(
     machine: &Machine,
     wanted: Option<VirtualIp>,
@@ -100,8 +103,9 @@ async fn route(
     let port = slot.insert(Port::open(handle.clone(), shared, interface.clone()).await?);
     // The setting is in effect, whoever wins the election.
     problems.send_replace(Some(Vec::new()));
-    // Polled beside the election, so that no advertisement waits for the kernel's network lock. It needs a
-    // socket of its own, because the kernel refuses a second dump on a socket while the first is in progress.
+    // The link is checked in a separate future, so that no advertisement waits for the kernel's RTNL lock. The check
+    // needs its own netlink socket, because the kernel refuses a second dump on a socket while the first is in
+    // progress.
     let link_handle = Handle::new()?;
     let mut link_changed = std::pin::pin!(wait_for_link_change(&link_handle, shared, &interface, network));
     let mut router = Router::new(interface.own, *priority.borrow_and_update() as u8, Instant::now());

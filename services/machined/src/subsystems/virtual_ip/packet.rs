@@ -1,4 +1,7 @@
-//! VRRP version 3 advertisements for one IPv4 address (RFC 9568, section 5). Pure.
+//! Encodes and decodes VRRP version 3 advertisements for one IPv4 address (RFC 9568, section 5).
+//!
+//! The bytes of a message are: version and type, router ID, priority, number of addresses, two bytes with the interval
+//! in hundredths of a second (the low 12 bits), two bytes of checksum, and the addresses.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -26,14 +29,17 @@ pub(super) fn encode(shared: VirtualIp, priority: u8) -> Vec<u8> {
     message
 }
 
-/// Reads an IP packet that advertises `address`. The router ID does not count: two clusters may have the same one, and
-/// the machines of one cluster have different ones while it is being changed.
+/// Reads an IP packet that advertises `address`. The router ID is ignored: two clusters may use the same ID, and the
+/// machines of one cluster have different IDs while the setting is being changed.
 pub(super) fn decode(packet: &[u8], address: Ipv4Addr) -> Option<Advertisement> {
+    // The low four bits of an IP header give its length in 32-bit words. The header has the TTL at byte 8, the source
+    // address at 12..16, and the destination address at 16..20.
     let (header, message) = packet.split_at_checked(usize::from(packet.first()? & 0xf) * 4)?;
     let &[VERSION_AND_TYPE, _, priority, count, high, low, _, _, ref addresses @ ..] = message else { return None };
     let from = <[u8; 4]>::try_from(header.get(12..16)?).ok()?.into();
     let interval = Duration::from_millis(10 * u64::from(u16::from_be_bytes([high & 0xf, low])));
-    // keepalived, by default, includes a pseudo-header. Ignoring it would leave the address with two holders.
+    // By default, keepalived's checksum includes a pseudo-header. Rejecting such packets would leave the address with
+    // two holders.
     let length = u16::try_from(message.len()).ok()?.to_be_bytes();
     let with_pseudo_header = [header.get(12..20)?, &[0, PROTOCOL as u8], &length, message].concat();
     let is_intact = internet_checksum(message) == 0 || internet_checksum(&with_pseudo_header) == 0;
@@ -47,6 +53,7 @@ mod tests {
     use super::*;
 
     const SHARED: VirtualIp = VirtualIp { address: Ipv4Addr::new(10, 9, 0, 9), router_id: 9 };
+    /// The IP header of a VRRP packet from 10.9.0.1, with TTL 255.
     const HEADER: [u8; 20] = [0x45, 0, 0, 32, 0, 0, 0x40, 0, 255, 112, 0, 0, 10, 9, 0, 1, 224, 0, 0, 18];
 
     #[test]
@@ -62,6 +69,7 @@ mod tests {
         assert_eq!(decode(&packet(VirtualIp { router_id: 7, ..SHARED }), SHARED.address), expected);
         let other_cluster = VirtualIp { address: Ipv4Addr::new(10, 9, 1, 9), ..SHARED };
         assert_eq!(decode(&packet(other_cluster), SHARED.address), None);
+        // These are the IP header's length, the TTL, and each byte of the VRRP message.
         for index in [0, 8].into_iter().chain(20..32) {
             let mut damaged = packet(SHARED);
             damaged[index] ^= 1;

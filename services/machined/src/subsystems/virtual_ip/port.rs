@@ -1,4 +1,4 @@
-//! The link of the virtual IP: its choice, its sockets and the address on it.
+//! Chooses the link for the virtual IP, opens the VRRP and ARP sockets on that link, and adds or removes the address.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -54,7 +54,7 @@ impl Interface {
     }
 
     fn choose(links: &[Link], entries: &[AddressEntry], address: IpAddr) -> Result<Self, Error> {
-        // The virtual IP itself is not global.
+        // The virtual IP is added without global scope, so this filter leaves it out while the machine holds it.
         let mut near = entries.iter().filter(|entry| entry.global && entry.address.contains(&address));
         if near.clone().any(|entry| entry.address.addr() == address) {
             return Err(Error::OwnAddress);
@@ -78,12 +78,13 @@ pub(super) struct Port {
     ethernet: File,
     /// The time of the last renewal, while the address is held.
     renewed: Option<Instant>,
-    /// The latest renewal. It runs in a task, since advertisements must go on while the kernel's network lock is taken.
+    /// The latest renewal. It runs in its own task, so that advertisements continue while it waits for the kernel's
+    /// RTNL lock.
     renewal: Option<JoinHandle<Result<(), netlink::Error>>>,
 }
 
 impl Port {
-    /// Also removes the address if an earlier machined has left it behind.
+    /// Opens the sockets, and removes the address in case an earlier machined has left it behind.
     pub(super) async fn open(handle: Handle, shared: VirtualIp, interface: Interface) -> Result<Self, Error> {
         let job_interface = interface.clone();
         let (vrrp, ethernet) = NETWORK.run(move || open_sockets(&job_interface)).await?;
@@ -160,19 +161,21 @@ impl Port {
         Ok(())
     }
 
-    /// Gives up the address, if it is held, and tells the backups. Should either fail, timers soon do the same.
+    /// Gives up the address, if it is held, and tells the backups. If either step fails, the address soon expires and
+    /// the backups time out anyway.
     pub(super) async fn resign(mut self) {
         if self.renewed.is_some()
             && let Err(error) = self.release().await.and(self.perform(Action::Advertise(RESIGNING)).await)
         {
             tracing::warn!("giving up the virtual IP: {error}");
         }
-        // Closing a socket that has joined a multicast group takes the kernel's network lock.
+        // This runs on a blocking thread, since closing a socket that has joined a multicast group takes the RTNL lock.
         NETWORK.run(move || drop(self)).await;
     }
 }
 
-/// Opens the sockets for VRRP and for gratuitous ARP. Blocks, since joining a multicast group takes the network lock.
+/// Opens the sockets for VRRP and for gratuitous ARP. This blocks the thread, since joining a multicast group takes the
+/// RTNL lock.
 fn open_sockets(interface: &Interface) -> Result<(UdpSocket, File), Error> {
     let socket = Socket::new(Domain::IPV4, Type::RAW, Some(packet::PROTOCOL.into()))?;
     socket.bind_device(Some(interface.name.as_bytes()))?;
@@ -181,7 +184,7 @@ fn open_sockets(interface: &Interface) -> Result<(UdpSocket, File), Error> {
     socket.set_multicast_ttl_v4(packet::TTL.into())?;
     socket.set_multicast_loop_v4(false)?;
     socket.set_nonblocking(true)?;
-    // A socket for type 0 receives nothing.
+    // This socket only sends. With EtherType 0, it receives nothing.
     let ethernet = linux::packet::open(interface.index, FrameFilter::Type(0))?.into();
     Ok((UdpSocket::from_std(socket.into())?, ethernet))
 }

@@ -10,18 +10,19 @@ use crate::identity::kubeconfig::OWN_SERVER;
 use crate::machine::Machine;
 use crate::subsystems::membership::data;
 
-/// A probe, because an API server that hangs or has lost its store causes no event.
+/// The interval of the probes. Polling is needed because an API server that hangs or has lost etcd causes no event.
 const PERIOD: Duration = Duration::from_millis(500);
-/// Longer than the API server waits for the store.
+/// The timeout of a probe. It is longer than the API server's own readiness check waits for etcd.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The values are VRRP priorities. They stay below the default of 100, so that a real router which happens to have our
 /// router ID does not give way.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Priority {
-    /// Reboots, shuts down or is reset.
+    /// The machine is rebooting, shutting down or being reset.
     Leaving = 10,
-    /// Has no store data: it waits to join or to be bootstrapped, and may need the address to lead to another machine.
+    /// The machine is not an etcd member yet. It waits to join or to be bootstrapped, and may need the virtual IP to
+    /// lead to another machine.
     Waiting = 20,
     /// A member whose API server does not answer.
     Silent = 30,
@@ -38,7 +39,8 @@ enum Probe {
     Refused,
 }
 
-/// Forgives one failure of a server that is still there, so that an election in the store does not move the address.
+/// Computes the priority from the last two probes. A single failure or timeout is tolerated, so that an etcd election
+/// does not move the address. A refused connection counts at once.
 fn evaluate(previous: Probe, probe: Probe, is_member: bool) -> Priority {
     match (previous, probe) {
         (_, Probe::Passed) | (Probe::Passed, Probe::Failed | Probe::TimedOut) => Priority::Ready,
@@ -55,7 +57,7 @@ pub(super) async fn follow(machine: &Machine, priority: &watch::Sender<Priority>
         let mut previous = Probe::Refused;
         loop {
             let probe = probe(machine, &mut client).await;
-            // A machine whose API server is ready is a member, so the usual case needs no disk.
+            // A ready API server implies membership, so the usual case does not read the disk.
             let is_member = probe == Probe::Passed || data::is_member(&machine.paths).await;
             let new = evaluate(previous, probe, is_member);
             priority.send_if_modified(|old| std::mem::replace(old, new) != new);
@@ -72,7 +74,7 @@ pub(super) async fn follow(machine: &Machine, priority: &watch::Sender<Priority>
     std::future::pending().await
 }
 
-/// Keeps the client only while it succeeds, since a failure may be due to certificates that have been replaced.
+/// Probes `/readyz`. The client is reused only after a success, since a failure may be due to replaced certificates.
 async fn probe(machine: &Machine, kept: &mut Option<Client>) -> Probe {
     // The kubeconfig does not exist early in the boot.
     let Some(client) = kept.take().or_else(|| Client::from_kubeconfig(&machine.paths.at(OWN_SERVER)).ok()) else {

@@ -1,4 +1,4 @@
-//! The state machine of a VRRP router with preemption (RFC 9568, section 6.4). Pure.
+//! The state machine of a VRRP router with preemption (RFC 9568, section 6.4). This module does no I/O.
 
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
@@ -36,9 +36,9 @@ pub(super) enum Action {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum State {
-    /// Waits, with the router that was last heard to be active.
+    /// Stands by. The address is that of the router that was last heard to be active.
     Backup(Option<Ipv4Addr>),
-    /// Holds the address, with the number of announcements that are still to be repeated.
+    /// Holds the virtual IP. The number counts the gratuitous ARP announcements that remain to be sent.
     Active(u8),
 }
 
@@ -63,16 +63,18 @@ impl Router {
                 self.deadline = now + skew(self.priority, heard.interval);
             }
             (State::Backup(_), Event::Heard(heard)) if heard.priority >= self.priority => self.follow(heard, now),
-            // The timer runs on, so that this machine preempts the worse one.
+            // The active router has a lower priority. The timer keeps running, so that this machine preempts that
+            // router.
             (State::Backup(_), Event::Heard(heard)) => self.state = State::Backup(Some(heard.from)),
             (State::Active(_), Event::Heard(heard)) if (heard.priority, heard.from) > (self.priority, self.own) => {
                 self.follow(heard, now);
-                // Beyond the RFC: without a virtual MAC address, the winner must hear us to announce its own.
+                // This extends the RFC. There is no virtual MAC address, so the winner must send gratuitous ARP again,
+                // which this last advertisement prompts it to do.
                 return vec![Action::Advertise(self.priority)];
             }
             (State::Active(_), Event::Heard(_)) => return self.advertise(REPEATS + 1, now),
-            // Beyond the RFC: better backups take over as after a resignation, while the others accept the second
-            // advertisement. The address stays here meanwhile.
+            // This extends the RFC. The resignation makes backups with a higher priority take over quickly, while the
+            // other backups accept the second advertisement and keep waiting. The address stays here meanwhile.
             (State::Active(left), Event::Priority(priority)) if priority < self.priority => {
                 self.priority = priority;
                 return [vec![Action::Advertise(RESIGNING)], self.advertise(left, now)].concat();
@@ -93,7 +95,7 @@ impl Router {
     }
 }
 
-/// Lets the backup with the highest priority time out first.
+/// Returns the RFC's Skew_Time, which lets the backup with the highest priority time out first.
 fn skew(priority: u8, interval: Duration) -> Duration {
     interval * (256 - u32::from(priority)) / 256
 }
@@ -114,9 +116,11 @@ mod tests {
 
     #[test]
     fn transitions_of_router_5_with_priority_40() {
-        // Deadlines are in milliseconds; this one means that the timer is left alone.
+        // The router starts with this deadline, so expecting it means that the timer is left alone.
         const SAME: u64 = 7;
         let behind = |number| Backup(Some(host(number)));
+        // Each row has the state, the event, the next state, the next deadline in milliseconds, and the actions. The
+        // skew for priority 40 is 210 ms, and 960 ms is three intervals plus the skew.
         let table: &[(State, Event, State, u64, &[Action])] = &[
             (Backup(None), Event::Timer, Active(REPEATS), 250, &[Advertise(40), Announce]),
             (Backup(None), heard(1, 50), behind(1), 960, &[]),
@@ -166,12 +170,14 @@ mod tests {
     fn one_of_the_best_holds_the_address_and_equals_leave_it_there() {
         let now = &mut Instant::now();
         let mut routers = [0, 1, 2].map(|number| Router::new(host(number), 10, *now));
-        assert_eq!(run(&mut routers, now, true), [2]);
+        let (connected, partitioned) = (true, false);
+        assert_eq!(run(&mut routers, now, connected), [2]);
+        // In each step, the router `index` gets a new priority, after which `holder` has the address.
         for (index, priority, holder) in [(0, 50, 0), (1, 50, 0), (2, 40, 0), (0, 40, 1), (1, 40, 1)] {
             routers[index].step(Event::Priority(priority), *now);
-            assert_eq!(run(&mut routers, now, true), [holder], "after {index} got {priority}");
+            assert_eq!(run(&mut routers, now, connected), [holder], "after {index} got {priority}");
         }
-        assert_eq!(run(&mut routers, now, false), [0, 1, 2]);
-        assert_eq!(run(&mut routers, now, true), [2]);
+        assert_eq!(run(&mut routers, now, partitioned), [0, 1, 2]);
+        assert_eq!(run(&mut routers, now, connected), [2]);
     }
 }

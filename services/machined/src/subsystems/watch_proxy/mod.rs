@@ -74,6 +74,7 @@ impl Proxy {
             }
         };
         let accept = request.headers().get(header::ACCEPT).and_then(|accept| accept.to_str().ok());
+        // The node view is the API server's reduced form of Node objects. It must not share a watch with full objects.
         let is_view = accept.is_some_and(|accept| accept.contains("as=NodeView"));
         let client = if is_view { client.with_node_view() } else { client.clone() };
         let path = request.uri().to_string();
@@ -90,6 +91,7 @@ impl Proxy {
 fn parse(uri: &Uri) -> Option<(String, Option<u64>)> {
     let is_start = |parameter: &&str| START.iter().any(|name| parameter.starts_with(name));
     let (start, rest): (Vec<&str>, Vec<&str>) = uri.query()?.split('&').partition(is_start);
+    // Only a lone `resourceVersion` other than 0 resumes a watch. Any other start begins with the existing objects.
     let revision = match start[..] {
         [only] => only.strip_prefix(START[0]).and_then(|text| text.parse().ok()).filter(|revision| *revision > 0),
         _ => None,

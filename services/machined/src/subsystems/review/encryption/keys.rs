@@ -16,7 +16,7 @@ pub(super) enum Key<'a> {
 }
 
 impl Key<'_> {
-    /// Recognizes a stored value by the prefix that upstream's transformers give it.
+    /// Returns true if a stored value was written with this key, going by the prefix that Kubernetes gives such values.
     pub(super) fn has_written(&self, value: &[u8]) -> bool {
         let Self::Named { provider, name, .. } = self else { return !value.starts_with(ENCRYPTED.as_bytes()) };
         let version = if *provider == "kms" { "v2" } else { "v1" };
@@ -49,7 +49,7 @@ fn covers(pattern: &str, resource: &str) -> bool {
     (pattern_plural == "*" || pattern_plural == plural) && (pattern_group == "*" || pattern_group == group)
 }
 
-/// Lists the keys that read a resource. The first one writes it.
+/// Lists the keys that can decrypt a resource. The first key is also used to encrypt it.
 pub(super) fn of<'a>(config: &'a Value, resource: &str) -> Vec<Key<'a>> {
     let applies = |rule: &&Value| {
         items(rule, &["resources"]).iter().filter_map(Value::as_str).any(|pattern| covers(pattern, resource))
@@ -89,6 +89,8 @@ mod tests {
             json!({"resources": [{"resources": [resource], "providers": providers}]})
         };
         let old = config("secrets", "aesgcm", "a", "1");
+        // The first row still covers Secrets, since `*.` means all resources of the core group. Each other row changes
+        // the resource, the provider, the key's name or its secret, or has no configuration at all.
         for (new, is_lost) in [
             (config("*.", "aesgcm", "a", "1"), false),
             (config("*.apps", "aesgcm", "a", "1"), true),
@@ -101,6 +103,7 @@ mod tests {
             let lost = lost(&old, &new, "secrets.");
             assert_eq!(lost.iter().any(|key| key.has_written(b"k8s:enc:aesgcm:v1:a:x")), is_lost, "{new}");
         }
+        // Enabling encryption drops the provider `identity`. Unencrypted protobuf values start with `k8s\0`.
         assert!(lost(&Value::Null, &old, "secrets")[0].has_written(b"k8s\0"));
     }
 }

@@ -1,5 +1,5 @@
-//! Rejects changes of the API server's encryption at rest, or of its storage flags, after which it could not read the
-//! stored objects. A key that is dropped from the configuration may have no other copy.
+//! Rejects changes of the API server's encryption at rest, or of its storage flags, after which the API server could
+//! not read the stored objects. A key that is dropped from the configuration may have no other copy.
 
 mod keys;
 
@@ -23,6 +23,7 @@ const FIELD: &str = "cluster.apiServer.encryptionConfiguration";
 const STORAGE_FLAGS: [&str; 3] = ["etcd-prefix", "etcd-servers", "encryption-provider-config"];
 /// The number of objects to read per request. It is small, since each object can have a megabyte or two.
 const PAGE: i64 = 16;
+const STORE_CLIENT_PORT: u16 = 2379;
 const SCAN_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Returns a field of `cluster.apiServer` before and after the change.
@@ -30,7 +31,8 @@ fn field<'a>(proposal: &'a Proposal, name: &str) -> [&'a Value; 2] {
     [&proposal.old_tree, proposal.new.document.tree()].map(|tree| &tree["cluster"]["apiServer"][name])
 }
 
-/// Rejects a change of the keys on trial, since objects written with a new key would be unreadable after a revert.
+/// Rejects changing the keys with `--mode try`. Such a change is reverted unless it is confirmed, and objects that were
+/// written with a new key would then be unreadable.
 pub(crate) fn not_on_trial(proposal: &Proposal) -> CheckResult {
     let [old, new] = field(proposal, "encryptionConfiguration");
     if old != new && proposal.action == Action::Try {
@@ -41,7 +43,7 @@ pub(crate) fn not_on_trial(proposal: &Proposal) -> CheckResult {
     Ok(Vec::new())
 }
 
-/// Rejects a change that drops a key which is still needed, and scans the store to find that out.
+/// Rejects a change that drops a key which is still needed. To find out, this scans the store (Corten's etcd).
 pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> CheckResult {
     let mut notes = Vec::new();
     if proposal.old_tree.is_null() || !membership::has_store(machine).await {
@@ -53,11 +55,12 @@ pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> CheckResult
     }
     let [old, new] = field(proposal, "encryptionConfiguration");
     let mut loses_keys = false;
-    // It is enough to check the resources that either configuration names. Any other has the same keys as one of these,
-    // or is unencrypted in both.
+    // It is enough to check the resources that either configuration names. Any other resource is covered by one of
+    // their wildcards, or is unencrypted in both configurations.
     for resource in [keys::resources(old), keys::resources(new)].concat() {
         let mut lost = keys::lost(old, new, resource);
         loses_keys |= !lost.is_empty();
+        // `identity` has no secret that could be lost. The scan below finds the objects that still need it.
         lost.retain(|key| *key != Key::Identity);
         if let Some(key) = keys::of(old, resource).first().filter(|key| lost.contains(key)) {
             let advice = "keep it after a new one until they are rewritten";
@@ -86,19 +89,20 @@ pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> CheckResult
 /// Searches the store for an object that only the `old` configuration can read, and describes the first. Resources that
 /// lose no key are skipped.
 async fn first_unreadable(machine: &Machine, root: &str, old: &Value, new: &Value) -> Result<Option<String>, Status> {
-    let channel = peers::connect(&machine.paths, "127.0.0.1", 2379).await?;
+    let channel = peers::connect(&machine.paths, "127.0.0.1", STORE_CLIENT_PORT).await?;
     let mut store = KvClient::new(channel).max_decoding_message_size(usize::MAX);
     let registry = Registry::with_beta(|_| true);
     let prefix = format!("/{root}/");
     let mut next = prefix.clone();
     loop {
-        // `0` is the character after `/`.
+        // `0` follows `/` in ASCII, so the range ends just after the last key below the prefix.
         let range_end = format!("/{root}0").into();
         let request = RangeRequest { key: next.clone().into(), range_end, limit: PAGE, ..RangeRequest::default() };
         let page = store.range(request).await?.into_inner();
         for object in &page.kvs {
             let path = String::from_utf8_lossy(&object.key);
             let path = path.strip_prefix(&prefix).unwrap_or_default();
+            // Appending a NUL byte gives the smallest key after this one.
             next = format!("{prefix}{path}\0");
             let Some((directory, resource)) = resource_at(&registry, path) else { continue };
             let lost = keys::lost(old, new, &resource);
@@ -106,6 +110,7 @@ async fn first_unreadable(machine: &Machine, root: &str, old: &Value, new: &Valu
                 return Ok(Some(format!("{path} still needs {key}")));
             }
             if lost.is_empty() {
+                // Skip the remaining objects of this resource.
                 next = format!("{prefix}{directory}0");
             }
         }
@@ -121,6 +126,7 @@ fn resource_at(registry: &Registry, path: &str) -> Option<(String, String)> {
     if let Some(builtin) = registry.resources().iter().find(|resource| is_in(&resource.storage)) {
         return Some((builtin.storage.to_string(), format!("{}.{}", builtin.gvr.resource, builtin.storage_group)));
     }
+    // Custom resources are stored under `GROUP/PLURAL/`, and their group always contains a dot.
     let (group, rest) = path.split_once('/').filter(|(group, _)| group.contains('.'))?;
     let (plural, _) = rest.split_once('/')?;
     Some((format!("{group}/{plural}"), format!("{plural}.{group}")))

@@ -1,7 +1,8 @@
-//! The configuration files of containerd: its own, and one hosts.toml per registry. Pure.
+//! Renders containerd's main configuration file, and one hosts.toml per registry. This module does no I/O.
 //!
-//! containerd reads a hosts.toml at each pull. Credentials cannot go there: a static header does not get past a token
-//! service. They come with each request to pull, from the file of [`logins`](mod@logins).
+//! containerd reads a hosts.toml at each pull. Credentials cannot go there, because hosts.toml supports only static
+//! headers, which do not work with token authentication. Instead, each pull request carries credentials from the file
+//! of [`logins`](mod@logins).
 //!
 //! The formats are in containerd's `docs/hosts.md` and `docs/cri/config.md`.
 
@@ -49,11 +50,11 @@ fn handler(name: &str, runtime: &Runtime) -> String {
         }
         Runtime::Shim(path) => format!("runtime_type = \"io.containerd.{name}.v2\"\nruntime_path = {}", quote(path)),
     };
-    // The hook that moves NICs into a pod reads their names in the annotation, and so needs no API server.
+    // The annotation is passed on so that the hook that moves NICs into a pod can read it without the API server.
     format!("\n[{HANDLERS}.{}]\npod_annotations = [{}]\n{fields}\n", quote(name), quote(NETWORKS_ANNOTATION))
 }
 
-/// Lists for each registry the credentials of the hosts that a pull from it may contact, in that order.
+/// Lists for each registry the credentials of the hosts that a pull may contact, in the order of the attempts.
 fn logins(registries: &Registries) -> BTreeMap<&str, Vec<AuthConfig>> {
     let login = |host: &str| {
         let bound = AuthConfig { server_address: format!("https://{host}"), ..AuthConfig::default() };
@@ -79,10 +80,12 @@ fn mirror_of<'a>(registries: &'a Registries, name: &str) -> Option<&'a Mirror> {
 /// Renders a hosts.toml. containerd tries the `host` tables in order, then the server that the top level describes.
 fn hosts(registries: &Registries, name: &str) -> String {
     let own = tls_fields(registries, Registries::host_of(name));
-    // A registry's own directory hides `_default`, even if it exists only for the sake of TLS.
+    // A registry's own directory hides `_default`, even if the directory exists only for TLS settings. So `mirror_of`
+    // falls back to the mirror for all registries, which is repeated in this file.
     let Some(mirror) = mirror_of(registries, name) else {
         return own + HOST_TABLE;
     };
+    // With `skip_fallback`, the last mirror takes the place of the registry as the top-level server.
     let (mut text, before) = match mirror.endpoints.split_last() {
         Some((last, before)) if mirror.skip_fallback => {
             (format!("server = {}\n{}", quote(&last.url), endpoint_fields(registries, mirror, last)), before)

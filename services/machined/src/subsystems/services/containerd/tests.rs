@@ -1,6 +1,12 @@
+//! Tests of the files that are rendered for containerd from the registries' settings.
+
 use machine_config::{ClientIdentity, Registry};
 
 use super::*;
+
+// The values of the argument `skip_fallback` of `mirror`.
+const SKIP_FALLBACK: bool = true;
+const WITH_FALLBACK: bool = false;
 
 fn mirror(hosts: &[&str], skip_fallback: bool) -> Mirror {
     let endpoint = |host: &&str| MirrorEndpoint { url: format!("https://{host}/x"), host: (*host).to_owned() };
@@ -18,7 +24,11 @@ fn registries() -> Registries {
         tls: Some(RegistryTls { ca: None, client_identity: None, insecure_skip_verify: true }),
     };
     Registries {
-        mirrors: [("*".into(), mirror(&["all"], false)), ("a.io".into(), mirror(&["one", "two:5000"], true))].into(),
+        mirrors: [
+            ("*".into(), mirror(&["all"], WITH_FALLBACK)),
+            ("a.io".into(), mirror(&["one", "two:5000"], SKIP_FALLBACK)),
+        ]
+        .into(),
         config: [("two:5000".into(), private), ("registry-1.docker.io".into(), hub)].into(),
     }
 }
@@ -56,6 +66,7 @@ fn credentials_are_bound_to_their_host_and_kept_secret() {
     assert!(file(logins::FILE).secret && file("/run/containerd/tls/two:5000/client.key").secret);
     assert!(!file(CONFIG).content.contains("two:5000"));
     let mut registries = registries();
+    // Describes each login for a registry as its server, followed by its user name or token.
     let of = |registries: &Registries, name: &str| -> Vec<String> {
         let text = |auth: &AuthConfig| format!("{} {}{}", auth.server_address, auth.username, auth.identity_token);
         logins(registries)[name].iter().map(text).collect()
@@ -63,9 +74,9 @@ fn credentials_are_bound_to_their_host_and_kept_secret() {
     assert_eq!(of(&registries, "a.io"), ["https://two:5000 u"]);
     assert_eq!(of(&registries, "docker.io"), ["https://registry-1.docker.io t"]);
     assert!(of(&registries, logins::ANY).is_empty());
-    registries.mirrors.insert("*".into(), mirror(&["two:5000"], false));
+    registries.mirrors.insert("*".into(), mirror(&["two:5000"], WITH_FALLBACK));
     assert_eq!(of(&registries, "docker.io"), ["https://two:5000 u", "https://registry-1.docker.io t"]);
-    registries.mirrors.insert("*".into(), mirror(&["two:5000"], true));
+    registries.mirrors.insert("*".into(), mirror(&["two:5000"], SKIP_FALLBACK));
     assert_eq!(of(&registries, "docker.io"), of(&registries, logins::ANY));
 }
 

@@ -99,7 +99,7 @@ impl Feeds {
     }
 
     /// Exchanges a private watch that has reached `revision` for a subscription. If the feed is already past that
-    /// revision, the watch is given back as the error.
+    /// revision, `Err` gives the watch back, so that the client can continue with it.
     fn merge(self: &Arc<Self>, collection: &str, revision: u64, own: Events) -> Result<Lines, Events> {
         let mut feeds = self.0.lock();
         if let Some(feed) = feeds.get_mut(collection) {
@@ -193,6 +193,7 @@ impl Subscriber {
         if event.revision.is_some_and(|revision| revision <= self.after) {
             return true;
         }
+        // The size is capped, so that even an event larger than the limit fits into an empty queue.
         let size = event.line.len().min(BACKLOG).try_into().unwrap_or(u32::MAX);
         let Ok(permit) = Arc::clone(&self.free_bytes).try_acquire_many_owned(size) else { return false };
         self.sender.send((event.line.clone(), permit)).is_ok()
@@ -219,9 +220,11 @@ mod tests {
             Watch { lines: feeds.watch("services".to_owned(), revision, open).await.unwrap().fuse().boxed(), server }
         }
 
-        fn send(&self, kind: &str, revisions: &[u64], bytes: usize) {
+        /// Has the API server send one event of `kind` for each revision, with `padding` bytes of extra data.
+        fn send(&self, kind: &str, revisions: &[u64], padding: usize) {
             for revision in revisions {
-                let object = json!({"data": "x".repeat(bytes), "metadata": {"resourceVersion": revision.to_string()}});
+                let object =
+                    json!({"data": "x".repeat(padding), "metadata": {"resourceVersion": revision.to_string()}});
                 let line = json!({"type": kind, "object": object}).to_string();
                 assert!(self.server.send(Event::new(line.into())).is_ok(), "the watch is closed");
             }
@@ -245,12 +248,15 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn every_client_gets_every_event_once_from_one_watch() {
         let feeds = Arc::default();
+        // The first client's watch becomes the feed, which reaches revision 12.
         let mut first = Watch::new(&feeds, None).await;
         first.send("ADDED", &[9, 3], 0);
         first.send("BOOKMARK", &[10], 0);
         first.send("MODIFIED", &[11, 12], 0);
         assert_eq!(first.received().await, [9, 3, 10, 11, 12]);
 
+        // Clients that are ahead of the feed or level with it subscribe at once. A client that is behind keeps its
+        // private watch until it has caught up.
         let mut ahead = Watch::new(&feeds, None).await;
         ahead.send("ADDED", &[13, 3], 0);
         ahead.send("BOOKMARK", &[14], 0);
@@ -269,6 +275,7 @@ mod tests {
         for watch in [&mut first, &mut level, &mut behind] {
             assert_eq!(watch.received().await, [13, 15]);
         }
+        // An error reaches the subscribers, and the feed ends with its watch.
         let expired = br#"{"type":"ERROR","object":{"metadata":{},"code":410}}"#;
         assert!(first.server.send(Event::new(Bytes::from_static(expired))).is_ok());
         drop(first);
@@ -288,6 +295,7 @@ mod tests {
         }
         quick.send("MODIFIED", &[8], 0);
         assert_eq!(quick.received().await, [8]);
+        // Each event is slightly over a quarter of the limit, so only three fit into the queue.
         assert_eq!((stuck.received().await, stuck.has_ended()), (vec![2, 3, 4], true));
     }
 }

@@ -136,6 +136,7 @@ impl Client {
         let end = line.iter().position(|byte| *byte == b'\n').unwrap_or(line.len());
         let Event { revision, is_bookmark, .. } = Event::new(line.slice(..end));
         match (self.revision, revision) {
+            // An error line is allowed only if the client's own revision has been compacted.
             (known, None) => {
                 assert!(known.is_some_and(|known| known < server.compacted), "seed {seed}: {known:?} has not expired");
                 coverage.expired += 1;
@@ -169,13 +170,17 @@ async fn simulate(seed: u64, coverage: &mut Coverage) {
         let watch = random.below(server.watches.len());
         let has_watch = !server.watches.is_empty();
         let client = &mut clients[random.below(CLIENTS)];
+        // The width of each range is the action's probability in percent.
         match random.below(100) {
             0..8 => server.write(0),
-            // Two of these fill the backlog of a client.
+            // Two events of this size fill a client's queue.
             8..12 => server.write(BACKLOG / 2),
+            // Another collection is written to.
             12..14 => server.revision += 1,
             14 => server.compacted = server.compacted.max(server.revision.saturating_sub(random.below(4) as u64)),
+            // A watch on the API server breaks.
             15 if has_watch => drop(server.watches.remove(watch)),
+            // A client restarts, and has to list again.
             16 => *client = Client::default(),
             17..20 => client.lines = None,
             20..22 => client.is_stalled = !client.is_stalled,
