@@ -1,5 +1,5 @@
-//! Cordons and drains a Node before its machine reboots. A control plane does it, because no Node may change its own
-//! cordon or evict through the API.
+//! Cordons and drains a Node before its machine reboots. This runs on a control-plane machine, because a node's
+//! own credentials may neither change its cordon nor evict pods.
 //!
 //! Upstream's counterpart is the package `k8s.io/kubectl/pkg/drain`.
 
@@ -11,10 +11,10 @@ use daemon::backoff::Backoff;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-/// Marks a cordon that an upgrade has made, and so may lift. A Node cannot give itself a label with this prefix.
+/// Marks a cordon as made by an upgrade, which lifts no other cordon. A Node cannot set labels with this prefix.
 const LABEL: &str = "node-restriction.kubernetes.io/cordoned-for-upgrade";
-/// Time for the scheduler to see a cordon. Until then it may still bind pods here, above all those that the other
-/// drains of a batch evict, and one that is missed would go down with the machine whatever its budget says.
+/// The time for the scheduler to see a cordon. Until then it may still bind pods to the Node, especially while other
+/// Nodes are being drained. A pod that the drain misses would stop at the reboot, despite its PodDisruptionBudget.
 const CORDON_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(Debug, thiserror::Error)]
@@ -28,21 +28,21 @@ pub(crate) enum Error {
 /// Cordons a Node, evicts its pods, and returns a summary for the user.
 ///
 /// # Errors
-/// The Node cannot be read or cordoned, or pods remain after `timeout`. A cordon stays.
+/// The Node cannot be read or cordoned, or pods remain after `timeout`. The Node stays cordoned after an error.
 pub(crate) async fn drain(api: &Client, name: &str, timeout: Duration) -> Result<String, Error> {
-    let own = match api.get(NODES, None, name).await {
+    let node = match api.get(NODES, None, name).await {
         Err(error) if error.is_not_found() => Value::Null,
         found => found?,
     };
-    if !has_other_node(api, name, is_reserved(&own)).await? {
+    if !has_other_node(api, name, has_control_plane_taint(&node)).await? {
         return Ok("not drained, because no other node can take its pods".to_owned());
     }
-    if !is_cordoned(&own) {
+    if !is_cordoned(&node) {
         cordon(api, name, Some(true)).await?;
         tokio::time::sleep(CORDON_DELAY).await;
     }
     let deadline = Instant::now() + timeout;
-    // Only these are awaited: a pod that tolerates the cordon may be replaced on the same node.
+    // Wait only for the pods that exist now, because a pod that tolerates the cordon may be replaced on the same node.
     let mut pods = pods_on(api, name).await?;
     pods.retain(must_leave);
     let uids: Vec<Value> = pods.into_iter().map(|mut pod| pod["metadata"]["uid"].take()).collect();
@@ -59,13 +59,15 @@ pub(crate) async fn drain(api: &Client, name: &str, timeout: Duration) -> Result
     }
 }
 
-/// Looks for a Node that [`could_take_pods`]. In a large cluster the first page has one.
-async fn has_other_node(api: &Client, name: &str, are_tolerant: bool) -> Result<bool, client::Error> {
+/// Looks for a Node that [`could_take_pods`]. The pages are small, because one of the first Nodes usually qualifies.
+async fn has_other_node(api: &Client, name: &str, pods_tolerate_taint: bool) -> Result<bool, client::Error> {
     let mut params = ListParams { limit: 16, ..ListParams::default() };
     loop {
         let page = api.list(NODES, None, &params).await?;
-        let is_found =
-            page.items.iter().any(|node| node["metadata"]["name"] != name && could_take_pods(node, are_tolerant));
+        let is_found = page
+            .items
+            .iter()
+            .any(|node| node["metadata"]["name"] != name && could_take_pods(node, pods_tolerate_taint));
         if is_found || page.continue_token.is_empty() {
             return Ok(is_found);
         }
@@ -73,7 +75,7 @@ async fn has_other_node(api: &Client, name: &str, are_tolerant: bool) -> Result<
     }
 }
 
-/// Lifts the cordon if an upgrade has made it, and returns true if so.
+/// Lifts a cordon that an upgrade has made. Returns false if the Node has no such cordon.
 pub(crate) async fn uncordon(api: &Client, name: &str) -> Result<bool, Error> {
     let is_ours = api.get(NODES, None, name).await?["metadata"]["labels"].get(LABEL).is_some();
     if is_ours {
@@ -82,7 +84,7 @@ pub(crate) async fn uncordon(api: &Client, name: &str) -> Result<bool, Error> {
     Ok(is_ours)
 }
 
-/// Sets the cordon and its label or, with `None`, removes both.
+/// Sets `spec.unschedulable` and [`LABEL`] with `Some(true)`, or removes both with `None`.
 async fn cordon(api: &Client, name: &str, value: Option<bool>) -> Result<(), client::Error> {
     let labels = json!({LABEL: value.map(|value| value.to_string())});
     let patch = Patch::Merge(json!({"metadata": {"labels": labels}, "spec": {"unschedulable": value}}));
@@ -94,7 +96,7 @@ async fn pods_on(api: &Client, node: &str) -> Result<Vec<Value>, client::Error> 
     Ok(api.list(PODS, None, &params).await?.items)
 }
 
-/// Asks for the eviction of those of the pods that still exist, and returns a phrase about each.
+/// Requests the eviction of the pods with these UIDs. Returns a description of each such pod that still exists.
 async fn evict(api: &Client, node: &str, uids: &[Value]) -> Result<Vec<String>, client::Error> {
     let mut blockers = Vec::new();
     for pod in pods_on(api, node).await?.iter().filter(|pod| uids.contains(&pod["metadata"]["uid"])) {
@@ -122,18 +124,20 @@ fn is_cordoned(node: &Value) -> bool {
 }
 
 /// Returns true if the node has the taint that keeps ordinary pods off a control plane.
-fn is_reserved(node: &Value) -> bool {
+fn has_control_plane_taint(node: &Value) -> bool {
     let mut taints = node["spec"]["taints"].as_array().into_iter().flatten();
     taints.any(|taint| taint["key"] == "node-role.kubernetes.io/control-plane" && taint["effect"] == "NoSchedule")
 }
 
 /// Returns true if a node could take the drained pods. A node that is cordoned or not Ready counts too, since that is
-/// when disruption budgets matter most. `are_tolerant` says that the pods come from a node that [`is_reserved`].
-fn could_take_pods(node: &Value, are_tolerant: bool) -> bool {
-    are_tolerant || !is_reserved(node)
+/// when disruption budgets matter most. The pods are assumed to tolerate the control-plane taint if the drained node
+/// has that taint too.
+fn could_take_pods(node: &Value, pods_tolerate_taint: bool) -> bool {
+    pods_tolerate_taint || !has_control_plane_taint(node)
 }
 
-/// Selects the pods that something will recreate elsewhere. The others start again after the reboot.
+/// Returns true if a controller will recreate the pod on another node. Other pods stay, and start again after the
+/// reboot.
 fn must_leave(pod: &Value) -> bool {
     let mut owners = pod["metadata"]["ownerReferences"].as_array().into_iter().flatten();
     // A mirror pod's controller is its Node.
@@ -152,7 +156,8 @@ mod tests {
 
     use super::*;
 
-    /// Stands in for a cluster that binds a pod just after the cordon, and whose budget another drain gets first.
+    /// A fake API server for a cluster in which another drain is running. The scheduler binds a pod 500 ms after the
+    /// cordon. The pod's disruption budget rejects the first eviction with 429, and the second eviction removes it.
     #[derive(Default)]
     struct Contended {
         cordoned: OnceLock<Instant>,
@@ -201,7 +206,7 @@ mod tests {
             "users": [{"name": "x", "user": {"token": "x"}}],
         });
         let (_running, shutdown) = daemon::Shutdown::pair();
-        // The client makes one connection.
+        // The client makes only one connection, so the state of the fake cluster can be local to that connection.
         tokio::spawn(daemon::accept::tls(listener, tls, shutdown, async |stream, _| {
             stream.get_ref().0.pre_auth_limits().lift();
             let cluster = Contended::default();
@@ -215,12 +220,13 @@ mod tests {
             let _ = http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service).await;
         }));
         let api = Client::from_kubeconfig(&write("kubeconfig", &kubeconfig.to_string())).unwrap();
-        let said = drain(&api, "own", Duration::from_secs(30)).await.unwrap();
-        assert_eq!(said, "cordoned and drained (evicted pods: 1)");
+        let summary = drain(&api, "own", Duration::from_secs(30)).await.unwrap();
+        assert_eq!(summary, "cordoned and drained (evicted pods: 1)");
     }
 
     #[test]
     fn only_pods_that_are_recreated_elsewhere_leave() {
+        // The first two columns describe the pod's owner reference.
         for (kind, is_controller, phase, want) in [
             ("ReplicaSet", true, "Running", true),
             ("Job", true, "Succeeded", false),
@@ -237,7 +243,8 @@ mod tests {
     #[test]
     fn a_reserved_control_plane_is_no_place_for_the_pods_of_a_worker() {
         let reserved = json!({"taints": [{"key": "node-role.kubernetes.io/control-plane", "effect": "NoSchedule"}]});
-        for (spec, ready, are_tolerant, want) in [
+        // The first two columns describe the node that might take the pods: its spec and its Ready condition.
+        for (spec, ready, pods_tolerate_taint, want) in [
             (&json!({}), "True", false, true),
             (&json!({}), "Unknown", false, true),
             (&json!({"unschedulable": true}), "True", false, true),
@@ -245,7 +252,7 @@ mod tests {
             (&reserved, "True", true, true),
         ] {
             let node = json!({"spec": spec, "status": {"conditions": [{"type": "Ready", "status": ready}]}});
-            assert_eq!(could_take_pods(&node, are_tolerant), want, "{node} {are_tolerant}");
+            assert_eq!(could_take_pods(&node, pods_tolerate_taint), want, "{node} {pods_tolerate_taint}");
         }
     }
 }

@@ -1,6 +1,11 @@
-//! Upgrades and rollbacks up to the reboot, and the report of their outcome. [`trial`] has the boot between.
+//! Prepares upgrades and rollbacks, and reports their outcome.
 //!
-//! [`source`] fetches an image, [`slots`] stores it, and [`record`] remembers it across boots.
+//! The system disk has two *slots* for system images: the running slot and the spare slot. An upgrade *stages* an image
+//! by writing it to the spare slot, and then *arms* that slot, which makes the next boot a *trial* of the image. If the
+//! trial fails, the machine returns to the previous slot.
+//!
+//! [`source`] fetches an image, [`slots`] stores it, [`trial`] runs the trial boot, and [`record`] keeps the state
+//! across boots.
 
 pub(crate) mod drain;
 pub(crate) mod record;
@@ -76,8 +81,10 @@ pub(crate) fn boot_id(machine: &Machine) -> String {
     std::fs::read_to_string(machine.paths.at("/proc/sys/kernel/random/boot_id")).unwrap_or_default().trim().to_owned()
 }
 
-/// Cancels a trial whose reboot has not come. A later one would start it without a drain, and with nobody watching.
+/// Cancels an armed trial after the machine has failed to reboot. Otherwise an unrelated reboot would later start the
+/// trial without a drain, and with nobody watching.
 pub(crate) async fn disarm(machine: &Arc<Machine>) -> Result<(), Error> {
+    // This file exists while the machine shuts down, in which case the reboot is coming after all.
     if machine.paths.at(init_api::ENDING).exists() {
         return Ok(());
     }
@@ -110,12 +117,15 @@ impl<'a> Upgrade<'a> {
         if state(machine).await.0 == UpgradeState::Trial {
             return Err(Error::OnTrial);
         }
+        // Not every release can read an XFS data partition, so XFS restricts the images that the machine may run.
         let is_xfs = DATA_DISK.with_paths(&machine.paths, is_data_on_xfs).await;
         let release = if is_xfs { release(machine)?.on_xfs() } else { release(machine)? };
         Ok(Self { machine, spare: slots::spare(machine).await?, release, _busy })
     }
 
-    /// Checks that the machine may run this image. Returns true if it does so already.
+    /// Checks that the machine may run this image. Returns true if the machine is already running it.
+    ///
+    /// With `needs_way_back`, the running system must also be able to read the image's data after a rollback.
     ///
     /// # Errors
     /// The image is too large, or [`Release::admits`] refuses it.
@@ -130,7 +140,7 @@ impl<'a> Upgrade<'a> {
         Ok(self.release.admits(&manifest.release, needs_way_back).map(|()| false)?)
     }
 
-    /// Writes the image to the spare slot, from which it does not start until [`Upgrade::arm`].
+    /// Writes the image to the spare slot. The machine does not boot that slot until [`Upgrade::arm`] is called.
     ///
     /// # Errors
     /// Those of [`slots::write_spare`], or the record cannot be written.
@@ -138,19 +148,20 @@ impl<'a> Upgrade<'a> {
         let Manifest { release, size, sha256 } = manifest;
         let spare = self.spare;
         self.machine.console_info(&format!("upgrade: writing version {} to slot {}", release.version, spare.name()));
-        let forget = move |machine: &Machine| {
+        let forget_old_image = move |machine: &Machine| {
             Record::update_blocking(&machine.paths, |record| {
                 record.slots.remove(&spare);
                 record.attempt = None;
             })
         };
         let source = move |file: &mut std::fs::File| download.copy_to(file, size);
-        slots::write_spare(self.machine, size, sha256.clone(), source, forget).await?;
+        slots::write_spare(self.machine, size, sha256.clone(), source, forget_old_image).await?;
         let image = Image { release, sha256, has_run: false };
         Ok(Record::update(&self.machine.paths, move |record| drop(record.slots.insert(spare, image))).await?)
     }
 
-    /// Returns the image in the spare slot if it has this SHA-256 or, without one, if it is the previous system.
+    /// Returns the image in the spare slot. For an upgrade, the image must have the given `sha256`. For a rollback,
+    /// `sha256` is `None`, and the image must have run on this machine before.
     ///
     /// # Errors
     /// The slot has no such image, or [`Release::admits`] refuses it.
@@ -160,11 +171,13 @@ impl<'a> Upgrade<'a> {
             Some(sha256) => image.filter(|image| image.sha256 == sha256).ok_or(Error::NotStaged)?,
             None => image.filter(|image| image.has_run).ok_or(Error::NoPrevious)?,
         };
-        self.release.admits(&image.release, false)?;
+        let needs_way_back = false;
+        self.release.admits(&image.release, needs_way_back)?;
         Ok(image)
     }
 
-    /// Makes the next boot a trial of the spare slot. `known_failures` names the health checks that fail already.
+    /// Makes the next boot a trial of the spare slot, which must pass within `length`. `known_failures` names the
+    /// health checks that fail already.
     ///
     /// # Errors
     /// Those of [`slots::arm`], or the record cannot be written.
@@ -183,11 +196,12 @@ impl<'a> Upgrade<'a> {
             loader: None,
         };
         let release = self.release.clone();
-        // Recorded first, so that no trial goes without its record.
+        // Write the record before arming the slot, so that every trial has a record.
         Record::update(&self.machine.paths, move |record| {
             let installed = Image { release: release.clone(), sha256: String::new(), has_run: true };
             let running = record.slots.entry(slot.other()).or_insert(installed);
-            // An earlier system may have recorded less of it, such as no kernel for whose sake layers are kept.
+            // Refresh the description of the running release. An older system may have written it with fewer fields,
+            // for example without the kernel version.
             running.release = release;
             running.has_run = true;
             record.attempt = Some(attempt);

@@ -1,4 +1,7 @@
-//! The record of the machine's slots and of its last upgrade, on STATE.
+//! The record of the machine's slots and of its last upgrade. It is stored on the STATE partition.
+//!
+//! Each of the two *slots* holds a system image. After an upgrade, the first boot of the new slot is a *trial*. If the
+//! trial passes, the slot is marked good; otherwise the machine rolls back to the other slot.
 //!
 //! An older system reads what a newer one has written, so fields may only be added. No boot depends on the record.
 
@@ -28,15 +31,16 @@ pub(crate) struct Image {
     pub(crate) release: Release,
     /// Empty for the image that the machine was installed with.
     pub(crate) sha256: String,
-    /// True if it has been the good slot, so that the machine can roll back to it.
+    /// True if the image has been marked good on this machine, which makes it a valid target for a rollback.
     pub(crate) has_run: bool,
 }
 
+/// An upgrade or a rollback, from the moment that its trial is scheduled.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Attempt {
     pub(crate) slot: Slot,
     pub(crate) version: String,
-    /// The boot in which the trial was armed.
+    /// The ID of the boot in which the trial was scheduled, which is the boot before the trial.
     pub(crate) boot_id: String,
     /// The health checks that failed before the upgrade, and so say nothing about the new system.
     #[serde(rename = "excused")]
@@ -44,12 +48,13 @@ pub(crate) struct Attempt {
     /// The last thing that kept the trial from passing.
     pub(crate) reason: String,
     pub(crate) outcome: Outcome,
-    /// A phrase about the image's boot loader, if the trial has passed and the machine had another.
+    /// A note about the boot loader. It is set after a passed trial if the image's loader differs from the machine's.
     pub(crate) loader: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Outcome {
+    /// The trial has not ended yet.
     Open,
     Passed,
     RolledBack,
@@ -95,7 +100,7 @@ impl Record {
 }
 
 impl Attempt {
-    /// Closes the attempt in a boot that is no longer a trial. `refused` is a slot that the firmware would not start.
+    /// Sets the outcome once the trial is over. `refused` is the slot that the firmware would not start, if any.
     pub(crate) fn close(&mut self, running: Option<Slot>, refused: Option<Slot>) {
         self.outcome = if running == Some(self.slot) { Outcome::Passed } else { Outcome::RolledBack };
         if refused == Some(self.slot) {
@@ -108,6 +113,7 @@ impl Attempt {
     }
 }
 
+/// Returns the state of the attempt as seen from the current boot `boot_id`, with a description for the user.
 pub(super) fn state(attempt: Option<&Attempt>, boot_id: &str, is_on_trial: bool) -> (UpgradeState, String) {
     let Some(attempt) = attempt else {
         return if is_on_trial { (UpgradeState::Trial, "on trial".to_owned()) } else { Default::default() };
@@ -146,6 +152,8 @@ mod tests {
 
     #[test]
     fn the_running_slot_decides_the_outcome() {
+        // Each attempt tries slot B. Columns: the reason noted during the trial, the slot that runs afterwards, the
+        // slot that the firmware has refused, and the expected state with a part of its description.
         for (reason, running, refused, want, text) in [
             ("node: not Ready", Slot::B, None, UpgradeState::Passed, "version 2 in slot b is marked good"),
             ("node: not Ready", Slot::A, None, UpgradeState::RolledBack, "slot b: node: not Ready"),
@@ -153,6 +161,7 @@ mod tests {
             ("", Slot::A, Some(Slot::B), UpgradeState::RolledBack, "the firmware refused"),
         ] {
             let mut attempt = attempt(reason);
+            // The first boot schedules the trial, the second is the trial (hence `true`), and the third comes after it.
             assert_eq!(state(Some(&attempt), "first", false).0, UpgradeState::Rebooting);
             assert_eq!(state(Some(&attempt), "second", true).0, UpgradeState::Trial);
             attempt.close(Some(running), refused);

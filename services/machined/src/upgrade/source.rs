@@ -19,13 +19,15 @@ use tonic::transport::Channel;
 use crate::host::web::{self, Chunks, collect};
 use crate::machine::Machine;
 
-/// The longest silence of a source. All other work on the disks waits meanwhile.
-const STALL: Duration = Duration::from_secs(30);
+/// How long a source may send nothing. It is short because a download blocks all other work on the disks.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 const PULL_TIMEOUT: Duration = Duration::from_secs(3600);
 const MAX_JSON_BYTES: usize = 1 << 20;
+/// The first byte of a gzip stream.
 const GZIP_MAGIC: u8 = 0x1F;
+const VERIFY_CERTIFICATE: bool = true;
 
-/// An image on its way, as a blocking reader. It must be read outside the runtime's own threads.
+/// A blocking reader for an image that is being downloaded. It must not be read on a worker thread of the runtime.
 pub(crate) struct Download {
     runtime: Handle,
     chunks: Chunks,
@@ -39,7 +41,7 @@ impl Download {
         Self { runtime: Handle::current(), chunks: chunks.fuse().boxed(), current: Cursor::default(), is_layer: false }
     }
 
-    /// Copies the image, and at most one byte more than `size`.
+    /// Copies the image to `file`. It copies up to `size + 1` bytes, so that the caller can detect an oversized image.
     pub(crate) fn copy_to(self, file: &mut impl Write, size: u64) -> io::Result<()> {
         let is_layer = self.is_layer;
         let mut reader = BufReader::with_capacity(machine_api::CHUNK, self);
@@ -51,8 +53,9 @@ impl Download {
         let layer: Box<dyn Read> =
             if is_gzip { Box::new(flate2::bufread::MultiGzDecoder::new(reader)) } else { Box::new(reader) };
         let mut archive = tar::Archive::new(layer);
-        // Raw, because an extended header would be read into memory, whatever its size.
+        // Use raw mode, because the tar crate would otherwise read an extended header of any size into memory.
         let mut entries = archive.entries()?.raw(true);
+        // Stop at the first regular file, or at the first error.
         let entry = entries.find(|entry| entry.as_ref().map_or(true, |entry| entry.header().entry_type().is_file()));
         io::copy(&mut entry.ok_or_else(|| io::Error::other("the layer has no file"))??.take(size + 1), file).map(drop)
     }
@@ -61,7 +64,7 @@ impl Download {
 impl Read for Download {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.current.fill_buf()?.is_empty() {
-            match self.runtime.block_on(async { timeout(STALL, self.chunks.next()).await })? {
+            match self.runtime.block_on(async { timeout(STALL_TIMEOUT, self.chunks.next()).await })? {
                 Some(chunk) => self.current = Cursor::new(chunk?),
                 None => return Ok(0),
             }
@@ -77,12 +80,13 @@ impl Read for Download {
 pub(crate) async fn from_url(machine: &Machine, url: &str) -> Result<(String, Download), Failure> {
     let manifest = async {
         let url = format!("{url}{MANIFEST_SUFFIX}").parse()?;
-        let body = web::get(&machine.paths, &url, true).await?;
+        let body = web::get(&machine.paths, &url, VERIFY_CERTIFICATE).await?;
         Ok::<_, Failure>(String::from_utf8(collect(body, MAX_MANIFEST_BYTES).await?)?)
     };
-    let manifest = timeout(STALL, manifest).await?.map_err(|e| format!("its manifest: {}", daemon::chain(&*e)))?;
+    let manifest =
+        timeout(STALL_TIMEOUT, manifest).await?.map_err(|e| format!("its manifest: {}", daemon::chain(&*e)))?;
     let url = url.parse()?;
-    Ok((manifest, Download::new(timeout(STALL, web::get(&machine.paths, &url, true)).await??)))
+    Ok((manifest, Download::new(timeout(STALL_TIMEOUT, web::get(&machine.paths, &url, VERIFY_CERTIFICATE)).await??)))
 }
 
 /// Has the container runtime pull an image, with the machine's registry settings.
@@ -91,7 +95,8 @@ pub(crate) async fn from_registry(machine: &Machine, reference: &str) -> Result<
     from_runtime(machine, &pulled.map_err(|status| format!("the container runtime: {}", status.message()))?).await
 }
 
-/// Reads the manifest from the container image with this ID, which is the digest of its configuration.
+/// Reads the release manifest from a label of a container image, and starts to read the image's last layer. `id` is
+/// the digest of the image's configuration.
 async fn from_runtime(machine: &Machine, id: &str) -> Result<(String, Download), Failure> {
     let channel = cri_api::connect_unix(machine.paths.containerd());
     let config = json(&channel, id).await?;
@@ -107,6 +112,7 @@ async fn from_runtime(machine: &Machine, id: &str) -> Result<(String, Download),
 }
 
 async fn blob(channel: &Channel, digest: &str) -> Result<Chunks, Failure> {
+    // A size of 0 requests the whole blob.
     let request = in_namespace(ReadContentRequest { digest: digest.to_owned(), offset: 0, size: 0 });
     let responses = ContentClient::new(channel.clone()).read(request).await?.into_inner();
     Ok(responses.map_ok(|response| response.data).map_err(io::Error::other).boxed())
@@ -123,24 +129,27 @@ mod tests {
 
     #[tokio::test]
     async fn an_image_is_copied_from_a_stream_or_a_layer_up_to_its_size() {
+        const SIZE: u64 = "the image".len() as u64;
         let mut header = tar::Header::new_ustar();
         let mut builder = tar::Builder::new(Vec::new());
-        header.set_size(9);
+        header.set_size(SIZE);
         builder.append_data(&mut header, "corten.efi", &b"the image"[..]).unwrap();
         let layer = builder.into_inner().unwrap();
-        let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
-        packed.write_all(&layer).unwrap();
+        let mut compressed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+        compressed.write_all(&layer).unwrap();
         for (bytes, is_layer, want) in [
             (b"the image".to_vec(), false, "the image"),
+            // An oversized image is cut off one byte after the expected size.
             (b"the image, and no end".to_vec(), false, "the image,"),
             (layer, true, "the image"),
-            (packed.finish().unwrap(), true, "the image"),
+            (compressed.finish().unwrap(), true, "the image"),
         ] {
+            // Deliver small chunks with empty ones in between, which must not be mistaken for the end.
             let chunks: Vec<_> = bytes.chunks(4).flat_map(|chunk| [Ok(Vec::new()), Ok(chunk.to_vec())]).collect();
             let download = Download { is_layer, ..Download::new(futures_util::stream::iter(chunks)) };
             let copy = tokio::task::spawn_blocking(move || {
                 let mut file = Vec::new();
-                download.copy_to(&mut file, 9).map(|()| file)
+                download.copy_to(&mut file, SIZE).map(|()| file)
             });
             assert_eq!(copy.await.unwrap().unwrap(), want.as_bytes());
         }

@@ -1,5 +1,8 @@
-//! The trial boot of a slot: it is marked good once the machine is healthy, or else the machine reboots, which starts
-//! the other slot. PID 1 has armed the watchdogs that enforce this if machined cannot.
+//! Runs the *trial*, which is the first boot of an upgraded system.
+//!
+//! The system disk has two *slots* for system images. The new slot is marked good once the machine is healthy. If that
+//! does not happen before a deadline, the machine reboots into the other slot. PID 1 has armed watchdogs that force
+//! this reboot if machined fails.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -18,12 +21,14 @@ use crate::upgrade::{self, Error};
 
 pub(crate) const INTERVAL: Duration = Duration::from_secs(2);
 /// Time for pods and services to stop, before the software watchdog cuts a shutdown short.
-const SHUTDOWN: Duration = Duration::from_secs(200);
-/// The number of consecutive healthy rounds that pass a trial. A service that keeps crashing can look healthy in one.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(200);
+/// The number of consecutive rounds of health checks that must succeed. One round is not enough, because a service that
+/// keeps crashing can look healthy for a moment.
 pub(crate) const ROUNDS: u32 = 3;
 
-/// Keeps the trial's deadline and its watchdogs, from the moment that machined starts.
+/// Enforces the trial's deadline from the start of machined, and disarms the watchdogs once the trial has passed.
 pub(crate) async fn guard(machine: Arc<Machine>) {
+    // The marker file exists only during a trial, and holds the trial's length in seconds.
     let marker = machine.paths.at(MARKER);
     let Ok(seconds) = std::fs::read_to_string(&marker) else { return };
     let length = Duration::from_secs(seconds.parse().unwrap_or_default());
@@ -36,6 +41,7 @@ pub(crate) async fn guard(machine: Arc<Machine>) {
         never = note_phases(&machine) => match never {},
         never = reboot_after(&machine, length) => match never {},
     }
+    // The software watchdog is already running. `arm` only opens it, to get a handle with which to disarm it.
     let armed = [Some(Watchdog::arm(&machine.paths.at(SOFTWARE_WATCHDOG))), hardware.map(Ok)];
     for watchdog in armed.into_iter().flatten() {
         if let Err(error) = watchdog.and_then(Watchdog::disarm) {
@@ -49,9 +55,10 @@ pub(crate) async fn guard(machine: Arc<Machine>) {
     report(&machine).await;
 }
 
+/// Opens the hardware watchdog into `hardware`, and keeps feeding it.
 async fn feed(machine: &Machine, hardware: &mut Option<Watchdog>) -> Infallible {
     loop {
-        // Its driver may load late, and many machines have none.
+        // Keep trying and ignore errors, because the driver may load late, and many machines have no such watchdog.
         *hardware = hardware.take().or_else(|| Watchdog::arm(&machine.paths.at(HARDWARE_WATCHDOG)).ok());
         if let Some(Err(error)) = hardware.as_ref().map(Watchdog::feed) {
             tracing::warn!("{error}");
@@ -60,7 +67,7 @@ async fn feed(machine: &Machine, hardware: &mut Option<Watchdog>) -> Infallible 
     }
 }
 
-/// Records the reason why the machine is not yet a member of its cluster. After that, [`evaluate`] knows better.
+/// Records the reason why the machine is not yet a member of its cluster. Once it is, [`evaluate`] records the reasons.
 async fn note_phases(machine: &Machine) -> Infallible {
     let mut phases = machine.phase.subscribe();
     loop {
@@ -71,11 +78,12 @@ async fn note_phases(machine: &Machine) -> Infallible {
             Phase::Locked(reason) | Phase::Joining(reason) => note(machine, &reason).await,
             Phase::Running => {}
         }
-        // The machine holds the sender.
+        // This cannot fail, because `machine` holds the sender.
         let _ = phases.changed().await;
     }
 }
 
+/// Reboots the machine when its uptime reaches `length`.
 async fn reboot_after(machine: &Machine, length: Duration) -> Infallible {
     tokio::time::sleep(length.saturating_sub(linux::clock::since_boot())).await;
     // A disk that hangs may be the reason why the trial has failed, and must not prevent the reboot.
@@ -83,7 +91,7 @@ async fn reboot_after(machine: &Machine, length: Duration) -> Infallible {
     machine.console_warn(&format!("upgrade: rebooting after {} s; {state}", length.as_secs()));
     // The watchdog keeps running after its handle is dropped.
     if let Err(error) =
-        Watchdog::arm(&machine.paths.at(SOFTWARE_WATCHDOG)).and_then(|watchdog| watchdog.set_timeout(SHUTDOWN))
+        Watchdog::arm(&machine.paths.at(SOFTWARE_WATCHDOG)).and_then(|watchdog| watchdog.set_timeout(SHUTDOWN_TIMEOUT))
     {
         tracing::warn!("{error}");
     }
@@ -95,7 +103,8 @@ async fn reboot_after(machine: &Machine, length: Duration) -> Infallible {
 
 /// Passes the trial once the machine is healthy. In the boot after a trial, records and reports its outcome.
 ///
-/// `check` takes the keys of the health checks that failed before the upgrade, and describes the other failures.
+/// `check` runs the health checks and describes each failure. Its argument lists the checks to ignore, because they
+/// already failed before the upgrade.
 pub(crate) async fn evaluate<F: Future<Output = Vec<String>>>(machine: Arc<Machine>, check: impl Fn(Vec<String>) -> F) {
     let attempt = Record::latest(&machine.paths).await.attempt;
     if *machine.trial.borrow() == TrialBoot::None {
@@ -103,7 +112,7 @@ pub(crate) async fn evaluate<F: Future<Output = Vec<String>>>(machine: Arc<Machi
             None => Ok(()),
             Some(Leftover::Armed) => upgrade::disarm(&machine).await,
             Some(Leftover::Ended) => {
-                // A power cut may have left two good slots.
+                // A power cut may have left both slots marked good. Only the running slot may keep the mark.
                 let kept = slots::keep_running(&machine).await.map_err(Error::from);
                 let closed = close(&machine, None).await;
                 report(&machine).await;
@@ -113,15 +122,15 @@ pub(crate) async fn evaluate<F: Future<Output = Vec<String>>>(machine: Arc<Machi
         return settled.unwrap_or_else(|error| machine.console_warn(&format!("upgrade: {error}")));
     }
     let known_failures = attempt.map(|attempt| attempt.known_failures).unwrap_or_default();
-    let mut healthy = 0;
+    let mut healthy_rounds = 0;
     let loader = loop {
         let blockers = check(known_failures.clone()).await;
-        healthy = if blockers.is_empty() { healthy + 1 } else { 0 };
-        // Services that stop for a shutdown are not the reason for it.
+        healthy_rounds = if blockers.is_empty() { healthy_rounds + 1 } else { 0 };
+        // The machine is shutting down. Failures are now an effect of that, and must not replace the recorded reason.
         if machine.paths.at(init_api::ENDING).exists() {
             return;
         }
-        match healthy {
+        match healthy_rounds {
             0 => note(&machine, &blockers.join("; ")).await,
             1..ROUNDS => note(&machine, "it is healthy, but not yet for long enough").await,
             _ => match slots::mark_good(&machine).await {
@@ -137,11 +146,12 @@ pub(crate) async fn evaluate<F: Future<Output = Vec<String>>>(machine: Arc<Machi
     machine.trial.send_replace(TrialBoot::Passed);
 }
 
-/// An open attempt that machined finds in a boot that is no trial.
+/// An upgrade attempt without an outcome, found by machined in a boot that is not a trial.
 #[derive(Debug, PartialEq, Eq)]
 enum Leftover {
     /// machined ended between arming the trial and asking for the reboot.
     Armed,
+    /// The machine has rebooted since the trial was armed, so the trial is over.
     Ended,
 }
 
@@ -163,7 +173,7 @@ async fn note(machine: &Machine, reason: &str) {
     }
 }
 
-/// Records the outcome of the attempt.
+/// Records the outcome of the upgrade attempt. `loader` is a note about the boot loader for the report.
 async fn close(machine: &Machine, loader: Option<String>) -> Result<(), Error> {
     let started = slots::started(machine).await;
     let change = move |record: &mut Record| {
@@ -189,6 +199,7 @@ mod tests {
 
     #[test]
     fn a_trial_that_outlives_machined_in_its_own_boot_is_cancelled() {
+        // `boot_id` is the ID of the current boot. The trial was armed in the boot with the ID "armed".
         for (outcome, boot_id, expected) in [
             (Outcome::Open, "armed", Some(Leftover::Armed)),
             (Outcome::Open, "later", Some(Leftover::Ended)),
