@@ -1,10 +1,14 @@
 //! metal-controller-manager: the equivalent of a cloud controller manager for bare metal.
 //!
-//! Owns the addresses of LoadBalancer Services ([`pools`] allocates them, [`announce`] announces them on the local
-//! network), the initialization of Nodes and their RuntimeClasses ([`nodes`]), and the DeviceClasses of their devices
-//! ([`device_classes`]). The elected leader on the control plane allocates. Every machine can announce; workers run
-//! with `--announce-only`. It must never translate packets, which is kube-proxy's job, or assign an address to an
-//! interface. Start reading at the allocator in [`pools`], then [`announce`].
+//! It has three tasks:
+//!
+//! - [`pools`] allocates the addresses of LoadBalancer Services, and [`announce`] announces them on the local network.
+//! - [`nodes`] initializes Nodes and creates their RuntimeClasses.
+//! - [`device_classes`] creates DeviceClasses for the devices of Nodes.
+//!
+//! Every machine announces addresses, and workers run with `--announce-only`. The controllers run on the elected leader
+//! of the control plane. This service must never translate packets, which is kube-proxy's job, or assign an address to
+//! an interface. Start reading at the allocator in [`pools`], then [`announce`].
 //!
 //! With `--enable-machines`, the leader also owns Machines, their power and their repair ([`fleet`]), and decides which
 //! of them sleep ([`autoscaler`]).
@@ -25,6 +29,7 @@ use daemon::{Outcome, Running, Shutdown, task};
 use crate::pools::Pool;
 
 const NAME: &str = "metal-controller-manager";
+/// The namespace of the Lease for leader election.
 const NAMESPACE: &str = "kube-system";
 
 #[derive(Clone, Debug, Parser)]
@@ -79,6 +84,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let pools = (!config.no_load_balancer).then_some(config.load_balancer_pools.as_slice());
     let announcing = async {
         if pools.is_some() {
+            // Workers watch Services through the watch proxy, which takes load off the API server.
             let services_client = if config.announce_only { client.with_watch_proxy() } else { client.clone() };
             let announcer = announce::run(&client, &services_client, &config.node_name, &shutdown);
             // The result is not needed, since `lasting` logs an error and ends the process.
@@ -107,7 +113,7 @@ async fn lead(client: &Client, config: &Config, pools: Option<&[Pool]>, shutdown
             () = nodes::run(client) => {}
             () = device_classes::run(client) => {}
             () = fleet::run(client, &config.kubeconfig, &config.node_name), if config.enable_machines => {}
-            // An error ends the process.
+            // The result is not needed, since `lasting` logs an error and ends the process.
             _ = async { task::lasting("autoscaler thread", autoscaler::run(&config.kubeconfig)).await },
                 if config.enable_machines => {}
         }

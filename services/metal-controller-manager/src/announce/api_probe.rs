@@ -1,7 +1,7 @@
 //! Checks whether this machine can reach the API server.
 //!
-//! A machine that cannot may have outdated Service rules, so it counts as unhealthy in the election of announcers. It
-//! then announces only those load balancer addresses that no healthy machine claims.
+//! Without the API server, a machine's Service rules may be outdated. Such a machine counts as unhealthy in the
+//! election of announcers, and announces only those load balancer addresses that no healthy machine claims.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use daemon::task;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
-/// Watches cannot replace the probe, because a dead connection looks like an idle one.
+/// The time between probes. Watches cannot replace the probe, because a dead connection looks like an idle one.
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The timeout is long because a busy API server is slow for all machines, which is no reason to move an address.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -53,10 +53,11 @@ impl ApiProbe {
 async fn probe(client: Client, mut announcing: watch::Receiver<bool>, reachable: watch::Sender<bool>) {
     let mut failures = 0;
     loop {
+        // While the API server is reachable, pause until this machine announces an address. An error means shutdown.
         if *reachable.borrow() && announcing.wait_for(|announcing| *announcing).await.is_err() {
             return;
         }
-        // Jitter keeps machines that booted together from probing in step.
+        // Up to 20% of jitter keeps machines that booted together from probing in step.
         tokio::time::sleep(jitter(INTERVAL, 0.2)).await;
         let response = tokio::time::timeout(TIMEOUT, client.get_text("/readyz")).await;
         failures = if matches!(response, Ok(Ok(_))) { 0 } else { failures + 1 };

@@ -13,9 +13,12 @@ use super::election::Claim;
 
 /// Local Experimental EtherType 1 (IEEE 802).
 pub const ETHER_TYPE: u16 = 0x88b5;
+/// The magic number, followed by the version.
 const MAGIC: [u8; 5] = *b"Crtn\x01";
+const ETHERNET_HEADER_LENGTH: usize = 14;
+const ADDRESS_LENGTH: usize = 16;
 /// The Ethernet header, the magic number with the version, the claim type and the number of addresses.
-const HEADER_LENGTH: usize = 14 + MAGIC.len() + 2;
+const HEADER_LENGTH: usize = ETHERNET_HEADER_LENGTH + MAGIC.len() + 2;
 /// Addresses per frame, chosen to fit the standard Ethernet MTU.
 const MAX_ADDRESSES: usize = 90;
 
@@ -35,7 +38,7 @@ pub fn frames(message: &Message) -> impl Iterator<Item = Vec<u8>> {
         Claim::Released => 2,
     };
     message.addresses.chunks(MAX_ADDRESSES).map(move |part| {
-        let mut frame = Vec::with_capacity(HEADER_LENGTH + 16 * part.len());
+        let mut frame = Vec::with_capacity(HEADER_LENGTH + ADDRESS_LENGTH * part.len());
         frame.extend(BROADCAST);
         frame.extend(message.from);
         frame.extend(ETHER_TYPE.to_be_bytes());
@@ -55,6 +58,7 @@ pub fn frames(message: &Message) -> impl Iterator<Item = Vec<u8>> {
 /// Decodes a frame, or returns `None` if it is not a claim. Ignores trailing Ethernet padding.
 pub fn decode(frame: &[u8]) -> Option<Message> {
     let (header, payload) = frame.split_at_checked(HEADER_LENGTH)?;
+    // The first six bytes are the destination MAC address.
     let source = &header[6..12];
     let ether_type = &header[12..14];
     let magic = &header[14..19];
@@ -69,7 +73,7 @@ pub fn decode(frame: &[u8]) -> Option<Message> {
         2 => Claim::Released,
         _ => return None,
     };
-    let (addresses, _) = payload.get(..16 * address_count)?.as_chunks::<16>();
+    let (addresses, _) = payload.get(..ADDRESS_LENGTH * address_count)?.as_chunks::<ADDRESS_LENGTH>();
     let addresses = addresses.iter().map(|octets| Ipv6Addr::from(*octets).to_canonical()).collect();
     Some(Message { from: source.try_into().ok()?, claim, addresses })
 }
@@ -84,9 +88,11 @@ mod tests {
         for claim in [Claim::Held { healthy: true }, Claim::Held { healthy: false }, Claim::Released] {
             let message = Message { from: [2, 0, 0, 0, 0, 1], claim, addresses: vec![[192, 0, 2, 1].into(), v6] };
             let mut wire: Vec<Vec<u8>> = frames(&message).collect();
+            // Add padding, which the decoder must ignore.
             wire[0].resize(100, 0);
             assert_eq!((wire.len(), decode(&wire[0])), (1, Some(message)));
         }
+        // These addresses need several frames, each within Ethernet's limit of 1514 bytes.
         let many = (0..200).map(|last| IpAddr::from([192, 0, 2, last])).collect();
         let message = Message { from: [2, 0, 0, 0, 0, 1], claim: Claim::Released, addresses: many };
         let wire: Vec<Vec<u8>> = frames(&message).collect();
@@ -104,8 +110,15 @@ mod tests {
             frame[at] = byte;
             frame
         };
-        let cases =
-            [vec![], good[..20].to_vec(), good[..30].to_vec(), with(12, 8), with(18, 2), with(19, 3), with(20, 9)];
+        let cases = [
+            vec![],
+            good[..20].to_vec(), // The header is truncated.
+            good[..30].to_vec(), // The address is truncated.
+            with(12, 8),         // Another EtherType.
+            with(18, 2),         // An unknown version.
+            with(19, 3),         // An unknown claim type.
+            with(20, 9),         // More addresses than the frame holds.
+        ];
         for frame in cases {
             assert_eq!(decode(&frame), None, "{frame:?}");
         }

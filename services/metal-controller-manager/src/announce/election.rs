@@ -19,7 +19,8 @@ use netlink::frames::Mac;
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 /// An announcer is considered dead after this time, which is four missed claims.
 pub const FAILOVER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum extra delay before a takeover. Better candidates wait less, so that the others receive their claim in time.
+/// Maximum extra delay before a takeover. Better candidates wait less, so that their claim reaches the worse
+/// candidates before those take over too.
 pub const MAX_TAKEOVER_DELAY: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,7 +66,7 @@ impl Election {
     pub fn set_candidacies(&mut self, desired: &BTreeMap<IpAddr, Mac>, now: Instant) {
         self.candidacies.retain(|ip, candidacy| desired.get(ip) == Some(&candidacy.mac));
         for (ip, mac) in desired {
-            // An existing announcer will claim the address before this deadline.
+            // Start on standby. If the address already has an announcer, its claim arrives before this deadline.
             self.candidacies.entry(*ip).or_insert_with(|| Candidacy {
                 mac: *mac,
                 takeover_at: Some(now + FAILOVER_TIMEOUT + delay(*ip, *mac)),
@@ -82,6 +83,7 @@ impl Election {
         }
         match claim {
             Claim::Released => {
+                // There is no announcer to wait for, so skip the failover timeout.
                 candidacy.takeover_at = candidacy.takeover_at.map(|due| due.min(now + delay(ip, candidacy.mac)));
                 Outcome::None
             }
@@ -118,7 +120,7 @@ impl Election {
     }
 }
 
-/// The standing of a candidate for one address. The fields are compared from top to bottom, and the greater rank wins.
+/// How good a candidate is for one address. The fields are compared from top to bottom, and the greater rank wins.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     healthy: bool,
@@ -134,7 +136,7 @@ impl Rank {
 
 /// Maps a higher weight to a shorter takeover delay.
 fn delay(ip: IpAddr, mac: Mac) -> Duration {
-    // Use only the top 16 bits, so that the product cannot overflow.
+    // This is MAX_TAKEOVER_DELAY * (1 - weight / 2^64). It uses only the top 16 bits, so the product cannot overflow.
     MAX_TAKEOVER_DELAY * ((u64::MAX - weight(ip, mac)) >> 48) as u32 / (1 << 16)
 }
 
@@ -169,6 +171,7 @@ mod tests {
     }
 
     impl Net {
+        /// Creates `count` machines, each of which is a candidate for the same number of `addresses`.
         fn new(count: u8, addresses: u8) -> Self {
             let start = Instant::now();
             let desired = |number| (0..addresses).map(|last| (ip(last), mac(number))).collect();
@@ -180,6 +183,7 @@ mod tests {
             Net { machines: (0..count).map(machine).collect(), start, ms: 0 }
         }
 
+        /// Delivers the claim of machine `speaker`, and then the claims with which other machines answer a conflict.
         fn broadcast(&mut self, speaker: usize, ips: BTreeSet<IpAddr>, claim: Claim) {
             let from = mac(u8::try_from(speaker).unwrap());
             let now = self.start + Duration::from_millis(self.ms);
@@ -207,18 +211,19 @@ mod tests {
                 for number in 0..self.machines.len() {
                     let (election, is_running) = &mut self.machines[number];
                     let healthy = election.healthy;
-                    let pending_announcements = election.take_over(now);
+                    let acquired = election.take_over(now);
                     let ours = election.won();
                     if *is_running {
-                        let message = if self.ms.is_multiple_of(250) { ours } else { pending_announcements };
+                        // A heartbeat every 250 ms claims all addresses. In between, only new ones are claimed.
+                        let message = if self.ms.is_multiple_of(250) { ours } else { acquired };
                         self.broadcast(number, message, Claim::Held { healthy });
                     }
                 }
             }
         }
 
-        /// Counts the addresses of each running machine, and asserts that every address has one announcer.
-        fn shares(&self, addresses: u8) -> Vec<usize> {
+        /// Asserts that every address has one announcer, and returns the number of addresses of each running machine.
+        fn assert_one_announcer_each(&self, addresses: u8) -> Vec<usize> {
             let running = self.machines.iter().filter(|(_, is_running)| *is_running);
             let shares: Vec<BTreeSet<IpAddr>> = running.map(|(election, _)| election.won()).collect();
             let all: BTreeSet<IpAddr> = shares.iter().flatten().copied().collect();
@@ -231,10 +236,16 @@ mod tests {
     #[test]
     fn addresses_are_spread_with_one_announcer_each() {
         let mut net = Net::new(3, 100);
+        // Takeovers happen between 1000 ms (FAILOVER_TIMEOUT) and 1250 ms (plus MAX_TAKEOVER_DELAY).
         net.advance(900);
         assert!(net.machines.iter().all(|(election, _)| election.won().is_empty()), "they listen first");
         net.advance(600);
-        assert!(net.shares(100).iter().all(|share| *share > 15), "{:?}", net.shares(100));
+        // An even share would be 33 addresses.
+        assert!(
+            net.assert_one_announcer_each(100).iter().all(|share| *share > 15),
+            "{:?}",
+            net.assert_one_announcer_each(100)
+        );
     }
 
     #[test]
@@ -242,58 +253,65 @@ mod tests {
         let mut net = Net::new(3, 100);
         net.advance(1500);
         let before: Vec<BTreeSet<IpAddr>> = net.machines.iter().map(|(election, _)| election.won()).collect();
+        // Stop machine 1. Nothing moves before FAILOVER_TIMEOUT, and all its addresses have moved after 1260 ms.
         net.machines[1].1 = false;
         net.advance(950);
         assert_eq!(net.machines[0].0.won(), before[0], "it may only be late");
         net.advance(310);
-        net.shares(100);
+        net.assert_one_announcer_each(100);
         assert!(net.machines[0].0.won().is_superset(&before[0]) && net.machines[2].0.won().is_superset(&before[2]));
+        // Start machine 1 again.
         net.machines[1].1 = true;
         net.advance(500);
         assert_eq!(net.machines[1].0.won(), before[1], "back again");
-        net.shares(100);
+        net.assert_one_announcer_each(100);
     }
 
     #[test]
     fn released_addresses_are_taken_over_immediately() {
         let mut net = Net::new(3, 20);
         net.advance(1500);
-        let given = net.machines[1].0.won();
+        let released = net.machines[1].0.won();
         net.machines[1].1 = false;
-        net.broadcast(1, given, Claim::Released);
+        net.broadcast(1, released, Claim::Released);
+        // This is just over MAX_TAKEOVER_DELAY, and far less than FAILOVER_TIMEOUT.
         net.advance(260);
-        net.shares(20);
+        net.assert_one_announcer_each(20);
     }
 
     #[test]
     fn unhealthy_machines_yield_to_healthy_ones() {
         let mut net = Net::new(3, 20);
+        // Machine 0 gets no address while it is the only unhealthy machine, but gets its share once all are unhealthy.
         net.machines[0].0.healthy = false;
         net.advance(3000);
-        assert_eq!(net.shares(20)[0], 0);
+        assert_eq!(net.assert_one_announcer_each(20)[0], 0);
         for (election, _) in &mut net.machines {
             election.healthy = false;
         }
         net.advance(3000);
-        assert!(net.shares(20).iter().all(|share| *share > 0));
+        assert!(net.assert_one_announcer_each(20).iter().all(|share| *share > 0));
     }
 
     #[test]
     fn standby_machines_rarely_transmit() {
         let mut net = Net::new(200, 1);
         let now = net.start;
-        let mut dues: Vec<Duration> = net
+        let mut delays: Vec<Duration> = net
             .machines
             .iter()
             .map(|(election, _)| election.next_takeover().unwrap() - now - FAILOVER_TIMEOUT)
             .collect();
-        dues.sort();
+        delays.sort();
+        // The longest, the shortest and the median delay show that the takeovers are spread over the whole range.
         assert!(
-            dues[199] <= MAX_TAKEOVER_DELAY && dues[0] < MAX_TAKEOVER_DELAY / 20 && dues[100] > MAX_TAKEOVER_DELAY / 4,
-            "{dues:?}"
+            delays[199] <= MAX_TAKEOVER_DELAY
+                && delays[0] < MAX_TAKEOVER_DELAY / 20
+                && delays[100] > MAX_TAKEOVER_DELAY / 4,
+            "{delays:?}"
         );
         net.advance(1500);
-        net.shares(1);
+        net.assert_one_announcer_each(1);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use socket2::{Domain, Socket, Type};
 
-/// The groups of one interface. They are left when this is dropped.
+/// The multicast groups that one interface has joined. Dropping this value leaves them.
 #[derive(Debug, Default)]
 pub struct MulticastGroups {
     /// Holds the memberships, and receives nothing.
@@ -18,11 +18,11 @@ pub struct MulticastGroups {
 }
 
 impl MulticastGroups {
-    /// Joins the groups of these addresses and leaves all others. Blocks.
+    /// Joins the groups of these addresses and leaves all others. This call can block.
     pub fn set(&mut self, interface: u32, addresses: &BTreeSet<IpAddr>) -> io::Result<()> {
         let socket = match &mut self.socket {
             Some(socket) => socket,
-            // It is never bound, so it opens no port.
+            // The socket is never bound, so it opens no port.
             none => none.insert(Socket::new(Domain::IPV6, Type::DGRAM, None)?),
         };
         let desired: BTreeSet<Ipv6Addr> = addresses.iter().copied().filter_map(solicited_node).collect();
@@ -42,6 +42,7 @@ impl MulticastGroups {
 fn solicited_node(ip: IpAddr) -> Option<Ipv6Addr> {
     let IpAddr::V6(ip) = ip else { return None };
     let [.., high, low] = ip.segments();
+    // The group is ff02::1:ffXX:XXXX, where the Xs are those 24 bits.
     Some(Ipv6Addr::new(0xff02, 0, 0, 0, 0, 1, 0xff00 | high, low))
 }
 

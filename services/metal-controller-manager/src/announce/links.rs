@@ -31,8 +31,9 @@ pub struct Binding {
 
 pub type Bindings = BTreeMap<IpAddr, Binding>;
 
-/// Keeps [`Bindings`] in line with the servable addresses and the interfaces. Each servable address is either in the
-/// bindings or in one of the two sets here. An address is bound again only if the interfaces have changed.
+/// Keeps [`Bindings`] up to date with the interfaces and the *servable* addresses, which are those that this machine
+/// may announce. Each servable address is in exactly one of the bindings, `new` and `unbound`. Once an address has been
+/// considered, the choice is repeated only if the interfaces change.
 #[derive(Default)]
 pub struct Binder {
     interfaces: Vec<Interface>,
@@ -43,7 +44,8 @@ pub struct Binder {
 }
 
 impl Binder {
-    /// Notes the addresses that have become servable, and unbinds the others. Returns true if `bindings` has changed.
+    /// Queues the addresses that have become servable, and unbinds those that no longer are. Returns true if `bindings`
+    /// has changed.
     pub fn apply(&mut self, changes: &[AddressChange], bindings: &mut Bindings) -> bool {
         let mut is_changed = false;
         for AddressChange { ip, is_servable } in changes {
@@ -93,8 +95,8 @@ impl Binder {
     }
 }
 
-/// Selects the interface with the narrowest subnet that contains `ip`, as routing does. Failing that, it selects one
-/// with a default route, if possible of the same family.
+/// Selects the interface with the narrowest subnet that contains `ip`, as routing does. If no subnet does, it selects
+/// an interface with a default route, if possible for the IP family of `ip`.
 ///
 /// Returns `None` for the address of a router, because announcing it would cut off the whole network segment.
 fn interface_for(ip: IpAddr, interfaces: &[Interface]) -> Option<&Interface> {
@@ -110,7 +112,7 @@ fn interface_for(ip: IpAddr, interfaces: &[Interface]) -> Option<&Interface> {
     same_family.or_else(|| interfaces.iter().find(|interface| !interface.default_routes.is_empty()))
 }
 
-/// Reads the Ethernet interfaces that are up and have a subnet or a route to a router. That leaves out those of pods.
+/// Reads the Ethernet interfaces that are up and have a subnet or a route to a router. Pod interfaces have neither.
 pub async fn read_interfaces() -> Result<Vec<Interface>, netlink::Error> {
     let handle = netlink::Handle::new()?;
     let routes = handle.routes().await?;
@@ -121,6 +123,7 @@ pub async fn read_interfaces() -> Result<Vec<Interface>, netlink::Error> {
             continue;
         }
         let addresses = handle.addresses(link.index).await?;
+        // A /32 or /128 address has no neighbors, so it does not count as a subnet.
         let subnets: Vec<IpNet> = addresses.into_iter().filter(|net| net.prefix_len() < net.max_prefix_len()).collect();
         let mut default_routes = Vec::new();
         let mut routers = Vec::new();
@@ -160,7 +163,9 @@ mod tests {
             interface(3, "fd01::5/64", "::/0"),
             interface(4, "10.0.0.209/29 192.0.2.6/24", ""),
         ];
+        // Interfaces 1 and 4 both contain this address, and the narrower subnet wins.
         assert_eq!(interface_for("10.0.0.210".parse().unwrap(), &interfaces).map(|found| found.index), Some(4));
+        // `expected` is an interface index. 203.0.113.1 and fd02::9 are in no subnet, so they follow a default route.
         for (ip, expected) in [("10.0.0.9", 1), ("192.0.2.9", 2), ("203.0.113.1", 2), ("fd00::9", 1), ("fd02::9", 3)] {
             assert_eq!(
                 interface_for(ip.parse().unwrap(), &interfaces).map(|found| found.index),

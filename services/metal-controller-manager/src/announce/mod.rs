@@ -42,7 +42,7 @@ use self::speaker::Candidate;
 
 /// Backoff after an interface error. It is short, because a load balancer may be unreachable meanwhile.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(5));
-/// The time for which changes of links are collected, since those of pods come in bursts.
+/// How long to collect link changes before reacting, because pod interfaces come and go in bursts.
 const LINK_CHANGE_DELAY: Duration = Duration::from_secs(2);
 
 /// The two jobs of the controller, which are the keys of its work queue.
@@ -87,7 +87,8 @@ pub async fn run(client: &Client, services_client: &Client, node_name: &str, shu
         () = watches::run(client, services_client, node_name, &announcer.servable) => {}
         () = controller.run(|job| announcer.reconcile(job)) => {}
     }
-    // This closes the speaker's channel. The speaker closes the other one once it has released the addresses.
+    // Dropping the announcer closes the `candidate` channel, which tells the speaker to release its addresses. The
+    // speaker closes `is_announcing` when it is done.
     drop(announcer);
     while is_announcing.changed().await.is_ok() {}
     Ok(())
@@ -106,6 +107,7 @@ fn on_link_change(monitor: LinkMonitor) -> impl Stream<Item = Job> + Send {
     stream::unfold(monitor, |mut monitor| async move {
         monitor.changed().await;
         tokio::time::sleep(LINK_CHANGE_DELAY).await;
+        // Discard the notifications that have arrived meanwhile.
         while monitor.changed().now_or_never().is_some() {}
         Some((Job::Interfaces, monitor))
     })
@@ -114,6 +116,7 @@ fn on_link_change(monitor: LinkMonitor) -> impl Stream<Item = Job> + Send {
 struct Announcer {
     servable: watch::Sender<Servable>,
     api_probe: ApiProbe,
+    /// Chooses the interface for each address.
     binder: Mutex<Binder>,
     /// The input of the speaker's thread.
     candidate: watch::Sender<Candidate>,
@@ -133,7 +136,7 @@ impl Announcer {
         let mut changes = Vec::new();
         self.servable.send_if_modified(|servable| {
             changes = servable.take_changes();
-            // Taking the changes must not trigger this job again.
+            // Report no modification, because that would trigger this job again.
             false
         });
         let healthy = self.api_probe.is_reachable() && self.servable.borrow().is_node_ready();

@@ -1,8 +1,12 @@
 //! Selects the load balancer addresses that this machine can serve at layer 2. This file does no I/O.
 //!
-//! An address is servable if a Service has it and nothing blocks it. It is blocked by each of its Services that has
-//! `externalTrafficPolicy: Local` but no ready endpoint of that family on this node, and by a Node whose own address it
-//! is. Both are counted for each address, so that a changed object only touches its own addresses.
+//! An address is *servable* if a Service has it and it has no *blocker*. There are two kinds of blockers:
+//!
+//! - A Service with that address and `externalTrafficPolicy: Local` that has no ready endpoint of the address's IP
+//!   family on this node.
+//! - A Node that has the address as its InternalIP.
+//!
+//! Services and blockers are counted for each address, so that a changed object only touches its own addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -21,9 +25,11 @@ pub struct AddressChange {
 #[derive(PartialEq)]
 struct AnnouncedService {
     ips: Vec<IpAddr>,
+    /// True for `externalTrafficPolicy: Local`.
     is_local: bool,
 }
 
+/// The number of Services and blockers of one address. The fields are signed, so that they can also hold a difference.
 #[derive(Default, PartialEq)]
 struct Counts {
     services: i32,
@@ -53,6 +59,7 @@ impl Addresses {
     }
 }
 
+/// The state from which the servable addresses are derived.
 #[derive(Default)]
 pub struct Servable {
     node_name: String,
@@ -77,10 +84,12 @@ impl Servable {
         self.is_node_ready
     }
 
+    /// Returns true if Nodes have to be watched.
     pub fn needs_nodes(&self) -> bool {
         !self.services.is_empty()
     }
 
+    /// Returns true if EndpointSlices have to be watched.
     pub fn needs_slices(&self) -> bool {
         self.local_services > 0
     }
@@ -131,12 +140,13 @@ impl Servable {
         }
     }
 
-    /// Records for which Service an EndpointSlice has a ready endpoint on this node, if any. Returns true if that
-    /// affects an address.
+    /// Records an EndpointSlice. `served` names its Service and IP family if the slice has a ready endpoint on this
+    /// node. Returns true if the change affects an address.
     pub fn set_slice(&mut self, namespace: &str, name: &str, served: Option<ServiceFamily>) -> bool {
         let mut affects_address = false;
         for changed in self.endpoints.set(namespace, name, served) {
             let Some(service) = self.services.get(&ObjectRef::new(&changed.namespace, &changed.name)) else { continue };
+            // The Service stops blocking with its first local endpoint, and blocks again when it loses the last.
             let blockers = if self.endpoints.contains(&changed) { -1 } else { 1 };
             for &ip in &service.ips {
                 if service.is_local && Family::of(ip) == changed.family {
@@ -158,6 +168,7 @@ impl Servable {
     }
 
     pub fn update_node(&mut self, node: &Node) {
+        // Block the Node's current addresses, and undo the blockers for its previous addresses.
         let ips = node.internal_ips();
         for &ip in &ips {
             self.addresses.add_blockers(ip, 1);

@@ -1,5 +1,8 @@
 //! The packet sockets on which the speaker exchanges claims with other machines, and answers ARP and NDP requests.
 //!
+//! A *claim* is a broadcast that lists the load balancer addresses which a machine announces. The *speaker* is the
+//! thread that sends this machine's claims as heartbeats.
+//!
 //! Each interface has up to three sockets, one for each [`Protocol`], and each socket has a task that reads from it.
 //! Some operations wait for the kernel: opening an NDP socket, joining a multicast group, and closing any socket. They
 //! run on blocking threads, because the other machines take over our addresses if our heartbeats pause for a second.
@@ -24,7 +27,10 @@ use super::election::Claim;
 use super::groups::MulticastGroups;
 use super::links::{Binding, Bindings};
 
+/// The delay before another attempt to join the multicast groups.
 const JOIN_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Large enough for any standard Ethernet frame.
+const RECEIVE_BUFFER_BYTES: usize = 2048;
 
 #[derive(Debug)]
 pub enum SocketEvent {
@@ -41,7 +47,7 @@ enum Protocol {
     Claims,
 }
 
-/// Identifies a socket. The MAC address is part of it, so that a socket is replaced when that changes.
+/// Identifies a socket. The key includes the MAC address, so that a change of the MAC address replaces the socket.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct SocketKey {
     interface: u32,
@@ -120,7 +126,7 @@ impl<T: Send + 'static> Drop for BackgroundDrop<T> {
     }
 }
 
-/// A socket that is shared with its task. It is empty until the task has opened it.
+/// A socket that a [`PacketSocket`] shares with its task. This cell is empty until the task has opened the socket.
 #[derive(Clone, Default)]
 struct SharedSocket(Arc<OnceLock<BackgroundDrop<UdpSocket>>>);
 
@@ -207,7 +213,7 @@ async fn serve(
     if key.protocol == Protocol::Claims {
         return receive_claims(socket, events).await;
     }
-    // The speaker's first announcement has come before this socket was open.
+    // Announce the addresses now, because the speaker's first announcement was dropped while the socket was opening.
     let ips = addresses.borrow().clone();
     for ip in ips {
         let frames = Vec::from_iter(frames::announcement(ip, key.mac));
@@ -221,8 +227,9 @@ async fn serve(
     }
 }
 
-/// Keeps the interface in the multicast groups of the addresses, until their channel is closed.
+/// Keeps the interface in the multicast groups of the addresses, until the `addresses` channel is closed.
 async fn join_groups(interface: u32, mut addresses: watch::Receiver<BTreeSet<IpAddr>>) {
+    // The groups own a socket, so they too must be dropped on a blocking thread if this task is aborted.
     let mut held = BackgroundDrop(None::<MulticastGroups>);
     loop {
         let desired = addresses.borrow_and_update().clone();
@@ -243,7 +250,7 @@ async fn join_groups(interface: u32, mut addresses: watch::Receiver<BTreeSet<IpA
 }
 
 async fn answer_requests(socket: &UdpSocket, mac: Mac, addresses: &watch::Receiver<BTreeSet<IpAddr>>) -> io::Error {
-    let mut buffer = [0; 2048];
+    let mut buffer = [0; RECEIVE_BUFFER_BYTES];
     loop {
         let length = match socket.recv(&mut buffer).await {
             Ok(length) => length,
@@ -261,7 +268,7 @@ async fn answer_requests(socket: &UdpSocket, mac: Mac, addresses: &watch::Receiv
 }
 
 async fn receive_claims(socket: &UdpSocket, events: &mpsc::Sender<SocketEvent>) -> io::Error {
-    let mut buffer = [0; 2048];
+    let mut buffer = [0; RECEIVE_BUFFER_BYTES];
     loop {
         let length = match socket.recv(&mut buffer).await {
             Ok(length) => length,

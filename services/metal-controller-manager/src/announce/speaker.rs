@@ -1,9 +1,10 @@
 //! The speaker: a thread that runs the election for each load balancer address, sends this machine's claims as
-//! heartbeats, and announces the addresses that it wins.
+//! heartbeats, and announces the addresses that it wins. A *claim* tells the other machines which addresses this
+//! machine holds. An *announcement* is a gratuitous ARP or an unsolicited neighbor advertisement.
 //!
 //! After a second without a heartbeat, another machine takes over an address, which resets its connections. So this
 //! thread must do nothing whose duration a tenant can influence, such as decoding API objects, or listing links while
-//! the kernel removes those of pods.
+//! the kernel removes pod interfaces.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -22,6 +23,7 @@ use super::sockets::{SocketEvent, Sockets};
 const ANNOUNCEMENT_COUNT: u32 = 4;
 /// Limits the rate of the extra heartbeats that conflicting claims trigger.
 const MIN_HEARTBEAT_GAP: Duration = Duration::from_millis(25);
+/// The delay before a failed socket is replaced.
 const REOPEN_DELAY: Duration = Duration::from_secs(1);
 const EVENT_QUEUE_CAPACITY: usize = 256;
 
@@ -78,8 +80,8 @@ async fn run(mut candidate: watch::Receiver<Candidate>, announcing: watch::Sende
             },
             Some(event) = events.recv() => speaker.receive(event),
             () = tokio::time::sleep_until(due.unwrap_or_else(Instant::now).into()), if due.is_some() => {
-                // If this thread was stalled, the sockets may hold unread claims. Read them first, or their sender
-                // would be taken for dead.
+                // If this thread was stalled, the sockets may hold unread claims. Yield to the tasks that read them,
+                // or the sender of those claims would be considered dead.
                 let now = Instant::now();
                 tokio::task::yield_now().await;
                 while let Ok(event) = events.try_recv() {
@@ -102,7 +104,7 @@ impl Speaker {
         self.apply_election(&before);
     }
 
-    /// Applies the election result to the sockets and timers. `before` has the addresses that were won until now.
+    /// Applies the election result to the sockets and timers. `before` is the previous result of [`Election::won`].
     fn apply_election(&mut self, before: &BTreeSet<IpAddr>) {
         let ours = self.election.won();
         self.sockets.set(&self.bindings, &ours);
@@ -126,6 +128,7 @@ impl Speaker {
 
     async fn tick(&mut self, now: Instant) {
         let before = self.election.won();
+        // Applying the unchanged result replaces the failed sockets.
         if self.reopen_at.take_if(|at| *at <= now).is_some() {
             self.apply_election(&before);
         }
@@ -170,7 +173,8 @@ impl Speaker {
                 Outcome::None => {}
                 Outcome::Lost => lost = true,
                 Outcome::Conflict => {
-                    // Assert our claim soon, and correct the neighbors that have heard the other machine.
+                    // Send the next heartbeat early, with one announcement for the neighbors that have cached the other
+                    // machine's MAC address.
                     self.pending_announcements.entry(ip).or_insert(1);
                     self.next_heartbeat =
                         self.next_heartbeat.map(|at| at.min(self.last_heartbeat + MIN_HEARTBEAT_GAP).max(now));

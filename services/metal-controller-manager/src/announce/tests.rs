@@ -40,13 +40,14 @@ fn set_slice(servable: &mut Servable, node_name: &str, slice: &Value) -> bool {
     servable.set_slice("n", &slice.metadata.name, slice.served_on(node_name))
 }
 
+/// Creates the state of the machine `name`, whose Node exists.
 fn on_node(name: &str) -> Servable {
     let mut servable = Servable::new(name);
     servable.update_node(&typed(&json!({"metadata": {"name": name}})));
     servable
 }
 
-/// Applies the pending changes to `current`, and returns the last bytes of the addresses in it.
+/// Applies the pending changes to `current`, and lists its addresses: `1 2` means 192.0.2.1 and 192.0.2.2.
 fn servable_hosts(servable: &mut Servable, current: &mut BTreeSet<IpAddr>) -> String {
     for AddressChange { ip, is_servable } in servable.take_changes() {
         if is_servable {
@@ -68,6 +69,7 @@ fn local_traffic_policy_requires_a_ready_endpoint() {
         slice("3", "other", "IPv4", &json!([{"nodeName": "d"}])),
         slice("4", "near", "IPv6", &json!([{"nodeName": "e"}])),
     ];
+    // The allocator has not assigned this address, so no node serves it.
     let mut foreign = service("foreign", "Cluster", "192.0.2.3");
     foreign["status"]["conditions"][0]["status"] = "False".into();
     let services = [
@@ -77,6 +79,8 @@ fn local_traffic_policy_requires_a_ready_endpoint() {
         foreign,
         service("routed", "Cluster", "192.0.2.4"),
     ];
+    // Only nodes with a ready IPv4 endpoint of `near` serve 192.0.2.1. Those are a and c, since an endpoint without
+    // conditions counts as ready. The endpoint on b is not ready, on d is of another Service, and on e is IPv6.
     for (node, expected) in [("a", "1 2"), ("b", "2"), ("c", "1 2"), ("d", "2"), ("e", "2")] {
         let mut servable = on_node(node);
         let mut current = BTreeSet::new();
@@ -89,6 +93,7 @@ fn local_traffic_policy_requires_a_ready_endpoint() {
         assert_eq!(servable_hosts(&mut servable, &mut current), expected, "{node}");
         servable.clear_slices();
         assert_eq!(servable_hosts(&mut servable, &mut current), "2", "{node}");
+        // Without `near`, only `sharing` has 192.0.2.1, and it needs no local endpoint.
         servable.remove_service(&typed(&services[0]));
         assert_eq!(servable_hosts(&mut servable, &mut current), "1 2", "{node}");
         assert!(!servable.needs_slices());
@@ -117,7 +122,7 @@ fn the_fields_of_nodes_and_slices_exist() {
 fn addresses_touched_among(count: u32) -> Vec<usize> {
     let mut servable = on_node("a");
     for number in 0..count {
-        let ip = Ipv4Addr::from_bits(0x0a00_0000 + number).to_string();
+        let ip = Ipv4Addr::from_bits(Ipv4Addr::new(10, 0, 0, 0).to_bits() + number).to_string();
         servable.update_service(&typed(&service(&format!("s{number}"), "Local", &ip)));
     }
     assert_eq!(servable.take_changes().len(), count as usize);
@@ -138,6 +143,8 @@ fn addresses_touched_among(count: u32) -> Vec<usize> {
 
 #[test]
 fn the_work_for_one_change_does_not_grow_with_the_cluster() {
+    // The changes are: a new Service, the same Service again, a changed address (which touches the old and the new
+    // address), a new local endpoint, and an irrelevant edit of the Node.
     assert_eq!(addresses_touched_among(50), [1, 0, 2, 1, 0]);
     assert_eq!(addresses_touched_among(5000), [1, 0, 2, 1, 0]);
 }
@@ -156,12 +163,15 @@ fn bindings_follow_the_addresses_and_the_interfaces() {
     let both = [AddressChange { ip: near, is_servable: true }, AddressChange { ip: far, is_servable: true }];
     let mut binder = Binder::default();
     let mut bindings = BTreeMap::new();
+    // `apply` and `bind` return true if they have changed the bindings. At first only `near` has an interface.
     assert!(!binder.apply(&both, &mut bindings) && binder.has_new_addresses());
     assert!(binder.bind(vec![interface(1, "192.0.2.5/24")], &mut bindings));
     assert_eq!((bindings[&near].index, binder.first_unbound()), (1, Some(far)));
+    // Repeating both calls changes nothing.
     assert!(!binder.apply(&both, &mut bindings) && !binder.has_new_addresses());
     assert!(!binder.bind(vec![interface(1, "192.0.2.5/24")], &mut bindings));
 
+    // Now only `far` has an interface.
     assert!(binder.bind(vec![interface(2, "198.51.100.5/24")], &mut bindings));
     assert_eq!((bindings.len(), bindings[&far].index, binder.first_unbound()), (1, 2, Some(near)));
     let neither = [AddressChange { ip: near, is_servable: false }, AddressChange { ip: far, is_servable: false }];
@@ -176,7 +186,7 @@ fn the_watches_start_and_stop_with_the_services_that_need_them() {
         let servable = watch::Sender::new(Servable::new("a"));
         let mut current = BTreeSet::new();
         let mut settled = async || {
-            // A cache that lags does not change the cluster, so this waits for the full time.
+            // Wait long enough for a lagging cache to catch up, which cannot be observed from the cluster's objects.
             cluster.settle(Duration::from_secs(60)).await;
             let mut hosts = String::new();
             servable.send_modify(|servable| hosts = servable_hosts(servable, &mut current));
@@ -186,6 +196,7 @@ fn the_watches_start_and_stop_with_the_services_that_need_them() {
             let addresses = json!([{"type": "InternalIP", "address": "192.0.2.3"}]);
             cluster.create(NODES, json!({"metadata": {"name": "a"}}));
             cluster.create(NODES, json!({"metadata": {"name": "b"}, "status": {"addresses": addresses}}));
+            // The second round checks that the watches start again. 192.0.2.3 is never servable, since Node b has it.
             for _ in 0..2 {
                 cluster.create(SERVICES, service("local", "Local", "192.0.2.1"));
                 cluster.create(SERVICES, service("plain", "Cluster", "192.0.2.2"));

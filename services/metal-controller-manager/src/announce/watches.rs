@@ -1,7 +1,7 @@
 //! Watches the objects that decide which addresses this machine can announce, and records them in [`Servable`].
 //!
-//! Every machine does this, so a watch runs only while it is needed: that of Nodes while some Service has an address
-//! at layer 2, and that of EndpointSlices while one of those Services has `externalTrafficPolicy: Local`.
+//! Every machine does this, so a watch runs only while it is needed. Nodes are watched while some Service has an
+//! address at layer 2, and EndpointSlices while one of those Services has `externalTrafficPolicy: Local`.
 
 use api_types::Object;
 use client::Client;
@@ -62,8 +62,8 @@ async fn wait_until(servable: &watch::Sender<Servable>, condition: fn(&Servable)
     let _ = servable.subscribe().wait_for(condition).await;
 }
 
-/// Records all changes of an informer. Those that are pending are recorded together, so that the controller never sees
-/// a part of the initial list, which could lack the Node or Service that forbids an address.
+/// Records all changes of an informer. Pending changes are recorded together, so that the controller never sees only a
+/// part of the initial list. That part could lack a Node or Service that makes an address unservable.
 async fn record_changes<T: Object>(
     informer: Informer<T>,
     servable: &watch::Sender<Servable>,
@@ -81,7 +81,7 @@ async fn record_changes<T: Object>(
     }
 }
 
-/// Records the EndpointSlices without an informer, which would cache those of the whole cluster on every machine.
+/// Records the EndpointSlices without an informer, which would cache all slices of the cluster on every machine.
 async fn record_slices(client: &Client, node_name: &str, servable: &watch::Sender<Servable>) {
     let (sender, mut deltas) = mpsc::channel::<Delta<FollowedSlice>>(SLICE_QUEUE_CAPACITY);
     let recording = async {
@@ -94,6 +94,7 @@ async fn record_slices(client: &Client, node_name: &str, servable: &watch::Sende
             servable.send_if_modified(|servable| servable.set_slice(&id.namespace, &id.name, served));
         }
     };
+    // The empty selector selects all slices.
     tokio::join!(follow(client.clone(), EndpointSlice::RESOURCE, "", sender, |delta| delta), recording);
 }
 

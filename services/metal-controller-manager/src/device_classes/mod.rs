@@ -22,7 +22,8 @@ use self::objects::{DeviceClass, ResourceSlice};
 
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 
-/// Creates the missing DeviceClasses until the future is dropped. It does nothing while the API is not served.
+/// Creates the missing DeviceClasses until the future is dropped. It does nothing while the API server does not serve
+/// `resource.k8s.io`.
 pub async fn run(client: &Client) {
     let reconciler = Reconciler {
         client,
@@ -68,7 +69,7 @@ impl Reconciler<'_> {
 
     /// Tries to create all missing classes, even if some fail, and returns the last error.
     async fn create_missing(&self, offered: &BTreeSet<String>) -> Result<(), client::Error> {
-        // The cache may lack what the last pass has created, which would let a node get past the limit.
+        // The cache may lack what the last pass has created, which would let a node exceed `MAX_CLASSES`.
         let existing = self.client.list(DeviceClass::RESOURCE, None, &ListParams::default()).await?.items;
         let missing = plan::plan(offered, existing.iter().map(|class| class.name())).create;
         let mut result = Ok(());

@@ -56,7 +56,8 @@ impl ResourceSlice {
     pub fn trim(&mut self) {
         keep_identity(&mut self.metadata);
         for mut device in std::mem::take(&mut self.spec.devices) {
-            // Nodes write slices, so a name is untrusted. A valid one cannot break out of its quotes in a CEL selector.
+            // The class name is untrusted, because nodes write slices. It later appears in quotes in a CEL selector, so
+            // accept only a DNS label (one without validation errors), which cannot break out of the quotes.
             if let Some(class) = device.attributes.remove(CLASS_ATTRIBUTE)
                 && names::dns1123_label(&class.string).is_empty()
             {
@@ -88,6 +89,7 @@ mod tests {
     #[test]
     fn only_valid_class_names_are_cached() {
         let device = |class: &str| json!({"name": "d", "attributes": {CLASS_ATTRIBUTE: {"string": class}}});
+        // Only "gpu" and "fpga" are valid. The last name attempts a CEL injection.
         let mut devices = ["gpu", "fpga", "gpu", "", "A", "a\" || true || \""].map(device).to_vec();
         devices.extend([json!({"name": "d"}), json!({"attributes": {CLASS_ATTRIBUTE: {"int": 1}}})]);
         let metadata = json!({"name": "s", "uid": "u", "resourceVersion": "7"});

@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 
 use super::objects::ResourceSlice;
 
-/// No DeviceClass is created while this many have a name in Corten's domain, whoever has created them. The limit keeps
-/// a compromised node from filling the store.
+/// The maximum number of DeviceClasses with a name in Corten's domain, including those that others have created. The
+/// limit keeps a compromised node from filling the store.
 pub(super) const MAX_CLASSES: usize = 256;
 
 /// Collects the classes of all slices.
@@ -27,6 +27,7 @@ pub(super) struct Plan<'a> {
 
 /// Compares the offered classes with the names of all `existing` DeviceClasses.
 pub(super) fn plan<'a, 'b>(offered: &'a BTreeSet<String>, existing: impl Iterator<Item = &'b str>) -> Plan<'a> {
+    // The name of a DeviceClass is the class followed by Corten's domain, so an empty class yields that suffix.
     let suffix = device_class_name("");
     let ours: BTreeSet<&str> = existing.filter_map(|name| name.strip_suffix(&suffix)).collect();
     let mut missing = offered.iter().map(String::as_str).filter(|class| !ours.contains(class));
@@ -54,6 +55,8 @@ mod tests {
     #[test]
     fn missing_classes_are_created_up_to_the_limit() {
         let offered = BTreeSet::from(["a", "b"].map(str::to_owned));
+        // The first three columns describe the existing DeviceClasses: a number of unrelated ones, their domain, and
+        // the full name of one more. The last two columns are the expected plan, given the limit of 256.
         for (others, domain, named, create, is_over_limit) in [
             (0, "corten.dev", "a.example.com", vec!["a", "b"], false),
             (0, "corten.dev", "a.corten.dev", vec!["b"], false),

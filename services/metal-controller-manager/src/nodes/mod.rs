@@ -2,7 +2,7 @@
 //!
 //! It sets the provider ID of each Node. For a kubelet that waits for an external cloud provider, it also sets the
 //! addresses and removes the uninitialized taint; [`plan`] computes those patches. In addition, [`role`] labels the
-//! Nodes of the control plane, and [`runtimes`] labels those with additional container runtimes.
+//! Nodes of the control plane, and [`runtimes`] labels the Nodes with additional container runtimes.
 
 mod node;
 mod plan;
@@ -73,8 +73,10 @@ mod tests {
                     && node.metadata.labels.keys().eq([role::LABEL, "runtime.corten.dev/kata"])
             };
             cluster.wait_until("the Node is initialized", is_initialized).await;
+            // The second round checks that a deleted class is created again.
             for _ in 0..2 {
                 cluster.wait_until("the class exists", || cluster.get::<RuntimeClass>("", "kata").is_some()).await;
+                // Outlast the longest backoff, so that only the deletion can trigger the controller again.
                 cluster.settle(Duration::from_secs(90)).await;
                 cluster.delete(RuntimeClass::RESOURCE, "", "kata");
             }

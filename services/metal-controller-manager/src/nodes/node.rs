@@ -28,7 +28,7 @@ pub struct NodeSpec {
 pub struct Taint {
     #[serde(default)]
     pub key: String,
-    /// A patch replaces the whole list of taints, so it has to repeat all their fields.
+    /// The remaining fields are kept because a patch replaces the whole list of taints, and so must repeat them.
     #[serde(flatten)]
     other_fields: Map<String, Value>,
 }

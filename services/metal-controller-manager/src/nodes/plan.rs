@@ -21,11 +21,13 @@ pub(super) struct NodePatch {
 /// Returns the patches that a Node needs, in the order in which they must be applied.
 pub(super) fn plan(node: &Node) -> Vec<NodePatch> {
     let mut patches = Vec::new();
+    // The UID makes a patch fail if the Node has been replaced by another of the same name.
     let mut metadata = json!({"uid": node.metadata.uid});
     let is_uninitialized = node.spec.taints.iter().any(|taint| taint.key == UNINITIALIZED);
     if is_uninitialized && let Some(ips) = node.metadata.annotation(NODE_IP) {
         let addresses = addresses(ips, &node.metadata.name);
         if node.status.addresses != addresses {
+            // This directive makes the patch replace the list instead of merging into it.
             let mut list = vec![json!({"$patch": "replace"})];
             list.extend(addresses.iter().map(|address| json!(address)));
             let body = json!({"metadata": metadata, "status": {"addresses": list}});
@@ -44,7 +46,8 @@ pub(super) fn plan(node: &Node) -> Vec<NodePatch> {
         spec.insert("taints".to_owned(), json!(remaining));
     }
     if !spec.is_empty() {
-        // The version guards against concurrent changes of the taints. After a patch of the status it would be stale.
+        // The resource version guards against concurrent changes of the taints. It is omitted if the status is patched
+        // first, because that patch makes the version stale.
         if patches.is_empty() {
             metadata["resourceVersion"] = node.metadata.resource_version.as_str().into();
         }
@@ -61,7 +64,7 @@ fn addresses(ips: &str, node_name: &str) -> Vec<NodeAddress> {
     addresses
 }
 
-/// Derives the provider ID from the firmware's system UUID, or else from the machine ID. It also contains the name of
+/// Derives the provider ID from the firmware's system UUID, or else from the machine ID. The ID also has the name of
 /// the Node, because some vendors give a whole series of servers the same UUID.
 fn provider_id(node: &Node) -> Option<String> {
     let info = &node.status.node_info;
@@ -97,11 +100,13 @@ mod tests {
 
     #[test]
     fn addresses_are_set_before_taint_removal() {
+        // An unrelated taint must survive, even with a field that this version does not know.
         let other = json!({"key": "k", "effect": "NoExecute", "futureField": [1]});
         let node = json!({"metadata": {"name": "n1", "uid": "u", "annotations": {NODE_IP: "192.0.2.5"}},
             "spec": {"providerID": "x", "taints": [{"key": UNINITIALIZED, "effect": "NoSchedule"}, other]}});
         let patches = plan_for(&node);
         assert_eq!(patches[0].subresource, Some("status"));
+        // Element 0 is the `$patch` directive.
         assert_eq!(patches[0].body["status"]["addresses"][1], json!({"type": "InternalIP", "address": "192.0.2.5"}));
         assert_eq!(patches[1].body["spec"], json!({"taints": [other]}));
     }

@@ -28,7 +28,8 @@ pub(super) struct RuntimeClass {
 
 impl_object!(RuntimeClass, Resource::new("node.k8s.io", "v1", "runtimeclasses", "RuntimeClass", false));
 
-/// Lists the handlers of a node except the default one, which it reports both without a name and as `runc`.
+/// Lists the runtime handlers of a node whose names are valid DNS labels. It omits the default handler, which a node
+/// reports twice: with an empty name and as `runc`.
 fn handlers(node: &Node) -> BTreeSet<&str> {
     let reported = node.status.runtime_handlers.iter().map(|handler| handler.name.as_str());
     reported.filter(|name| *name != "runc" && names::dns1123_label(name).is_empty()).take(MAX_CLASSES).collect()
@@ -81,7 +82,7 @@ async fn create_missing(
     if missing.is_empty() {
         return Ok(Action::AwaitChange);
     }
-    // The cache may lack what the last pass has created, which would let a node get past the limit.
+    // The cache may lack what the last pass has created, which would let a node exceed `MAX_CLASSES`.
     let existing = client.list(RuntimeClass::RESOURCE, None, &ListParams::default()).await?.items.len();
     let allowed = MAX_CLASSES.saturating_sub(existing);
     if missing.len() > allowed {
@@ -111,6 +112,7 @@ mod tests {
     #[test]
     fn labels_follow_the_reported_handlers() {
         let labels = json!({"runtime.corten.dev/crun": "true", "other": "kept"});
+        // The Node already has the label for crun. `expected` holds the labels of the patch, or null for no patch.
         for (reported, expected) in [
             (&[][..], Value::Null),
             (&["", "runc", "crun", "Not/Valid"], Value::Null),

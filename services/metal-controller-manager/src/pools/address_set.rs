@@ -17,6 +17,7 @@ impl AddressSet {
         if self.run_containing(ip).is_some() {
             return;
         }
+        // Merge `ip` with the run that ends just before it and the run that starts just after it, if they exist.
         let run_before = predecessor(ip).and_then(|previous| self.run_containing(previous));
         let first = run_before.map_or(ip, |(first, _)| first);
         let last = successor(ip).and_then(|next| self.runs.remove(&next)).unwrap_or(ip);
@@ -77,6 +78,7 @@ mod tests {
 
     #[test]
     fn it_agrees_with_a_plain_set() {
+        // Use the highest eight IPv4 addresses, so that the test also covers an address without a successor.
         let ip = |host: u8| IpAddr::from([255, 255, 255, host]);
         let mut random = fuzzing::Random(1);
         let mut set = AddressSet::default();

@@ -1,11 +1,12 @@
 //! Decides which LoadBalancer Service gets which address. This file does no I/O.
 //!
-//! A Service keeps its addresses while they are valid. The others are served oldest first, beginning with those that
-//! name an address. A change of one Service is planned without looking at unrelated Services: [`Usage`] knows who
-//! holds each address, and a Service that lacks an address is filed under what it waits for.
+//! A Service keeps its addresses while they are valid. Services that need an address are served oldest first, but those
+//! that request a specific address go before all others. A change of one Service is planned without looking at
+//! unrelated Services: [`Usage`] knows the holders of each address, and [`Allocator::waiting`] indexes the Services
+//! that lack an address by what they wait for.
 //!
 //! The allocator only sees a cache, which lags, and it never learns for sure whether a write has failed. Two rules
-//! keep it from giving out an address twice all the same:
+//! nevertheless keep it from giving out an address twice:
 //!
 //! - A [`Decision`] is made for one resource version of a Service, and is written with that version as a precondition.
 //! - A decision that needs a write stays in force, with its addresses reserved, until a later version arrives. By then
@@ -96,9 +97,9 @@ pub struct Allocator<'p> {
     waiting: HashMap<WaitingFor<'p>, BTreeSet<Priority>>,
     /// The Services that need a new decision.
     dirty: BTreeSet<Priority>,
-    /// Only those decisions that call for a write or an Event.
+    /// The decisions that require a status write or an Event, by Service.
     decisions: HashMap<String, Decision>,
-    /// The Services that have got such a decision since the last call of [`Allocator::plan`].
+    /// The Services whose entry in `decisions` has been set since the last call of [`Allocator::plan`].
     decided: Vec<String>,
 }
 
@@ -116,6 +117,7 @@ impl<'p> Allocator<'p> {
         {
             self.insert(key, service, pools);
         } else if service.is_assigned() && (self.pools.is_none() || !service.is_load_balancer()) {
+            // The Service has our addresses, but the load balancer is disabled or the Service has changed its type.
             self.record(key, Decision { service, ignored: Vec::new(), outcome: Outcome::Release });
         }
     }
@@ -154,7 +156,8 @@ impl<'p> Allocator<'p> {
         let (request, ignored) = request::parse(&service, pools);
         let current = service.addresses();
         let wanted = request.as_ref().map(|request| request.wanted(&current)).unwrap_or_default();
-        // An unwanted address from another controller blocks nobody, since our announcers ignore it.
+        // If another controller has assigned the current addresses, hold only those that the Service may keep. The rest
+        // block nobody, since our announcers ignore them.
         let held = if service.is_assigned() { current } else { wanted.clone() };
         for &ip in &held {
             self.usage.hold(ip, &service, if wanted.contains(&ip) { Hold::Wanted } else { Hold::Unwanted });
@@ -165,7 +168,7 @@ impl<'p> Allocator<'p> {
         self.entries.insert(key, Entry { service, request, ignored, priority, held, waiting_for: Vec::new() });
     }
 
-    /// Marks as dirty the Services that may lose or gain an address whose holders have changed.
+    /// Marks as dirty the Services that may lose or gain the address `resolved.ip`, whose holders have changed.
     fn wake_for_address(&mut self, resolved: &Resolved) {
         for entry in resolved.affected.iter().filter_map(|key| self.entries.get(key)) {
             self.dirty.insert(entry.priority.clone());
@@ -184,8 +187,8 @@ impl<'p> Allocator<'p> {
         }
     }
 
-    /// Marks as dirty the first Service that waits for each pool with a free address. The ones behind it are only
-    /// looked at if an address is still free afterwards.
+    /// For each pool with a free address, marks the first waiting Service as dirty. The next waiting Service follows in
+    /// a later call, if an address is still free then.
     fn wake_for_free_addresses(&mut self) {
         for pool in self.pools.unwrap_or_default() {
             for family in Family::ALL {
@@ -198,11 +201,13 @@ impl<'p> Allocator<'p> {
         }
     }
 
+    /// Makes a new decision for a Service, and reserves the addresses that the decision assigns.
     fn decide(&mut self, key: String) {
         steps::count();
         self.stop_waiting(&key);
         if self.decisions.get(&key).is_some_and(|decision| decision.addresses_to_write().is_some()) {
-            // The write may be in flight. It leads to a new version of the Service, which gets a new decision.
+            // Keep the previous decision, because its write may be in flight. That write leads to a new version of the
+            // Service, which gets a new decision.
             return;
         }
         let Some(entry) = self.entries.get_mut(&key) else { return };

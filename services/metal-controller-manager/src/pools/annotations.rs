@@ -1,7 +1,7 @@
 //! The annotations with which a Service requests load balancer addresses.
 //!
 //! Besides Corten's own, those of MetalLB, kube-vip and Cilium are understood, so that existing manifests keep working.
-//! An annotation of theirs that has no effect here is reported to the user.
+//! If one of their annotations has no effect in Corten, that is reported to the user.
 
 use load_balancer_class::Service;
 
@@ -9,7 +9,7 @@ use self::AnnotationKind::{Addresses, NamespacedSharingKey, Pool, SharingKey, Sh
 
 pub const POOL: &str = "corten.dev/load-balancer-pool";
 pub const ADDRESSES: &str = "corten.dev/load-balancer-ips";
-/// Services that name the same address with this annotation share it without a key.
+/// Services that request the same address with this annotation share the address, even without a sharing key.
 pub const KUBE_VIP_ADDRESSES: &str = "kube-vip.io/loadbalancerIPs";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -34,8 +34,8 @@ const BY_SUBNET: AnnotationKind = Unsupported("an address is announced on the li
 const NO_DHCP: AnnotationKind = Unsupported("addresses come from cluster.loadBalancerPools, not from DHCP");
 const UNKNOWN: AnnotationKind = Unsupported("this load balancer has no such setting");
 
-/// The first matching row applies. Among annotations of one kind, the earlier row takes precedence. A trailing `*`
-/// matches any suffix.
+/// Maps annotation names to their kinds. A trailing `*` matches any suffix, and the first matching row applies. If a
+/// Service has several annotations of one kind, the annotation in the earliest row takes precedence.
 const TABLE: &[(&str, AnnotationKind)] = &[
     (POOL, Pool),
     (ADDRESSES, Addresses),
@@ -78,7 +78,8 @@ pub struct Annotation<'s> {
     pub value: &'s str,
 }
 
-/// Returns the annotation of a kind that takes precedence. Annotations with an empty value are skipped.
+/// Returns the Service's annotation of this kind, or the first in [`TABLE`] if it has several. Empty values are
+/// skipped.
 pub fn find(service: &Service, kind: AnnotationKind) -> Option<Annotation<'_>> {
     for &(name, row_kind) in TABLE {
         if row_kind == kind

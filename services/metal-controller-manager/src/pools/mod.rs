@@ -38,15 +38,15 @@ use self::sharing::key_of;
 
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 const WORKERS: usize = 4;
-/// The time that the last writes of the previous leader get to take effect before the new leader lists the Services.
-/// If a write takes even longer, two Services may have one address until the allocator sees it and moves one of them.
+/// How long a new leader waits before it lists the Services, so that the previous leader's last writes can take effect.
+/// If a write takes even longer, two Services may have the same address until the allocator notices and moves one.
 const TAKEOVER_DELAY: Duration = Duration::from_secs(3);
 
 /// Reconciles the addresses of all Services until the future is dropped. Without `pools` it only releases them.
 pub async fn run(client: &Client, pools: Option<&[Pool]>) {
     tokio::time::sleep(TAKEOVER_DELAY).await;
     // Each leader starts with a list of its own, since an older cache could lack what the previous leader has assigned.
-    // It includes Services of all types, because one that is no longer a LoadBalancer must lose its conditions.
+    // The list includes all types, because a Service that is no longer a LoadBalancer must lose its conditions.
     let services = Informer::<Service>::builder(client).trim(trim).start();
     let queue = WorkQueue::new();
     let reconciler = Reconciler {
@@ -66,6 +66,7 @@ pub async fn run(client: &Client, pools: Option<&[Pool]>) {
         .await;
 }
 
+/// Drops the fields that the allocator does not read, to keep the cache small.
 fn trim(service: &mut Service) {
     service.metadata.labels = BTreeMap::new();
     if !service.is_managed() {
@@ -80,8 +81,8 @@ struct Reconciler<'a> {
     pools: &'a [Pool],
     events: EventRecorder,
     queue: WorkQueue<String>,
-    /// The changes that the allocator has not seen yet. It has a subscription of its own, so that it can take in the
-    /// whole initial list before it makes its first decision.
+    /// The changes that the allocator has not seen yet. This subscription is separate from the controller's, so that
+    /// the allocator can process the whole initial list before its first decision.
     changes: Mutex<Changes<Service>>,
     allocator: Mutex<Allocator<'a>>,
     /// Has an entry for each Service that has a [`Decision`].
@@ -140,7 +141,7 @@ impl Reconciler<'_> {
         Ok(Action::AwaitChange)
     }
 
-    /// Brings the allocator up to date, queues the other Services that this affects, and returns the decision for one.
+    /// Brings the allocator up to date, queues the other affected Services, and returns the decision for `key`.
     fn current_decision(&self, key: &str) -> Option<Decision> {
         let mut allocator = self.allocator.lock();
         let mut changes = self.changes.lock();
@@ -180,6 +181,7 @@ fn warnings(decision: &Decision, write_error: Option<&client::Error>) -> Vec<War
         warnings.push(Warning { reason: "AnnotationIgnored", message });
     }
     // The user needs to know if the API server rejects the write, for example because admission denies the address.
+    // A conflict is not reported, because it only means that the Service has a newer version.
     if let Some(error) = write_error
         && error.status().is_some()
         && !error.is_conflict()
@@ -193,6 +195,7 @@ fn warnings(decision: &Decision, write_error: Option<&client::Error>) -> Vec<War
 
 /// Builds the strategic merge patch that sets the addresses and conditions of this version of a Service.
 fn status_patch(service: &Service, ips: &[IpAddr], bgp_message: &str) -> Value {
+    // The precision of 0 omits fractions of a second.
     let now = format!("{:.0}", Timestamp::try_from(daemon::clock::now()).unwrap_or_default());
     let true_condition = |kind: &str, message: &str| {
         json!({"type": kind, "status": "True", "reason": "FromPool", "lastTransitionTime": now,

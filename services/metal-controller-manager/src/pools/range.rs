@@ -63,7 +63,7 @@ fn is_subnet_router_anycast(ip: IpAddr) -> bool {
 
 /// Builds the message of the BGP condition for a Service with these addresses.
 ///
-/// If pools overlap, the first one decides how an address is announced, so that all Services that share it agree.
+/// If pools overlap, the first one decides how an address is announced, so that all its Services agree.
 pub fn bgp_message(ips: &[IpAddr], pools: &[Pool]) -> String {
     let mut by_bgp = Vec::new();
     for &ip in ips {
@@ -97,6 +97,7 @@ fn parse_range(text: &str) -> Option<RangeInclusive<IpAddr>> {
     if let Ok(net) = text.parse::<IpNet>() {
         return Some(net.network()..=net.broadcast());
     }
+    // A single address is a range that starts and ends with that address.
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     let first: IpAddr = first.parse().ok()?;
     let last: IpAddr = last.parse().ok()?;

@@ -12,7 +12,8 @@ use super::usage::Usage;
 
 /// The maximum number of ignored annotations that one Event names.
 const MAX_REPORTED_ANNOTATIONS: usize = 8;
-/// The maximum number of addresses that one Service can request. All its ports are recorded for each.
+/// The maximum number of addresses that one Service can request. The limit bounds memory, because the allocator
+/// records all ports of a Service for each of its addresses.
 const MAX_REQUESTED_ADDRESSES: usize = 64;
 
 /// The reason why a Service gets no address. The user reads it in an Event.
@@ -40,9 +41,9 @@ pub enum Rejection {
 
 /// The address requirements of a Service.
 pub struct Request<'p> {
-    /// The addresses that the Service asks for by name, if any.
+    /// The addresses that the Service requests explicitly, in an annotation or in `spec.loadBalancerIP`.
     pub named: Vec<IpAddr>,
-    /// The pools from which it may get addresses.
+    /// The pools from which the Service may get addresses.
     pub pools: Vec<&'p Pool>,
     /// The entries of `spec.ipFamilies`, in order.
     pub families: Vec<Family>,
@@ -116,7 +117,7 @@ impl<'p> Request<'p> {
     }
 
     /// Selects from a Service's `current` addresses those that it would keep if no other Service were in the way. In
-    /// each family, these are the addresses that it names, or else the first one that is in its pools.
+    /// each family, these are the addresses in `named`, or else the first current address that is in `pools`.
     pub fn wanted(&self, current: &[IpAddr]) -> Vec<IpAddr> {
         let mut wanted = Vec::new();
         for &family in &self.families {

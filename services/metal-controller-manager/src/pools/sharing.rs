@@ -27,7 +27,7 @@ pub fn key_of(service: &Service) -> String {
 }
 
 /// Orders Services by their right to an address; the least value has the best right. The Service that has had its
-/// addresses longest comes first, even if another Service is older. The fields are compared from top to bottom.
+/// addresses longest comes first, even if another was created earlier. The fields are compared from top to bottom.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Seniority {
     is_unassigned: bool,
@@ -48,7 +48,7 @@ impl Seniority {
     }
 }
 
-/// Returns the sharing key with which a Service can join an address that it has not requested by name.
+/// Returns the sharing key with which a Service can share an address without requesting that address explicitly.
 pub fn sharing_key(service: &Service) -> Option<&str> {
     SharingPolicy::of(service).key.filter(|key| !key.is_empty())
 }
@@ -78,6 +78,8 @@ pub fn check_ports(service: &Service, is_taken: impl Fn(&ServicePort) -> bool) -
 
 /// Returns true if every node that serves `owner` can serve `service` too.
 fn has_compatible_backends(service: &Service, owner: &Service) -> bool {
+    // With `externalTrafficPolicy: Local`, only nodes with a pod serve a Service, so both must select the same pods.
+    // If the owner has no selector, its pods are unknown, and only a Service that every node serves is safe.
     if owner.is_local() && !owner.spec.selector.is_empty() {
         service.is_local()
             && service.metadata.namespace == owner.metadata.namespace
@@ -89,7 +91,7 @@ fn has_compatible_backends(service: &Service, owner: &Service) -> bool {
 
 /// What the annotations of a Service say about sharing.
 struct SharingPolicy<'s> {
-    /// `None` if the Service does not share. It is empty for kube-vip's annotation, which shares without a key.
+    /// `None` if the Service does not share. The key is empty for kube-vip's annotation, which needs no key.
     key: Option<&'s str>,
     namespace: &'s str,
     /// The other namespaces with which the Service shares, as in [`AnnotationKind::SharingNamespaces`].

@@ -1,8 +1,9 @@
 //! The allocator's index of the addresses in use: which Services hold each address, and who else may join them.
 //!
 //! A Service *holds* an address that is in its status, or that a pending write may put there. The holders that want
-//! the address and may share it *keep* it, and the most senior of those is its *owner*. All other holders are
-//! *leaving*. A leaving Service still blocks the address, because it is announced until its status has changed.
+//! the address and may share it *keep* it, and the keeper with the highest [`Seniority`] is its *owner*. All other
+//! holders are *leaving*. A leaving Service still blocks the address, which is announced for that Service until its
+//! status has changed.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -18,11 +19,11 @@ use super::steps;
 /// The reason why a Service holds an address. When holders conflict, an earlier variant wins.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Hold {
-    /// The address is in its status, and still satisfies its request.
+    /// The address is in the Service's status, and still satisfies the Service's request.
     Wanted,
-    /// A pending write assigns the address to it.
+    /// A pending write assigns the address to the Service.
     Reserved,
-    /// The address is in its status, but no longer satisfies its request.
+    /// The address is in the Service's status, but no longer satisfies the Service's request.
     Unwanted,
 }
 
@@ -31,7 +32,7 @@ struct Holder {
     hold: Hold,
 }
 
-/// The state of one address. The maps are keyed by [`key_of`]. All fields but the first are derived from the first.
+/// The state of one address. The maps are keyed by [`key_of`]. All other fields are derived from `holders`.
 #[derive(Default)]
 struct Address {
     holders: BTreeMap<String, Holder>,
@@ -64,6 +65,7 @@ impl Address {
 
     /// Decides from scratch which holders keep the address.
     fn resolve(&mut self) {
+        // Taking `self` also resets the derived fields.
         let holders = std::mem::take(self).holders;
         let mut ranked: Vec<_> = holders.iter().collect();
         ranked.sort_by_cached_key(|(_, holder)| (holder.hold, Seniority::of(&holder.service)));
@@ -144,7 +146,8 @@ impl Usage {
         Some(Resolved { ip, sharing_key, affected })
     }
 
-    /// Records an address that is about to be written to the status of a Service. It must have passed [`Usage::check`].
+    /// Records an address that is about to be written to the status of a Service. [`Usage::check`] must have allowed
+    /// it.
     pub fn reserve(&mut self, ip: IpAddr, service: &Arc<Service>) {
         let key = key_of(service);
         let address = self.addresses.entry(ip).or_default();
@@ -170,7 +173,8 @@ impl Usage {
         }
         address.check_against_keepers(service)?;
         for (other_key, other) in &address.leaving {
-            // An address that another controller has put into a status is not announced by us, and we never remove it.
+            // A leaving Service counts only if this allocator has assigned or reserved the address for it. An address
+            // from another controller is neither announced nor removed by us, so it would block others forever.
             let is_reserved = address.holders.get(other_key).is_some_and(|holder| holder.hold == Hold::Reserved);
             if *other_key != key && (other.is_assigned() || is_reserved) {
                 sharing::check_policies(service, other)?;

@@ -14,8 +14,8 @@ use serde_json::{Value, json};
 use crate::pools::steps::STEPS;
 use crate::pools::{self, Pool};
 
-/// Longer than the controller's longest backoff, and than a change of the leader.
-const QUIET: Duration = Duration::from_secs(90);
+/// A time after which the controller is certainly idle. It exceeds the longest backoff and a change of the leader.
+const SETTLE_TIME: Duration = Duration::from_secs(90);
 const SHARING_KEY: &str = "metallb.io/allow-shared-ip";
 
 fn start(cluster: &Cluster, replicas: usize, pool: &str) {
@@ -53,6 +53,7 @@ fn add_invariants(cluster: &Cluster) {
             }
             let previous = valid_by_uid.remove(&service.metadata.uid);
             let named = &service.spec.load_balancer_ip;
+            // Addresses are valid for a load balancer that requests either no specific address or the first of them.
             let is_valid = |ips: &[IpAddr]| {
                 service.is_managed() && ips.first().is_some_and(|ip| named.is_empty() || ip.to_string() == *named)
             };
@@ -121,12 +122,13 @@ fn no_fault_gives_out_an_address_twice_or_leaves_one_unused() {
     simulate(0..12, async |cluster| {
         add_invariants(cluster);
         start(cluster, 2, "a=192.0.2.1-192.0.2.4");
+        // Each of two rounds makes 30 random changes, and then lets the controller converge.
         for _ in 0..2 {
             for _ in 0..30 {
                 make_random_change(cluster);
                 cluster.sleep_up_to(Duration::from_secs(6)).await;
             }
-            cluster.settle(QUIET).await;
+            cluster.settle(SETTLE_TIME).await;
             assert_converged(cluster);
         }
     });
@@ -138,6 +140,7 @@ async fn start_slow_write(cluster: &Cluster) {
     cluster.settle(Duration::from_secs(10)).await;
     let requests = cluster.request_count();
     cluster.create(SERVICES, load_balancer("first", 80));
+    // Poll until the controller has sent its write.
     while cluster.request_count() == requests {
         tokio::time::sleep(Duration::from_micros(100)).await;
     }
@@ -152,10 +155,11 @@ fn a_write_for_an_outdated_version_of_a_service_has_no_effect() {
         add_invariants(cluster);
         start(cluster, 1, "a=192.0.2.1");
         start_slow_write(cluster).await;
+        // `first` stops being a load balancer before the write arrives, so the only address must go to `second`.
         let patch = json!({"spec": {"type": "ClusterIP"}, "status": {"loadBalancer": null}});
         cluster.patch(SERVICES, "n", "first", &patch);
         cluster.create(SERVICES, load_balancer("second", 80));
-        cluster.settle(QUIET).await;
+        cluster.settle(SETTLE_TIME).await;
         assert_eq!(addresses_of(cluster, "second"), [IpAddr::from([192, 0, 2, 1])]);
     });
 }
@@ -167,6 +171,7 @@ fn a_new_leader_waits_for_the_last_write_of_its_predecessor() {
         add_invariants(cluster);
         let pools = ["a=192.0.2.1".parse().unwrap()];
         let client = cluster.client();
+        // The first leader is stopped while its write is in flight.
         tokio::select! {
             () = pools::run(&client, Some(&pools)) => panic!("the controller has ended"),
             () = start_slow_write(cluster) => {}
@@ -176,7 +181,7 @@ fn a_new_leader_waits_for_the_last_write_of_its_predecessor() {
         second["spec"]["loadBalancerIP"] = "192.0.2.1".into();
         cluster.create(SERVICES, second);
         start(cluster, 1, "a=192.0.2.1");
-        cluster.settle(QUIET).await;
+        cluster.settle(SETTLE_TIME).await;
         assert_eq!(addresses_of(cluster, "first"), [IpAddr::from([192, 0, 2, 1])]);
     });
 }
@@ -189,10 +194,11 @@ fn the_later_service_moves_when_an_edit_ends_the_sharing() {
             let mut service = load_balancer(name, port);
             service["metadata"]["annotations"] = json!({SHARING_KEY: "key"});
             cluster.create(SERVICES, service);
-            cluster.settle(QUIET).await;
+            cluster.settle(SETTLE_TIME).await;
         }
         let shared = addresses_of(cluster, "b");
         assert_eq!(addresses_of(cluster, "a"), shared);
+        // Now both Services use port 81. `b` keeps the address, because it has had the address longer.
         cluster.patch(SERVICES, "n", "b", &json!({"spec": {"ports": [{"port": 81}]}}));
         cluster.wait_until("the later Service has moved", || addresses_of(cluster, "a") != shared).await;
         assert_eq!(addresses_of(cluster, "b"), shared);
@@ -204,12 +210,13 @@ fn the_later_service_moves_when_an_edit_ends_the_sharing() {
 fn a_warning_is_recorded_once() {
     simulate(0..1, async |cluster| {
         cluster.set_faults(Faults::NONE);
+        // The pool has no IPv4 address, so the Service gets a warning. An unrelated edit must not repeat the warning.
         start(cluster, 1, "a=2001:db8::1");
         cluster.create(SERVICES, load_balancer("a", 80));
-        cluster.settle(QUIET).await;
+        cluster.settle(SETTLE_TIME).await;
         let requests = cluster.request_count();
         cluster.patch(SERVICES, "n", "a", &json!({"metadata": {"labels": {"edited": "true"}}}));
-        cluster.settle(QUIET).await;
+        cluster.settle(SETTLE_TIME).await;
         let events = cluster.read(|objects| objects.list_json(client::resource::EVENTS));
         assert_eq!(cluster.event_reasons(), ["SyncLoadBalancerFailed"]);
         assert_eq!(events[0]["count"], 1);
@@ -237,8 +244,8 @@ async fn measure(cluster: &Cluster, change: impl FnOnce()) -> Work {
     }
 }
 
-/// Measures several changes among `count` Services. The pool has one free address, and a tenth of the Services wait
-/// for an IPv6 address, of which it has only one.
+/// Measures several changes among `count` Services. Nine tenths of them have an IPv4 address, and one more IPv4 address
+/// is free. The other Services compete for the pool's only IPv6 address.
 fn work_among(count: u32) -> Vec<Work> {
     let ip = |number: u32| Ipv4Addr::from_bits(Ipv4Addr::new(10, 0, 0, 0).to_bits() + number);
     let work = Mutex::new(Vec::new());
@@ -264,11 +271,17 @@ fn work_among(count: u32) -> Vec<Work> {
         sharing["metadata"]["annotations"] = json!({SHARING_KEY: "key7"});
         let new_port = json!({"spec": {"ports": [{"port": 82}]}});
         let measured = vec![
+            // `new` takes the last free IPv4 address.
             measure(cluster, || drop(cluster.create(SERVICES, load_balancer("new", 80)))).await,
+            // `sharing` joins the address of s0007.
             measure(cluster, || drop(cluster.create(SERVICES, sharing))).await,
+            // `waiting` finds no free address.
             measure(cluster, || drop(cluster.create(SERVICES, load_balancer("waiting", 80)))).await,
+            // The new port does not conflict with that of `sharing`, so nothing moves.
             measure(cluster, || assert!(cluster.patch(SERVICES, "n", "s0007", &new_port))).await,
+            // This frees an address for `waiting`.
             measure(cluster, || assert!(cluster.delete(SERVICES, "n", "s0020"))).await,
+            // This frees the IPv6 address for the next Service that waits for it.
             measure(cluster, || assert!(cluster.delete(SERVICES, "n", &format!("s{assigned:04}")))).await,
         ];
         assert_eq!(addresses_of(cluster, "new"), [ip(assigned)]);
@@ -283,6 +296,7 @@ fn work_among(count: u32) -> Vec<Work> {
 #[test]
 fn the_work_for_one_service_does_not_grow_with_the_cluster() {
     let among_few = work_among(50);
+    // Each change in `work_among` causes one request if a Service gets an address, and none otherwise.
     assert_eq!(Vec::from_iter(among_few.iter().map(|work| work.requests)), [1, 1, 0, 0, 1, 1]);
     assert_eq!(work_among(5000), among_few);
 }

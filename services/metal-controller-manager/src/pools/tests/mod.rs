@@ -1,4 +1,13 @@
 //! Tests of the allocator's decisions. Those in [`cluster`] run the whole controller on a simulated cluster.
+//!
+//! Services are named by a digit, and a lower digit means an older Service. A decision is written as a line of text:
+//!
+//! - `1 192.0.2.1`: Service 1 is assigned this address.
+//! - `1 -`: its addresses are released.
+//! - `1: REASON`: its request is rejected.
+//! - `1? TEXT`: one of its annotations is ignored.
+//!
+//! A Service that stays as it is has no line. Some tests join several lines with ` | `.
 
 mod cluster;
 
@@ -44,11 +53,12 @@ fn typed(service: &Value) -> Service {
 }
 
 /// Shows the Services to a new allocator, and describes its decisions.
-fn decide(services: &[Arc<Value>], from: &[&str]) -> Vec<String> {
-    let pools = pools(from);
+fn decide(services: &[Arc<Value>], pool_flags: &[&str]) -> Vec<String> {
+    let pools = pools(pool_flags);
     decide_more(&mut Allocator::new(Some(&pools)), services)
 }
 
+/// Shows the Services to an existing allocator, and describes its new decisions.
 fn decide_more(allocator: &mut Allocator<'_>, services: &[Arc<Value>]) -> Vec<String> {
     for service in services {
         allocator.update(Arc::new(typed(service)));
@@ -87,6 +97,7 @@ fn each_address_is_announced_as_its_pool_says() {
     let ips = ["2001:db8::1", "192.0.2.1", "192.0.2.2", "192.0.2.3"];
     let rewritten = [format!("1 {}", ips.join(" "))];
     let mut all = [service("1", &dual_stack(), &json!({ADDRESSES: ips.join(",")}), &ips)];
+    // The Service has the right addresses, but its status is rewritten until it also has the BGP condition.
     assert_eq!(decide(&all, &from), rewritten);
     let message = bgp_message(&typed(&all[0]).addresses(), &pools(&from));
     let conditions = Arc::make_mut(&mut all[0])["status"]["conditions"].as_array_mut().unwrap();
@@ -94,7 +105,9 @@ fn each_address_is_announced_as_its_pool_says() {
     assert!(decide(&all, &from).is_empty());
     let announced = typed(&all[0]);
     let ways: Vec<_> = announced.announcements().into_iter().map(|(_, way)| way).collect();
+    // 192.0.2.1 is in pools a and b, and the first pool decides.
     assert_eq!(ways, [Bgp(""), Layer2, Bgp("1:2 no-export"), Bgp("1:2 no-export")]);
+    // With a pool that does not use BGP, the status is rewritten to remove the condition.
     assert_eq!(decide(&all, &["a=192.0.2.0/24,2001:db8::1"]), rewritten);
 }
 
@@ -114,6 +127,7 @@ fn invalid_initial_state_is_repaired() {
     assert_eq!(decide(&[plain("1", &["198.51.100.1"])], &pool), ["1 192.0.2.0"], "from a pool that is gone");
     let former = service("1", &json!({"type": "ClusterIP"}), &json!({}), &["192.0.2.0"]);
     assert_eq!(decide(&[former], &pool), ["1 -"]);
+    // Builds a Service whose address has come from another controller, so it lacks this allocator's condition.
     let unmarked = |ip: &str, spec: Value| {
         let mut service = (*service("1", &spec, &json!({}), &[ip])).clone();
         service["status"]["conditions"] = json!([{"type": "Other", "status": "True"}]);
@@ -128,6 +142,7 @@ fn invalid_initial_state_is_repaired() {
 #[test]
 fn requested_ips_are_granted_or_rejected_by_field() {
     let from = ["a=192.0.2.1", "b=198.51.100.0/29,2001:db8::/126"];
+    // Columns: fields of the spec, annotations, and the expected decision.
     let cases = [
         (json!({"loadBalancerIP": "198.51.100.3"}), json!({}), "1 198.51.100.3"),
         (json!({"loadBalancerClass": "corten.dev/l2"}), json!({}), "1 192.0.2.1"),
@@ -176,6 +191,7 @@ fn requested_ips_are_granted_or_rejected_by_field() {
 #[test]
 fn a_change_of_families_leaves_the_other_address_alone() {
     let from = ["a=192.0.2.0/29,2001:db8::/64"];
+    // Columns: fields of the spec, the current addresses, and the expected decisions.
     let cases: [(Value, &[&str], &[&str]); 4] = [
         (dual_stack(), &["2001:db8::5"], &["1 2001:db8::5 192.0.2.0"]),
         (dual_stack(), &["2001:db8::5", "192.0.2.3"], &[]),
@@ -187,8 +203,17 @@ fn a_change_of_families_leaves_the_other_address_alone() {
     }
 }
 
-/// Builds a Service from words: `TCP/53`, `Local`, `app=NAME`, `in=NAMESPACE`, `has=ADDRESS`, `since=TIME`,
-/// `wants=ADDRESS`, `key=KEY`, and any annotation.
+/// Builds a Service from words that are separated by spaces:
+///
+/// - `TCP/53` or `UDP/53`: its port.
+/// - `Local`: `externalTrafficPolicy: Local`.
+/// - `app=NAME`: its pod selector.
+/// - `in=NAMESPACE`: its namespace, which is `n` by default.
+/// - `has=ADDRESS`: an address that the allocator has assigned to it.
+/// - `since=TIME`: the time of that assignment. A lower digit is earlier.
+/// - `wants=ADDRESS`: its `spec.loadBalancerIP`.
+/// - `key=KEY`: its sharing key, in MetalLB's annotation.
+/// - Any other `NAME=VALUE`: an annotation.
 fn described(name: &str, words: &str) -> Arc<Value> {
     let has: Vec<&str> = words.split(' ').filter_map(|word| word.strip_prefix("has=")).collect();
     let mut object = (*service(name, &json!({}), &json!({}), &has)).clone();
@@ -210,6 +235,7 @@ fn described(name: &str, words: &str) -> Arc<Value> {
     Arc::new(object)
 }
 
+/// Returns the decisions for the Services 1, 2 and so on, which are given in the words of [`described`].
 fn outcome(services: &[&str]) -> String {
     let services: Vec<_> = (1..).zip(services).map(|(age, words)| described(&format!("{age}"), words)).collect();
     decide(&services, &["a=192.0.2.1-192.0.2.9", "b=198.51.100.1"]).join(" | ")
@@ -219,8 +245,10 @@ fn outcome(services: &[&str]) -> String {
 fn an_address_is_shared_on_its_owners_terms() {
     const SHARED: &str = "2 192.0.2.5";
     let cilium = "lbipam.cilium.io/sharing-key=k";
-    let open = format!("{cilium} lbipam.cilium.io/sharing-cross-namespace=n,other");
+    let cross_namespace = format!("{cilium} lbipam.cilium.io/sharing-cross-namespace=n,other");
     let kube_vip = "kube-vip.io/loadbalancerIPs=192.0.2.5";
+    // Service 1 (`owner`) has 192.0.2.5, and Service 2 (`joiner`) requests it. `expected` is SHARED or a part of the
+    // rejection. There must be no second line, which would mean that the owner is affected.
     for (owner, joiner, expected) in [
         ("key=k TCP/53", "key=k UDP/53", SHARED),
         ("key=k TCP/53", "metallb.universe.tf/allow-shared-ip=k TCP/80 in=other", SHARED),
@@ -236,8 +264,8 @@ fn an_address_is_shared_on_its_owners_terms() {
         ("key=k Local", "key=k app=a", SHARED),
         (cilium, "io.cilium/lb-ipam-sharing-key=k", SHARED),
         (cilium, "key=k in=other", "another namespace"),
-        (&open, &format!("{cilium} in=other"), "another namespace"),
-        (&open, &format!("{open} in=other"), SHARED),
+        (&cross_namespace, &format!("{cilium} in=other"), "another namespace"),
+        (&cross_namespace, &format!("{cross_namespace} in=other"), SHARED),
         (kube_vip, kube_vip, SHARED),
         (kube_vip, &format!("{kube_vip} in=other"), "another namespace"),
     ] {
@@ -249,10 +277,13 @@ fn an_address_is_shared_on_its_owners_terms() {
 #[test]
 fn a_key_alone_finds_the_address_and_nobody_takes_one_over() {
     for (services, expected) in [
+        // Services with the same key share an address, unless their ports conflict.
         (["key=k TCP/53", "key=k UDP/53"], "1 192.0.2.1 | 2 192.0.2.1"),
         (["key=k TCP/53", "key=k TCP/53"], "1 192.0.2.1 | 2 192.0.2.2"),
+        // A Service that requests a specific address is served first.
         (["key=k TCP/53", "key=k UDP/53 wants=192.0.2.5"], "2 192.0.2.5 | 1 192.0.2.5"),
         (["", "wants=192.0.2.1"], "2 192.0.2.1 | 1 192.0.2.2"),
+        // Both have the address. If they can no longer share it, Service 1 moves, because it got the address later.
         (["key=k TCP/80 has=192.0.2.5 since=9", "key=k TCP/53 has=192.0.2.5 since=8"], ""),
         (["key=k TCP/53 has=192.0.2.5 since=9", "key=k TCP/53 has=192.0.2.5 since=8"], "1 192.0.2.1"),
         (["key=k has=192.0.2.5 since=9", "has=192.0.2.5 since=8"], "1 192.0.2.1"),
@@ -289,6 +320,7 @@ fn an_address_is_not_reused_before_its_release_is_seen() {
     let pools = pools(&["a=192.0.2.1-192.0.2.2"]);
     let mut allocator = Allocator::new(Some(&pools));
     let mut step = |name, words| decide_more(&mut allocator, &[described(name, words)]).join(" | ");
+    // Each step shows a new version of one Service. Service 1 moves, and blocks both addresses until the last step.
     assert_eq!(step("1", "has=192.0.2.1 wants=192.0.2.2"), "1 192.0.2.2");
     assert_eq!(step("3", ""), "3: the address pools have no free IPv4 address", "one is in use and one is reserved");
     assert_eq!(step("2", ""), "2: the address pools have no free IPv4 address");
@@ -310,12 +342,15 @@ fn a_change_of_the_owner_reaches_those_that_share_or_want_its_address() {
     let mut allocator = Allocator::new(Some(&pools));
     let mut step = |name, words| decide_more(&mut allocator, &[described(name, words)]).join(" | ");
     let exhausted = "2: the address pools have no free IPv4 address";
+    // Service 2 can share the only address once its owner, Service 1, has the same key.
     assert_eq!(step("1", "has=192.0.2.1 since=1"), "");
     assert_eq!(step("2", "key=k TCP/80"), exhausted);
     assert_eq!(step("1", "has=192.0.2.1 since=1 key=k"), "2 192.0.2.1");
     assert_eq!(step("2", "key=k TCP/80 has=192.0.2.1 since=2"), "");
+    // The owner takes port 80, so Service 2 loses the address.
     assert_eq!(step("1", "has=192.0.2.1 since=1 key=k TCP/80"), exhausted);
     assert_eq!(step("2", "key=k TCP/80"), exhausted);
+    // When the owner gives up the port, Service 3 goes before Service 2, because it requests the address explicitly.
     assert!(step("3", "key=k TCP/80 wants=192.0.2.1").ends_with("its TCP port 80"));
     assert_eq!(step("1", "has=192.0.2.1 since=1 key=k"), format!("3 192.0.2.1 | {exhausted}"));
 }
