@@ -30,10 +30,11 @@ pub async fn serve(listener: TcpListener, state: &Arc<State>) {
 /// Serves any number of HEAD requests and at most one GET.
 ///
 /// Until the GET, the listener's limits on unauthenticated connections apply. From then on, the connection is limited
-/// by the transfer slot that its [`Image`] holds.
+/// by the server's maximum number of transfers: its [`Image`] holds one of those *slots*.
 async fn connection(mut socket: BufReader<Socket>, peer: IpAddr, state: Arc<State>) -> io::Result<()> {
     loop {
         let mut head = Vec::new();
+        // Read lines up to the empty line that ends the request's headers.
         while socket.read_until(b'\n', &mut head).await? > "\r\n".len() {}
         let (method, path) = decode(&head).ok_or(ErrorKind::InvalidData)?;
         let (mac, image) = match find(method, path, peer, &state).await {
@@ -56,7 +57,7 @@ async fn connection(mut socket: BufReader<Socket>, peer: IpAddr, state: Arc<Stat
     }
 }
 
-/// Returns the method and the path.
+/// Parses a request with up to 32 headers, and returns its method and path.
 fn decode(head: &[u8]) -> Option<(&str, &str)> {
     let mut headers = [httparse::EMPTY_HEADER; 32];
     let mut request = httparse::Request::new(&mut headers);

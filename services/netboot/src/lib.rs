@@ -70,7 +70,7 @@ pub fn run(args: Vec<String>, shutdown: Shutdown) -> Running {
 }
 
 /// Keeps serving on the interface as it comes and goes. A missing interface or a port in use is reported in the status
-/// instead of ending the service, because a failing service would roll an upgrade back.
+/// instead of ending the service, because a failing service would cause the rollback of a system upgrade.
 async fn follow_link(flags: &Flags, state: &Arc<State>) -> Outcome {
     let mut monitor = LinkMonitor::new()?;
     loop {
@@ -88,8 +88,8 @@ async fn serve(flags: &Flags, state: &Arc<State>, monitor: &mut LinkMonitor) -> 
     let find = || Link::find(flags.link.as_deref(), &flags.node_ip);
     let link = find().await?;
     let address = link.address;
-    // Broadcasts get their own socket, because they are more trustworthy: pods can send to the machine's address, but
-    // cannot broadcast on its interface.
+    // Broadcasts get their own socket, because they are more trustworthy than unicast: pods can send to the machine's
+    // address, but cannot broadcast on the machine's interface.
     let broadcast = link.udp(Ipv4Addr::BROADCAST, DHCP_PORT)?;
     let (relayed, pxe, tftp) =
         (link.udp(address, DHCP_PORT)?, link.udp(address, PXE_PORT)?, link.udp(address, TFTP_PORT)?);

@@ -9,6 +9,8 @@ use nix::sys::socket::SockaddrStorage;
 use socket2::{Domain, Socket, Type};
 use tokio::net::{TcpListener, UdpSocket};
 
+const LISTEN_BACKLOG: i32 = 128;
+
 #[derive(Debug, PartialEq)]
 pub struct Link {
     pub name: String,
@@ -53,7 +55,7 @@ impl Link {
 
     pub fn tcp(&self, port: u16) -> io::Result<TcpListener> {
         let socket = self.bind(Type::STREAM, (self.address, port).into())?;
-        socket.listen(128)?;
+        socket.listen(LISTEN_BACKLOG)?;
         TcpListener::from_std(socket.into())
     }
 
@@ -79,6 +81,7 @@ fn choose(all: &[InterfaceAddress], name: Option<&str>, node_ips: &[IpAddr]) -> 
         None => &all.iter().find(|entry| node_ips.contains(&entry.address))?.interface,
     };
     let candidates = all.iter().filter(|entry| entry.interface == name && entry.address.is_ipv4());
+    // `false` sorts before `true`. The netmask of a /32 is 255.255.255.255, which equals `BROADCAST`.
     let best =
         candidates.min_by_key(|entry| (!node_ips.contains(&entry.address), entry.netmask == Ipv4Addr::BROADCAST))?;
     let IpAddr::V4(address) = best.address else { return None };
@@ -89,6 +92,7 @@ fn choose(all: &[InterfaceAddress], name: Option<&str>, node_ips: &[IpAddr]) -> 
 mod tests {
     #[test]
     fn the_address_is_one_that_stays() {
+        // Columns: interface, address and netmask. The first address is a /32, like a virtual IP.
         let all = [
             ("a", "10.0.0.9", "255.255.255.255"),
             ("a", "10.0.0.1", "255.0.0.0"),
@@ -101,6 +105,7 @@ mod tests {
             address: address.parse().unwrap(),
             netmask: mask.parse().unwrap(),
         });
+        // Columns: the configured interface, the node IP, and the last byte of the chosen address.
         for (link, node_ip, expected) in [
             (None, "10.0.0.2", Some(2)),
             (None, "fd00::1", Some(1)),

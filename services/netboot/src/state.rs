@@ -20,9 +20,10 @@ use tokio::sync::Notify;
 use crate::table::Table;
 
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
-const MAX_LINES_PER_INTERVAL: usize = 20;
+/// The maximum number of changed clients that are logged for one write of the status file.
+const MAX_LOGGED_CLIENTS: usize = 20;
 const MAX_TRANSFERS: usize = 256;
-/// More than one is allowed, because a retransmitted TFTP request starts a second transfer, which the client ignores.
+/// A client needs more than one slot, because a retransmitted TFTP request starts a second transfer that it ignores.
 const MAX_TRANSFERS_PER_ADDRESS: usize = 4;
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
@@ -58,8 +59,8 @@ impl Image {
 }
 
 impl State {
-    /// Loads the clients from the status file of the previous run. They must not be forgotten, because a machine that
-    /// waits in maintenance mode does not announce its address again.
+    /// Loads the clients from the status file of the previous run. They must survive a restart, because a booted
+    /// machine that waits for its configuration does not repeat the DHCP request from which we learned its address.
     pub fn restore(path: &Path) -> State {
         let status: Status = serde_json::from_slice(&fs::read(path).unwrap_or_default()).unwrap_or_default();
         State { table: Mutex::new(Table { clients: status.clients, ..Table::default() }), ..State::default() }
@@ -109,6 +110,7 @@ impl State {
         }
     }
 
+    /// Writes the status file if the status has changed. The status also reports an image that cannot be opened.
     pub async fn save(&self, path: &Path) -> io::Result<()> {
         let (mut status, image) = {
             let table = self.table.lock();
@@ -173,7 +175,7 @@ impl State {
     }
 }
 
-/// Logs the clients that have changed. For a server that has no Machine object, this log is the only trace.
+/// Logs the clients that have changed. For a client that has no Machine object, this log is the only record.
 fn log_changes(old: &Status, new: &Status) {
     if let Some(error) = &new.error
         && new.error != old.error
@@ -181,7 +183,7 @@ fn log_changes(old: &Status, new: &Status) {
         tracing::warn!("cannot serve: {error}");
     }
     let changed = new.clients.iter().filter(|(mac, client)| old.clients.get(*mac) != Some(*client));
-    for (mac, client) in changed.take(MAX_LINES_PER_INTERVAL) {
+    for (mac, client) in changed.take(MAX_LOGGED_CLIENTS) {
         let address = client.address.map(tracing::field::display);
         tracing::info!(address, error = client.error.as_deref(), "{mac}: {:?}", client.progress);
     }
@@ -211,6 +213,7 @@ mod tests {
         let state = State::default();
         state.update(|table| table.settings = Some(Clients { other_images, ..Clients::default() }));
         assert!(state.image("a", [10, 0, 0, 7].into()).await.is_some());
+        // Client b gets the default image, whose path is empty and cannot be opened.
         assert!(state.image("b", [10, 0, 0, 7].into()).await.is_none());
     }
 
@@ -220,7 +223,8 @@ mod tests {
         let take = |host: u8| state.reserve_slot([10, 0, 0, host].into()).ok();
         let greedy: Vec<_> = (0..9).filter_map(|_| take(0)).collect();
         let others: Vec<_> = (1..=255).filter_map(take).collect();
-        assert_eq!((greedy.len(), others.len()), (4, 252));
+        assert_eq!(greedy.len(), MAX_TRANSFERS_PER_ADDRESS);
+        assert_eq!(others.len(), MAX_TRANSFERS - MAX_TRANSFERS_PER_ADDRESS);
         drop(greedy);
         assert!(take(0).is_some());
     }

@@ -1,5 +1,8 @@
 //! The table of network boot clients. It decides which machines get a boot offer and may download the image, and
 //! records the progress of each. This module does no I/O and reads no clock.
+//!
+//! The settings have two lists of MAC addresses. The machines in `boot` get an offer. With `discovery`, so does every
+//! machine that is not in `known`.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -8,7 +11,7 @@ use netboot_api::{Client, Clients, Progress};
 
 const MAX_CLIENTS: usize = 2048;
 /// An offer stays valid for this long after the client's last request, even if the settings change. That is needed
-/// because a discovered machine is added to the known ones before it has downloaded the image.
+/// because a discovered machine is added to `known` before it has downloaded the image.
 const OFFER_SECONDS: u64 = 300;
 /// HTTP boot wants a name that ends in `.efi`.
 const SUFFIX: &str = "/corten.efi";
@@ -18,10 +21,11 @@ pub struct Table {
     /// `None` if there is no settings file, which is the case while another control-plane machine does the
     /// provisioning.
     pub settings: Option<Clients>,
+    /// The clients by MAC address.
     pub clients: BTreeMap<String, Client>,
     pub link_error: Option<String>,
     pub settings_error: Option<String>,
-    /// Seconds since 1970.
+    /// The current Unix time in seconds, which the caller keeps up to date.
     pub now: u64,
 }
 
@@ -85,8 +89,8 @@ impl Table {
         client.error = None;
     }
 
-    /// Records an error, unless the client has loaded the image. An abandoned transfer can fail after a later one has
-    /// succeeded.
+    /// Records an error for a client that has an offer. Errors are ignored once the client has loaded the image,
+    /// because an abandoned transfer can fail after a later transfer has succeeded.
     pub fn failed(&mut self, mac: &str, error: String) {
         if let Some(client) = self.clients.get_mut(mac).filter(|client| client.progress == Progress::Offered) {
             client.error = Some(error);
@@ -102,8 +106,8 @@ impl Table {
         client
     }
 
-    /// Evicts an eighth of the clients: unlisted ones first, then known ones, and the oldest first within each group.
-    /// Evicting many at once keeps a flood from causing a search for each packet.
+    /// Evicts an eighth of the clients: first those in neither list, then those only in `known`, and the oldest first
+    /// within each group. Evicting many at once keeps a flood from causing a search for each packet.
     fn evict(&mut self) {
         let listed = |mac: &str| {
             self.settings.as_ref().map(|settings| (settings.boot.contains(mac), settings.known.contains(mac)))
@@ -123,6 +127,7 @@ pub mod tests {
 
     pub const MAC: &str = "02:00:00:00:00:0a";
 
+    /// Builds a table in which [`MAC`] is listed for booting, and the client `known` is known but must not boot.
     pub fn table(discovery: bool) -> Table {
         let (boot, known) = ([MAC.to_owned()].into(), [MAC.to_owned(), "known".to_owned()].into());
         let (image, architecture) = ("/dev/null".into(), "amd64".to_owned());
@@ -132,6 +137,8 @@ pub mod tests {
 
     #[test]
     fn only_listed_machines_are_answered_unless_discovery_is_on() {
+        // The tables have no settings, no discovery, and discovery. `expected` says for each of `macs` whether it gets
+        // an offer.
         for (mut table, expected) in
             [(Table::default(), [false; 3]), (table(false), [true, false, false]), (table(true), [true, false, true])]
         {
@@ -148,6 +155,8 @@ pub mod tests {
         table.record_boot_request(MAC, None, "amd64");
         table.record_address(MAC, [10, 0, 0, 7].into());
         table.settings = Some(Clients::default());
+        // Columns: the requested file, the last byte of the peer's address, the seconds since the offer, and whether
+        // the download is allowed.
         for (file, host, now, expected) in [
             (own.as_str(), 7, 300, true),
             (&format!("/{own}"), 7, 0, true),

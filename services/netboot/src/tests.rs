@@ -22,6 +22,12 @@ use crate::table::tests::{MAC, table};
 use crate::tftp::packet::tests::read;
 
 const DEADLINE: Duration = Duration::from_secs(120);
+const TFTP_ACK: u8 = 4;
+const TFTP_ERROR: u8 = 5;
+const TFTP_OPTION_ACK: u8 = 6;
+// Codes of DHCP options.
+const REQUESTED_ADDRESS: u8 = 50;
+const ARCHITECTURE: u8 = 93;
 
 struct Lab {
     directory: TempDir,
@@ -31,7 +37,7 @@ struct Lab {
 }
 
 impl Lab {
-    /// The server starts without its link, its clients and its image, and must notice each.
+    /// Starts the server before its link, its settings file and its image exist, and then provides them in turn.
     async fn new() -> Lab {
         let (directory, (trigger, shutdown)) = (TempDir::new().unwrap(), Shutdown::pair());
         let path = |name: &str| directory.path().join(name);
@@ -51,11 +57,12 @@ impl Lab {
         let json = serde_json::to_vec(&settings).unwrap();
         write_atomic(&lab.directory.path().join("clients"), &json, WriteOptions::PRIVATE).unwrap();
         lab.until(|status| status.error.as_ref().is_some_and(|value| value.contains("image: No such file"))).await;
-        // More than 65,536 blocks of 8 bytes.
+        // With a block size of 8 bytes, the image has more than 65,536 blocks, so TFTP's block numbers wrap around.
         lab.sh("head -c 530000 /dev/urandom >image").await;
         lab
     }
 
+    /// Connects the server (10.9.0.1) and the test (10.9.0.2) with a veth pair.
     async fn plug(&self) {
         let (server, up) = (self.server, "ip link set lo up; ip link set eth0 up; ip address add dev eth0");
         self.sh(&format!("ip link add eth0 type veth peer eth0 netns {server}; {up} 10.9.0.2/24")).await;
@@ -70,6 +77,7 @@ impl Lab {
         String::from_utf8(output.stdout).unwrap()
     }
 
+    /// Waits until the status file satisfies the condition.
     async fn until(&self, condition: impl Fn(&Status) -> bool) {
         let watcher = Watcher::new(self.directory.path(), Events::Complete).unwrap();
         loop {
@@ -81,6 +89,7 @@ impl Lab {
         }
     }
 
+    /// Waits until the client has this progress and no error.
     async fn reaches(&self, progress: Progress) {
         self.until(|all| all.clients.get(MAC).is_some_and(|value| value.progress == progress && value.error.is_none()))
             .await;
@@ -103,7 +112,8 @@ async fn receive(socket: &UdpSocket, accepts: impl Fn(&[u8]) -> bool) -> (Vec<u8
     }
 }
 
-/// Repeats a broadcast until a reply names this address, and returns its file.
+/// Repeats a broadcast until a reply offers `address` in its yiaddr field (bytes 16 to 19), and returns the reply's
+/// boot file. Replies from the ProxyDHCP server have the address 0.0.0.0.
 async fn ask(socket: &UdpSocket, request: &[u8], address: [u8; 4]) -> String {
     for _ in 0..DEADLINE.as_secs() {
         socket.send_to(request, "255.255.255.255:67").await.unwrap();
@@ -124,10 +134,11 @@ async fn curl_loads_by_tftp_with_an_address_from_dnsmasq() {
     let (socket, discover) = (client(68).await, packet(MessageType::Discover, &[PXE, AMD64]));
     let file = ask(&socket, &discover, [0; 4]).await;
     ask(&socket, &discover, [10, 9, 0, 7]).await;
-    let request = packet(MessageType::Request, &[PXE, AMD64, (50, &[10, 9, 0, 7])]);
+    let request = packet(MessageType::Request, &[PXE, AMD64, (REQUESTED_ADDRESS, &[10, 9, 0, 7])]);
     socket.send_to(&request, "255.255.255.255:67").await.unwrap();
     lab.until(|status| status.clients.get(MAC).is_some_and(|value| value.address == Some([10, 9, 0, 7].into()))).await;
     let curl = format!("curl -sS tftp://10.9.0.1/{file}");
+    // The test still has 10.9.0.2 instead of the requested 10.9.0.7. Exit code 68 of curl means "file not found".
     assert_eq!(lab.sh(&format!("{curl} || echo $?")).await, "68\n", "another address must find no file");
 
     lab.sh("ip address flush dev eth0; ip address add 10.9.0.7/24 dev eth0").await;
@@ -148,7 +159,7 @@ async fn curl_loads_by_http_after_the_link_is_replaced() {
     let lab = Lab::new().await;
     lab.sh("ip link delete eth0").await;
     lab.plug().await;
-    let url = ask(&client(68).await, &packet(MessageType::Discover, &[HTTP, (93, &[0, 16])]), [0; 4]).await;
+    let url = ask(&client(68).await, &packet(MessageType::Discover, &[HTTP, (ARCHITECTURE, &[0, 16])]), [0; 4]).await;
     let head = lab.sh(&format!("curl -sSI {url}")).await;
     assert!(head.contains("200 OK\r\nContent-Type: application/efi\r\nContent-Length: 530000\r\n"), "{head}");
     lab.reaches(Progress::Offered).await;
@@ -168,19 +179,22 @@ async fn a_window_resumes_after_a_loss_and_only_a_real_failure_is_reported() {
     let socket = client(0).await;
     let open = async |options: &str| {
         socket.send_to(&read(&format!("{file} octet {options}")), "10.9.0.1:69").await.unwrap();
-        receive(&socket, |value| value[1] == 6).await.1
+        receive(&socket, |value| value[1] == TFTP_OPTION_ACK).await.1
     };
-    socket.send_to(&[0, 5, 0, 8, 0], open("tsize 0").await).await.unwrap();
+    // Like firmware, ask only for the size and then abort with error 8. This must not be reported as a failure.
+    socket.send_to(&[0, TFTP_ERROR, 0, 8, 0], open("tsize 0").await).await.unwrap();
     let server = open("blksize 1468 windowsize 4").await;
-    // Block 3 is lost, and then a whole window.
+    // Each row has the block to acknowledge, and the first and last block of each window that must follow. The ACK of
+    // block 2 pretends that block 3 was lost. The last window is never acknowledged, so the server repeats it.
     for (ack, blocks) in [(0, vec![1, 4]), (2, vec![3, 6]), (6, vec![7, 10, 7, 10])] {
-        socket.send_to(&[0, 4, 0, ack], server).await.unwrap();
+        socket.send_to(&[0, TFTP_ACK, 0, ack], server).await.unwrap();
         for block in blocks {
+            // Byte 3 is the low byte of the block number. A packet has 4 bytes of header and 1468 of data.
             assert_eq!(receive(&socket, |value| value[3] == block).await.0.len(), 1472);
         }
     }
     lab.reaches(Progress::Offered).await;
-    socket.send_to(&[0, 5, 0, 3, 0], server).await.unwrap();
+    socket.send_to(&[0, TFTP_ERROR, 0, 3, 0], server).await.unwrap();
     let expected = Some("TFTP: after block 6: the client sent error 3");
     lab.until(|status| status.clients[MAC].error.as_deref() == expected).await;
 }

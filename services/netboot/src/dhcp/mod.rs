@@ -17,6 +17,9 @@ use self::packet::Request;
 use crate::state::State;
 use crate::table::Table;
 
+/// The Ethernet MTU, which bounds the size of a request.
+const MAX_REQUEST_BYTES: usize = 1500;
+
 /// The socket on which a request has arrived.
 #[derive(Debug, Clone, Copy)]
 pub enum Via<'a> {
@@ -28,8 +31,9 @@ pub enum Via<'a> {
     Pxe,
 }
 
+/// Answers the requests on one socket, until reading from the socket fails.
 pub async fn serve(socket: UdpSocket, via: Via<'_>, server_address: Ipv4Addr, state: &State) -> io::Result<()> {
-    let mut buffer = vec![0; 1500];
+    let mut buffer = vec![0; MAX_REQUEST_BYTES];
     loop {
         let (length, peer) = socket.recv_from(&mut buffer).await?;
         let Some(request) = Request::decode(&buffer[..length]) else { continue };
@@ -59,9 +63,11 @@ fn answer(
         (Via::Relay(relays), Some(relay)) if relays.iter().any(|trusted| *trusted == peer.ip()) => (relay, SERVER_PORT),
         _ => return None,
     };
+    // A DHCPREQUEST is meant for the site's DHCP server, but tells us the client's IP address.
     if request.kind == MessageType::Request {
         table.record_address(&request.mac, request.address()?);
     }
+    // `class` is `Some` only for firmware that wants to boot by PXE or HTTP.
     let is_boot_request = request.kind == MessageType::Discover && request.class().is_some();
     let is_offered = is_boot_request && table.record_boot_request(&request.mac, request.uuid(), request.architecture());
     is_offered.then_some((MessageType::Offer, to.into()))

@@ -11,9 +11,11 @@ use crate::table::file_name;
 
 const PXE: &[u8] = b"PXEClient";
 const HTTP: &[u8] = b"HTTPClient";
-/// The option in which iPXE lists its features, and the one for HTTP among them.
+/// The option in which iPXE lists its features as sub-options.
 const IPXE_FEATURES: u8 = 175;
+/// The sub-option that says that iPXE supports HTTP.
 const IPXE_HTTP: u8 = 19;
+const MAC_LENGTH: u8 = 6;
 /// Relays may discard shorter messages (RFC 1542, section 2.1).
 const MIN_BYTES: usize = 300;
 
@@ -32,7 +34,7 @@ fn find(mut options: DhcpOptionIterator<'_>, code: impl Into<u8>) -> Option<Vec<
 impl<'a> Request<'a> {
     pub fn decode(packet: &'a [u8]) -> Option<Self> {
         let message = borrowed::Message::new(packet).ok()?;
-        if (message.opcode(), message.htype(), message.hlen()) != (Opcode::BootRequest, HType::Eth, 6) {
+        if (message.opcode(), message.htype(), message.hlen()) != (Opcode::BootRequest, HType::Eth, MAC_LENGTH) {
             return None;
         }
         let kind = MessageType::from(*find(message.opts(), OptionCode::MessageType)?.first()?);
@@ -53,6 +55,7 @@ impl<'a> Request<'a> {
     pub fn address(&self) -> Option<Ipv4Addr> {
         let requested = <[u8; 4]>::try_from(self.option(OptionCode::RequestedIpAddress));
         let address = requested.map_or(self.message.ciaddr(), Ipv4Addr::from);
+        // This excludes 0.0.0.0/8, loopback (127), and multicast and reserved addresses (from 224).
         matches!(address.octets()[0], 1..=126 | 128..=223).then_some(address)
     }
 
@@ -62,7 +65,10 @@ impl<'a> Request<'a> {
         [PXE, HTTP].into_iter().find(|class| identifier.starts_with(class))
     }
 
-    /// The numbers are IANA's processor architecture types. RFC 4578 has 7 and 9 swapped, so both occur.
+    /// Returns the client's architecture, which it sends as a 16-bit IANA processor architecture type.
+    ///
+    /// The types 0 (BIOS), 7 (x64 UEFI) and 11 (ARM64 UEFI) are for PXE, and 20, 16 and 19 are their counterparts for
+    /// HTTP boot. RFC 4578 has 7 and 9 swapped, so x64 firmware may send either.
     pub fn architecture(&self) -> &'static str {
         match self.option(OptionCode::ClientSystemArchitecture)[..] {
             [] | [0, 0 | 20, ..] => "bios",
@@ -72,15 +78,16 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// Returns the machine's UUID, which is sent in the byte order of SMBIOS. All zeros or all ones mean that it has
-    /// none.
+    /// Returns the machine's UUID, which is sent in the byte order of SMBIOS. Firmware without a UUID sends all
+    /// zeros or all ones.
     pub fn uuid(&self) -> Option<String> {
+        // The option starts with a type byte, which is 0 for a UUID.
         let uuid = Uuid::from_slice_le(self.option(OptionCode::ClientMachineIdentifier).strip_prefix(&[0])?).ok()?;
         (!uuid.is_nil() && !uuid.is_max()).then(|| uuid.to_string())
     }
 
-    /// Encodes the reply. It omits option 43, which could save the client its request to port 4011, because the
-    /// exchange without that option is the one that PXE requires all firmware to support.
+    /// Encodes the reply. It omits option 43 (PXE vendor options), although that option could save the client its
+    /// request to port 4011. PXE requires all firmware to support only the exchange without the option.
     pub fn reply(&self, kind: MessageType, server_address: Ipv4Addr) -> Option<Vec<u8>> {
         let (request, class) = (&self.message, self.class()?);
         let no_address = Ipv4Addr::UNSPECIFIED;
@@ -95,7 +102,7 @@ impl<'a> Request<'a> {
         // An offer assigns no address, so a relay has to broadcast it.
         let flags = if kind == MessageType::Offer { Flags::default().set_broadcast() } else { request.flags() };
         let mut file = file_name(&self.mac);
-        // iPXE gets an HTTP URL if it supports HTTP, because its TFTP client is slow: it does not support windows.
+        // iPXE gets an HTTP URL if it supports HTTP, because its TFTP client is slow: it acknowledges every block.
         if class == HTTP || find(DhcpOptionIterator::new(&self.option(IPXE_FEATURES)), IPXE_HTTP).is_some() {
             file = format!("http://{server_address}:{HTTP_PORT}/{file}");
         }
@@ -104,6 +111,7 @@ impl<'a> Request<'a> {
         options.insert(DhcpOption::ServerIdentifier(server_address));
         options.insert(DhcpOption::ClassIdentifier(class.to_vec()));
         let mut bytes = reply.to_vec().ok()?;
+        // Take off the End option, so that more options can be appended before it.
         let end = bytes.pop()?;
         // Echo these options unchanged. The relay's option must be the last one (RFC 3046).
         for code in [OptionCode::ClientMachineIdentifier, OptionCode::RelayAgentInformation] {

@@ -16,16 +16,19 @@ use self::packet::{DATA, NOT_FOUND, Reply, Request, on_wire};
 use crate::link::Link;
 use crate::state::{Image, State, with_timeout};
 
-/// Longer than firmware waits before it repeats its first ACK.
+/// This exceeds the time after which firmware repeats its first ACK, so one lost ACK does not end the transfer.
 const FIRST_ACK_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRANSMIT_TIMEOUT: Duration = Duration::from_millis(500);
 /// After an ACK for only a part of the window, how long to wait for an ACK of the rest.
 const REST_OF_WINDOW_TIMEOUT: Duration = Duration::from_millis(20);
+/// How often one window is sent before the transfer fails.
 const MAX_TRIES: usize = 60;
+/// The limit of RFC 2347.
+const MAX_REQUEST_BYTES: usize = 512;
 
 pub async fn serve(listener: UdpSocket, link: &Link, state: &Arc<State>) -> io::Result<()> {
     let mut transfers = JoinSet::new();
-    let mut buffer = [0; 512];
+    let mut buffer = [0; MAX_REQUEST_BYTES];
     loop {
         let (length, peer) = listener.recv_from(&mut buffer).await?;
         while transfers.try_join_next().is_some() {}
@@ -34,8 +37,8 @@ pub async fn serve(listener: UdpSocket, link: &Link, state: &Arc<State>) -> io::
             let _ = listener.send_to(NOT_FOUND, peer).await;
             continue;
         };
-        // If the image cannot be opened now, send nothing. The client then retries, whereas an error would make it give
-        // up.
+        // If the image cannot be opened now, send nothing. The client then retries, whereas an error packet would
+        // make the client give up.
         let Some(image) = state.image(&mac, peer.ip()).await else { continue };
         let socket = link.udp(link.address, 0)?;
         if socket.connect(peer).await.is_ok() {
@@ -52,8 +55,8 @@ struct Transfer {
 
 impl Transfer {
     async fn run(self, mac: String, state: Arc<State>) {
-        // A failure here is normal and not recorded: firmware first asks only for the size, and then aborts with error
-        // 8.
+        // A failure here is normal and not recorded: firmware first asks only for the size, and then aborts that
+        // transfer with error 8 (option negotiation failed).
         if let Ok(acknowledged) = with_timeout(FIRST_ACK_TIMEOUT, self.begin()).await {
             state.transfer(&mac, "TFTP", self.finish(acknowledged)).await;
         }
@@ -64,15 +67,17 @@ impl Transfer {
     async fn begin(&self) -> io::Result<u64> {
         let Some(options) = self.request.option_ack(self.image.size) else { return self.send_window(1..=1).await };
         self.socket.send(&options).await?;
+        // The client acknowledges the options as block 0.
         self.receive_ack(0..=0).await
     }
 
+    /// Sends all blocks after the block `acknowledged`.
     async fn finish(&self, mut acknowledged: u64) -> io::Result<()> {
-        let after = |number| self.request.window_after(number, self.image.size);
+        let window_after = |number| self.request.window_after(number, self.image.size);
         let mut tries = 1;
-        while !after(acknowledged).is_empty() {
-            let window = after(acknowledged);
-            let is_last = after(*window.end()).is_empty();
+        while !window_after(acknowledged).is_empty() {
+            let window = window_after(acknowledged);
+            let is_last = window_after(*window.end()).is_empty();
             match with_timeout(RETRANSMIT_TIMEOUT, self.send_window(window)).await {
                 Ok(number) => (acknowledged, tries) = (number, 1),
                 Err(error) if error.kind() == ErrorKind::TimedOut && tries < MAX_TRIES => tries += 1,
@@ -109,6 +114,7 @@ impl Transfer {
     }
 
     async fn receive_ack(&self, in_flight: RangeInclusive<u64>) -> io::Result<u64> {
+        // Only the opcode and the block number or error code are needed.
         let mut header = [0; 4];
         loop {
             let length = self.socket.recv(&mut header).await?;

@@ -11,11 +11,19 @@ pub const NOT_FOUND: &[u8] = &[0, 5, 0, 1, 0];
 
 /// The largest block size, in bytes, that fits into one Ethernet frame.
 const MAX_BLOCK: u64 = 1468;
+/// The smallest block size that RFC 2348 allows.
+const MIN_BLOCK: u64 = 8;
+const DEFAULT_BLOCK: u64 = 512;
+/// The largest number of blocks that are sent before an acknowledgement (ACK) is awaited.
 const MAX_WINDOW: u64 = 16;
+const ACK_OPCODE: u8 = 4;
+const ERROR_OPCODE: u8 = 5;
 
 pub struct Request {
     pub file: String,
+    /// The negotiated block size in bytes.
     block: Option<u64>,
+    /// The negotiated window size in blocks.
     window: Option<u64>,
     wants_size: bool,
 }
@@ -30,7 +38,7 @@ impl Request {
         let option = |name: &str| options.iter().find(|pair| pair[0] == name)?[1].parse::<u64>().ok();
         Some(Request {
             file: (*file).to_owned(),
-            block: option("blksize").filter(|bytes| *bytes >= 8).map(|bytes| bytes.min(MAX_BLOCK)),
+            block: option("blksize").filter(|bytes| *bytes >= MIN_BLOCK).map(|bytes| bytes.min(MAX_BLOCK)),
             window: option("windowsize").filter(|blocks| *blocks > 0).map(|blocks| blocks.min(MAX_WINDOW)),
             wants_size: option("tsize").is_some(),
         })
@@ -51,13 +59,14 @@ impl Request {
         (offset, self.block_bytes().min(size - offset) as usize)
     }
 
-    /// Returns the blocks to send after this one is acknowledged; none at the end.
+    /// Returns the blocks to send after the block `acknowledged`. The range is empty at the end of the file.
     pub fn window_after(&self, acknowledged: u64, size: u64) -> RangeInclusive<u64> {
-        acknowledged + 1..=(acknowledged + self.window.unwrap_or(1)).min(size / self.block_bytes() + 1)
+        let last_block = size / self.block_bytes() + 1;
+        acknowledged + 1..=(acknowledged + self.window.unwrap_or(1)).min(last_block)
     }
 
     fn block_bytes(&self) -> u64 {
-        self.block.unwrap_or(512)
+        self.block.unwrap_or(DEFAULT_BLOCK)
     }
 }
 
@@ -68,12 +77,12 @@ pub enum Reply {
 }
 
 impl Reply {
-    /// Ignores the ACK of a block that is not in flight. Firmware repeats its ACK after a loss, and to send a window
-    /// for each would multiply the traffic.
+    /// Decodes an ACK or an error. It ignores the ACK of a block that is not in flight, because firmware repeats its
+    /// ACK after a loss, and sending a window for each copy would multiply the traffic.
     pub fn decode(packet: &[u8], mut in_flight: RangeInclusive<u64>) -> Option<Reply> {
         match *packet {
-            [0, 4, high, low, ..] => in_flight.find(|number| on_wire(*number) == [high, low]).map(Reply::Ack),
-            [0, 5, high, low, ..] => Some(Reply::Error(u16::from_be_bytes([high, low]))),
+            [0, ACK_OPCODE, high, low, ..] => in_flight.find(|number| on_wire(*number) == [high, low]).map(Reply::Ack),
+            [0, ERROR_OPCODE, high, low, ..] => Some(Reply::Error(u16::from_be_bytes([high, low]))),
             _ => None,
         }
     }
@@ -88,6 +97,7 @@ pub fn on_wire(number: u64) -> [u8; 2] {
 pub mod tests {
     use super::*;
 
+    /// Builds a read request from its fields, which are given with spaces in place of the NUL separators.
     pub fn read(words: &str) -> Vec<u8> {
         format!("\0\x01{words} ").replace(' ', "\0").into_bytes()
     }
@@ -101,18 +111,21 @@ pub mod tests {
             ("octet blksize 0 windowsize 0 tsize", None),
         ] {
             let ack = Request::decode(&read(&format!("f {asked}"))).unwrap().option_ack(99);
+            // An OACK has the same layout as a request, so compare them without their two-byte opcodes.
             assert_eq!(
                 ack.map(|value| value[2..].to_vec()),
                 expected.map(|value| read(value)[2..].to_vec()),
                 "{asked}"
             );
         }
+        // Text mode and write requests (opcode 2) are rejected.
         assert!(Request::decode(&read("f netascii")).is_none() && Request::decode(b"\0\x02f\0octet\0").is_none());
     }
 
     #[test]
     fn the_last_block_is_short() {
         let request = Request::decode(&read("f octet blksize 10 windowsize 4")).unwrap();
+        // Columns: the file size, the acknowledged block, and the lengths of the blocks in the next window.
         for (size, after, lengths) in [(99, 0, vec![10; 4]), (25, 1, vec![10, 5]), (20, 2, vec![0]), (20, 3, vec![])] {
             let window = request.window_after(after, size);
             assert_eq!(Vec::from_iter(window.map(|number| request.extent(number, size).1)), lengths);
@@ -121,8 +134,9 @@ pub mod tests {
 
     #[test]
     fn numbers_wrap_to_zero_and_repeated_acks_are_ignored() {
+        // The blocks 65,535 to 65,538 are in flight, and are numbered 65,535, 0, 1 and 2 on the wire.
         for (number, expected) in [(65_534, None), (65_535, Some(65_535)), (0, Some(65_536)), (3, None)] {
-            let ack = [[0, 4], u16::to_be_bytes(number)].concat();
+            let ack = [[0, ACK_OPCODE], u16::to_be_bytes(number)].concat();
             assert_eq!(Reply::decode(&ack, 65_535..=65_538), expected.map(Reply::Ack));
         }
     }
@@ -131,6 +145,7 @@ pub mod tests {
     fn fuzz_tftp() {
         fuzzing::check(5000, &[read("f octet tsize 0 blksize 1468 windowsize 4"), vec![0, 4, 0, 1]], |packet| {
             let Some(request) = Request::decode(packet) else { return Reply::decode(packet, 1..=4).is_some() };
+            // No first reply is longer than its request, which prevents amplification attacks.
             assert!(request.option_ack(5000).unwrap_or_default().len().max(NOT_FOUND.len()) <= packet.len());
             assert!(request.window_after(0, 5000).all(|number| request.extent(number, 5000).1 <= 1468));
             true
