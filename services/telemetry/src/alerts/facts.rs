@@ -35,7 +35,7 @@ pub struct Observed {
     pub volumes: Option<Arc<Vec<Volume>>>,
 }
 
-/// The parts of a LocalVolume that the rules read.
+/// The parts of a LocalVolume, which is a volume on a node's own disks, that the rules read.
 #[derive(Debug, Clone, Default)]
 pub struct Volume {
     pub namespace: String,
@@ -83,17 +83,18 @@ impl Sample {
 }
 
 impl Facts<'_> {
-    /// Queries a metric of one job. The job matters because a pod can give its own series any name.
+    /// Queries a metric of one scrape job. Filtering by job is necessary because a pod can give its own series any
+    /// name.
     fn query(&self, job: &str, name: &str, range: Option<Range>) -> Option<Vec<Series>> {
         let labels = [("job".to_owned(), vec![job.to_owned()])].into();
         (self.history)(&Query { name: name.to_owned(), labels, range, ..Query::default() })
     }
 
-    /// Returns the current values of a metric. Returns `None` unless all last scrapes of the job have succeeded, since
-    /// a series could otherwise be missing only because of the failure.
+    /// Returns the current values of a metric. Returns `None` unless the last scrape of each of the job's targets has
+    /// succeeded, since a series could otherwise be missing only because of a failed scrape.
     pub fn latest(&self, job: &str, name: &str) -> Option<Vec<Sample>> {
         let up = self.instant_query(job, "up")?;
-        if up.is_empty() || up.iter().any(|page| page.value == 0.0) {
+        if up.is_empty() || up.iter().any(|target| target.value == 0.0) {
             return None;
         }
         self.instant_query(job, name)
@@ -104,13 +105,13 @@ impl Facts<'_> {
         Some(self.query(job, name, None)?.into_iter().filter_map(sample).collect())
     }
 
-    /// Counts the pages of a job whose last scrape has failed.
+    /// Counts the targets of a job whose last scrape has failed.
     pub fn failed_scrapes(&self, job: &str) -> Option<usize> {
         let up = self.instant_query(job, "up")?;
         if up.is_empty() {
             return None;
         }
-        Some(up.iter().filter(|page| page.value == 0.0).count())
+        Some(up.iter().filter(|target| target.value == 0.0).count())
     }
 
     /// Divides the current values of `part` by those of `whole` that have the same labels. A zero divisor is skipped.
@@ -137,6 +138,7 @@ impl Facts<'_> {
             return Some(Vec::new());
         }
         let sum = |series: Series| Sample { value: counter_increase(&series.points), labels: series.labels };
+        // Use the scrape interval as the step, which gives two steps per minute.
         Some(self.recent(job, name, SignedDuration::from_secs(30), 2 * minutes)?.into_iter().map(sum).collect())
     }
 }

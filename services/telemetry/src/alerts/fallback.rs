@@ -1,8 +1,8 @@
-//! Sends a control plane's own alerts when no leader can.
+//! Sends the alerts of a control-plane node directly while there is no leader to send them.
 //!
-//! Leader election needs the API server, so there is no leader during an outage, when alerts matter most. Every control
-//! plane therefore probes the API server. Once its alert `KubeAPIDown` fires, it notifies the receivers of its own
-//! alerts directly, with a notification log that it keeps on its disk.
+//! Leader election needs the API server, so there is no leader during an outage, when alerts matter most. Every
+//! control-plane node therefore probes the API server. Once the node's alert `KubeAPIDown` fires, the node sends its
+//! own alerts to the receivers. It records what it has sent in a *notification log* on its disk.
 
 use client::Client;
 use controller::{Action, All, Controller, Error};
@@ -70,12 +70,15 @@ fn plan(
     now: i64,
 ) -> bool {
     if is_api_down && firing.iter().any(|alert| alert.name == API_DOWN) {
+        // Take over the leader's records, so that the alerts which it has already sent are not sent again.
         notification_log.insert_missing(std::mem::take(sent_by_leader));
     } else {
         notification_log.retain(|alert| rules::is_outage_alert(&alert.name));
         firing.retain(|alert| rules::is_outage_alert(&alert.name));
     }
-    !notification_log.update(firing, |_| false, now).changes.is_empty()
+    // A node always knows the state of its own alerts.
+    let is_unknown = |_: &Alert| false;
+    !notification_log.update(firing, is_unknown, now).changes.is_empty()
 }
 
 #[cfg(test)]
@@ -85,22 +88,28 @@ mod tests {
 
     #[test]
     fn a_control_plane_speaks_only_during_a_long_outage_and_repeats_nothing() {
-        let (mut notification_log, mut known) = (NotificationLog::default(), NotificationLog::default());
-        known.update(vec![alert("A1")], |_| false, 0);
-        known.mark_delivered("hook", "A", 0);
+        let (mut notification_log, mut sent_by_leader) = (NotificationLog::default(), NotificationLog::default());
+        // The leader has already delivered the alert A of node 1 to the webhook.
+        sent_by_leader.update(vec![alert("A1")], |_| false, 0);
+        sent_by_leader.mark_delivered("hook", "A", 0);
+        // Each row is one pass. Columns: the firing alerts, whether the probe fails, and the names of the alerts for
+        // which a message is due, because they have begun or ended.
         for (firing, is_down, expected) in [
             ("A", false, ""),
             ("A B", true, ""),
+            // An alert about the outage itself is always sent.
             ("A B etcdNoLeader", true, "etcdNoLeader"),
+            // With KubeAPIDown, all other alerts are sent too. For A, only its end is news.
             ("A B etcdNoLeader KubeAPIDown", true, "B KubeAPIDown"),
             ("B etcdNoLeader KubeAPIDown", true, "A"),
+            // The API server is back, so C is left to the leader.
             ("C etcdNoLeader KubeAPIDown", false, ""),
             ("C KubeAPIDown", false, "etcdNoLeader"),
             ("C", false, "KubeAPIDown"),
             ("C", false, ""),
         ] {
             let own = firing.split(' ').map(|name| Alert { name: name.into(), ..alert("X1") }).collect();
-            plan(&mut notification_log, &mut known, own, is_down, 1);
+            plan(&mut notification_log, &mut sent_by_leader, own, is_down, 1);
             let names: Vec<_> =
                 notification_log.due_groups("hook", 1).iter().map(|group| group.name.to_owned()).collect();
             assert_eq!(names.join(" "), expected, "{firing}");

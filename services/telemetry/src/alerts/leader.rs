@@ -1,8 +1,8 @@
-//! The alert controller of the elected control plane. It runs once for the whole cluster.
+//! The alert controller of the elected control-plane node. It runs once for the whole cluster.
 //!
 //! Each pass evaluates the cluster's rules, collects the alerts of all nodes through the API server, notifies the
-//! receivers, and records an Event for each alert that has begun or ended. The notification log is stored in a
-//! ConfigMap, so that the next leader repeats no message.
+//! receivers, and records an Event for each alert that has begun or ended. The *notification log*, which records what
+//! has been sent, is stored in a ConfigMap, so that the next leader repeats no message.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -24,6 +24,7 @@ use super::objects::{self, AlertList, Error};
 use super::tracker::Tracker;
 use super::{Alerts, INTERVAL, rules};
 
+/// How often the LocalVolumes are listed.
 const VOLUMES_INTERVAL: Duration = Duration::from_mins(2);
 /// No alert is sent until the notification log has been read, so retries stay frequent.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(5));
@@ -79,7 +80,8 @@ impl Leader<'_> {
         let now = Timestamp::now().as_second();
         let (firing, is_unknown) = merge(&self.alerts.node, self.alerts.firing(), listed);
         let update = state.notification_log.update(firing, is_unknown, now);
-        if self.alerts.left_out.swap(update.left_out, Ordering::Relaxed) < update.left_out {
+        let previously_left_out = self.alerts.left_out.swap(update.left_out, Ordering::Relaxed);
+        if update.left_out > previously_left_out {
             tracing::warn!(count = update.left_out, "too many alerts fire: some are not sent");
         }
         self.alerts.notifier.send(&mut state.notification_log, !update.changes.is_empty(), now).await;
@@ -151,7 +153,7 @@ fn ok_or_warn<T>(what: &str, outcome: Result<T, Error>) -> Option<T> {
 }
 
 /// Combines the leader's `local` alerts with those that were `listed` through the API server, which may include older
-/// copies of the local ones.
+/// copies of the local alerts. `leader` is the name of this node.
 ///
 /// Returns the alerts that fire, and a predicate for alerts whose state is unknown because their node has not
 /// responded. Such alerts must not be resolved.
@@ -159,15 +161,18 @@ fn merge(leader: &str, local: Vec<Alert>, listed: Option<AlertList>) -> (Vec<Ale
     let is_local = move |alert: &Alert| {
         rules::is_cluster_rule(&alert.name) || alert.labels.get("node").is_none_or(|node| node == leader)
     };
-    let (mut firing, silent) = match listed {
+    let (mut firing, unresponsive) = match listed {
         Some(list) => (list.items, Some(list.left_out)),
         None => (Vec::new(), None),
     };
     firing.retain(|alert| !is_local(alert));
     firing.extend(local);
+    // Each control-plane node sends the alerts about an outage itself.
     firing.retain(|alert| !rules::is_outage_alert(&alert.name));
+    // `unresponsive` is `None` if the list request has failed, which leaves the state of all other nodes unknown.
     let is_unknown = move |alert: &Alert| {
-        !is_local(alert) && silent.as_ref().is_none_or(|silent| silent.contains_key(&alert.labels["node"]))
+        !is_local(alert)
+            && unresponsive.as_ref().is_none_or(|unresponsive| unresponsive.contains_key(&alert.labels["node"]))
     };
     (firing, is_unknown)
 }
@@ -203,10 +208,12 @@ mod tests {
 
     #[test]
     fn only_a_node_that_answers_can_resolve_its_alerts() {
+        // `alert("B2")` is the alert B of node 2. Node 1 is the leader, where only C fires. Node 3 does not respond.
         let named = |name: &str| Alert { name: name.into(), ..alert("X3") };
         let items = vec![alert("A1"), alert("B2"), named("KubeNodeNotReady"), named(rules::API_DOWN)];
         let list = AlertList { items, left_out: [("3".into(), "timeout".into())].into() };
         let asked = [alert("A1"), alert("A2"), alert("A3"), named("KubeNodeNotReady")];
+        // Columns: the API server's list, the alerts that fire, and for each of `asked` whether its state is unknown.
         for (listed, expected, unknown) in [
             (Some(list), vec![alert("B2"), alert("C1")], [false, false, true, false]),
             (None, vec![alert("C1")], [false, true, true, false]),

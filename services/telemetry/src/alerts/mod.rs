@@ -2,8 +2,8 @@
 //!
 //! Every node evaluates the [`rules`] about itself, and a [`tracker`] decides which of them fire. The elected
 //! [`leader`] collects the alerts of all nodes through the API server, evaluates the rules about the whole cluster, and
-//! sends everything with [`notify`]. While the API server is down, each control plane sends its own alerts
-//! ([`fallback`]).
+//! sends everything with [`notify`]. While the API server is down, each control-plane node sends its own
+//! alerts ([`fallback`]).
 
 mod facts;
 mod fallback;
@@ -44,7 +44,7 @@ use tracker::Tracker;
 
 /// The interval of evaluation, which is the same as that of scraping.
 const INTERVAL: Duration = Duration::from_secs(30);
-/// The minimum time between two evaluations that changes of pods trigger. A busy node has many such changes.
+/// The minimum time between two evaluations that are triggered by pod changes. A busy node has many such changes.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 /// Stores the firing alerts. Otherwise a restart would resolve them all, and raise them again a few minutes later.
 const FIRING_FILE: &str = "firing.json";
@@ -53,15 +53,16 @@ const FIRING_FILE: &str = "firing.json";
 pub struct Alerts {
     node: String,
     directory: PathBuf,
+    /// The node's database of recent metrics.
     history: Arc<Db>,
     notifier: Notifier,
-    /// The alerts of this node's rules. Subscribers are woken when one begins or ends, but not for a new description.
+    /// The alerts of this node's rules. Subscribers are woken when an alert begins or ends, not when its text changes.
     node_alerts: watch::Sender<Vec<Alert>>,
     /// The alerts of the cluster's rules. Empty unless this node is the leader.
     cluster_alerts: Mutex<Vec<Alert>>,
     /// The number of alerts that the leader does not send because too many fire.
     left_out: AtomicUsize,
-    /// The result of the last probe of the API server. `None` before the first, and on workers.
+    /// The result of the last probe of the API server. It is `None` before the first probe, and on workers.
     is_api_down: Mutex<Option<bool>>,
 }
 
@@ -179,7 +180,8 @@ fn identity(alert: &Alert) -> (&str, &Labels) {
     (&alert.name, &alert.labels)
 }
 
-/// Reads a state file. Blocks. A missing or damaged file counts as empty, which at worst repeats some notifications.
+/// Reads a state file with blocking I/O. A missing or damaged file counts as empty, which at worst repeats some
+/// notifications.
 fn load<T: DeserializeOwned + Default>(path: &Path) -> T {
     let bytes = std::fs::read(path).unwrap_or_default();
     serde_json::from_slice(&bytes).unwrap_or_default()

@@ -16,8 +16,8 @@ use telemetry_api::alerts::Alert;
 use super::facts::Volume;
 use super::notify::notification_log::NotificationLog;
 
-/// The ConfigMap in which the notification log passes from one leader to the next.
 const NAMESPACE: &str = "kube-system";
+/// The ConfigMap in which the notification log, which records the alerts that were sent, passes between leaders.
 const CONFIG_MAP: &str = "telemetry";
 const LOG_KEY: &str = "alerts.json";
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -50,7 +50,7 @@ pub struct ConfigMap {
 impl_object!(ConfigMap, CONFIGMAPS);
 
 impl ConfigMap {
-    /// A log that is missing or malformed counts as empty, since repeating a message is better than sending none.
+    /// Parses the log. A missing or malformed log counts as empty, since repeating a message is better than silence.
     pub fn notification_log(&self) -> NotificationLog {
         self.data.get(LOG_KEY).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
     }
@@ -79,6 +79,7 @@ pub async fn read_notification_log(client: &Client) -> Result<NotificationLog, E
     Ok(config_map.notification_log())
 }
 
+/// Updates the ConfigMap, or creates it if it does not exist.
 pub async fn write_notification_log(client: &Client, notification_log: &NotificationLog) -> Result<(), Error> {
     let data = json!({LOG_KEY: serde_json::to_string(notification_log)?});
     let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": CONFIG_MAP}, "data": data});
@@ -164,7 +165,7 @@ pub async fn subject(client: &Client, alert: &Alert, leader: &str) -> Value {
             object("PersistentVolumeClaim", namespace, name, &claim.ok().flatten().unwrap_or_default().metadata.uid)
         }
         _ => {
-            // As in the kubelet's Events, the name stands for the UID.
+            // As in the kubelet's Events, the name of a Node also serves as its UID.
             let node = label("node").unwrap_or(leader);
             object("Node", "", node, node)
         }
@@ -186,8 +187,10 @@ mod tests {
     fn a_volume_is_safe_until_its_last_backup_or_else_its_creation() {
         const CREATED: &str = "2026-01-01T00:00:00Z";
         let scheduled = Spec { scheduled_backups: true, ..Spec::default() };
+        // The name of a backup ends in its time.
         let backup = json!({"last": "n/shop/data/v/20260202T000000Z"});
         let lost = json!({"reason": "Lost", "message": ""});
+        // `expected` is `None` for a volume that is skipped, and otherwise `(is_lost, last_backup_or_creation)`.
         for (spec, status, expected) in [
             (&scheduled, json!({}), None),
             (&Spec { erase: true, ..Spec::default() }, json!({"created": CREATED}), None),

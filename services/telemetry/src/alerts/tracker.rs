@@ -44,7 +44,7 @@ enum State {
 }
 
 impl Tracker {
-    /// `fired` has the alerts that were firing in an earlier process. They keep firing until their rules resolve them.
+    /// Creates a tracker. The alerts in `fired`, from an earlier process, keep firing until their rules resolve them.
     pub fn new(rules: &'static [Rule], labels: Labels, fired: &[Alert]) -> Self {
         let restore = |rule: &'static Rule| {
             let state = State::Firing { missing_since: None };
@@ -73,6 +73,7 @@ impl Tracker {
 impl RuleState {
     fn evaluate(&mut self, facts: &Facts, common: &Labels, now: Instant) {
         let rule = self.rule;
+        // If the rule's data is not available, all its alerts stay as they are.
         let Some(findings) = (rule.check)(facts) else { return };
         let mut earlier = std::mem::take(&mut self.by_labels);
         for Finding { mut labels, description } in limit_per_namespace(findings) {
@@ -95,7 +96,7 @@ impl RuleState {
             };
             self.by_labels.insert(labels, Tracked { alert, state });
         }
-        // The rest have no finding now. Pending alerts are dropped, and firing ones are kept for a while.
+        // The remaining alerts have no finding now. Pending alerts are dropped, and firing alerts are kept for a while.
         for (labels, mut tracked) in earlier {
             let State::Firing { missing_since } = &mut tracked.state else { continue };
             let missing_since = *missing_since.get_or_insert(now);
@@ -127,7 +128,7 @@ fn limit_per_namespace(mut findings: Vec<Finding>) -> Vec<Finding> {
     findings
 }
 
-/// Replaces each `{label}` by its value, or else by its name in capitals.
+/// Replaces each `{label}` by the label's value, or by the label's name in capitals if there is no such label.
 fn expand_template(template: &str, labels: &Labels) -> String {
     let mut text = String::new();
     for (index, part) in template.split(['{', '}']).enumerate() {
@@ -169,10 +170,14 @@ mod tests {
 
     #[test]
     fn an_alert_fires_after_its_hold_and_does_not_flap() {
+        // The rule KubeAPIDown has a hold of five minutes.
         for (minutes, expected) in [
             ("ddddddd", ".....xx"),
+            // A recovery restarts the hold.
             ("ddddudddddd", "..........x"),
+            // A firing alert ends only after five minutes without a finding.
             ("dddddduuduuuuuu", ".....xxxxxxxxx."),
+            // An unknown state neither ends nor raises an alert.
             ("dddddd????????", ".....xxxxxxxxx"),
             ("d???????", "........"),
         ] {
@@ -193,6 +198,7 @@ mod tests {
         let of = |namespace: &str, pod: usize| Finding::new(&[("namespace", namespace), ("pod", &pod.to_string())], "");
         let found =
             limit_per_namespace((0..100).map(|pod| of("loud", pod)).chain([of("quiet", 0), of("quiet", 0)]).collect());
+        // The two others are the deduplicated finding of `quiet` and the summary for `loud`.
         assert_eq!(found.len(), PER_NAMESPACE + 2);
         assert!(found.contains(&of("quiet", 0)));
         let rest = &found[PER_NAMESPACE + 1];

@@ -8,8 +8,8 @@ use telemetry_api::series::Labels;
 
 use super::notification_log::{Entry, Group};
 
-/// An Alertmanager resolves an alert that is not sent again within this many seconds. That is long enough for a change
-/// of the leader or a short outage of the API server.
+/// An Alertmanager resolves an alert that is not sent again within this many seconds. The time is long enough to
+/// outlast a change of the leader or a short outage of the API server.
 const VALIDITY: i64 = 15 * 60;
 /// Go's zero time, which marks an alert that has not ended.
 const NO_END: &str = "0001-01-01T00:00:00Z";
@@ -18,8 +18,10 @@ fn time(seconds: i64) -> String {
     rfc3339(Timestamp::from_second(seconds).unwrap_or_default())
 }
 
-/// Builds a `PostableAlert`. The remedy is part of the description, because the usual notification templates show only
-/// the annotations that kube-prometheus uses.
+/// Builds Alertmanager's `PostableAlert`. `external` has the configured labels that are added to every alert.
+///
+/// The remedy is part of the description, because the usual notification templates show only the annotations
+/// that kube-prometheus uses.
 fn postable(Entry { alert, resolved, .. }: &Entry, external: &Labels, now: i64) -> Value {
     let mut labels = json!(external.iter().chain(&alert.labels).collect::<std::collections::BTreeMap<_, _>>());
     labels["alertname"] = json!(alert.name);
@@ -50,6 +52,7 @@ pub fn for_webhook(group: &Group<'_>, external: &Labels, now: i64) -> Value {
         alert
     };
     let alerts: Vec<Value> = group.entries.iter().map(alert).collect();
+    // Returns the entries of a map field that have the same value in all alerts.
     let common = |field: &str| -> Map<String, Value> {
         let first = alerts.first().and_then(|alert| alert[field].as_object()).cloned().unwrap_or_default();
         first.into_iter().filter(|(key, value)| alerts.iter().all(|alert| alert[field][key] == *value)).collect()
@@ -78,6 +81,7 @@ mod tests {
     fn an_alert_has_its_own_labels_first_and_never_ends_before_it_starts() {
         let external = Labels::from([("cluster".into(), "c".into()), ("node".into(), "other".into())]);
         let mut notification_log = NotificationLog::default();
+        // The alert A of node 1 claims to have started at second 60, which is later than the current time of 10.
         notification_log.update(vec![alert("A1")], |_| false, 10);
         let expected = json!([{
             "labels": {"alertname": "A", "severity": "warning", "node": "1", "cluster": "c"},
@@ -88,6 +92,7 @@ mod tests {
         assert_eq!(for_alertmanager(notification_log.entries(), &external, 10), expected);
 
         notification_log.mark_delivered("hook", "A", 10);
+        // At second 100 (00:01:40), A has ended on node 1 and fires on node 2.
         notification_log.update(vec![alert("A2")], |_| false, 100);
         let message = for_webhook(&notification_log.due_groups("hook", 100)[0], &external, 100);
         assert_eq!(message["commonLabels"], json!({"alertname": "A", "severity": "warning", "cluster": "c"}));

@@ -29,8 +29,8 @@ pub struct Notifier {
 }
 
 struct Destination {
-    /// The position in the configuration, such as `webhooks[0]`. Logs and metrics must not show the URL, because that
-    /// of a webhook often contains a secret.
+    /// The position in the configuration, such as `webhooks[0]`. Logs and metrics must not show the URL, because a
+    /// webhook's URL often contains a secret.
     name: String,
     /// A hash of the URL. It identifies the webhook in the notification log even if the configuration is reordered.
     id: String,
@@ -52,6 +52,8 @@ impl Notifier {
     }
 
     /// Makes one attempt to send everything that is due. Whatever fails is still due at the next call.
+    ///
+    /// `has_changed` says that an alert has begun or ended since the last call. `now` is in Unix seconds.
     pub async fn send(&self, notification_log: &mut NotificationLog, has_changed: bool, now: i64) {
         let to_alertmanagers = self
             .alertmanagers
@@ -66,7 +68,8 @@ impl Notifier {
         }
     }
 
-    /// Even an empty list is sent, so that a wrong address is noticed before the first real alert.
+    /// Sends all alerts if that is due. Even an empty list is sent, so that a wrong address is noticed before the first
+    /// real alert.
     async fn to_alertmanager(
         &self,
         destination: &Destination,
@@ -86,10 +89,12 @@ impl Notifier {
         let mut delivered = Vec::new();
         let mut last_error = None;
         for group in notification_log.due_groups(&destination.id, now) {
+            // The path is empty because a webhook's URL is used as it is.
             match destination.post("", &messages::for_webhook(&group, &self.external_labels, now)).await {
                 Ok(()) => delivered.push(group.name.to_owned()),
                 // A message that the webhook rejects must not hold up the others.
                 Err(error @ SendError::Rejected { .. }) => last_error = Some(error),
+                // The webhook is unavailable, so the remaining messages would fail too.
                 Err(error) => {
                     last_error = Some(error);
                     break;
@@ -100,7 +105,7 @@ impl Notifier {
         delivered
     }
 
-    /// Stops reporting receivers as failing. Call it when this node is no longer the one that sends.
+    /// Stops reporting receivers as failing. Call it when this node stops sending alerts.
     pub fn clear_failures(&self) {
         for destination in self.destinations() {
             destination.is_failing.store(false, Ordering::Relaxed);
@@ -160,7 +165,7 @@ impl Destination {
         outcome.map(drop)
     }
 
-    /// Records the outcome of a round, and logs the first failure.
+    /// Records whether sending has failed, and logs the error unless the previous attempt had failed too.
     fn record_outcome(&self, error: Option<SendError>) {
         let was_failing = self.is_failing.swap(error.is_some(), Ordering::Relaxed);
         if let Some(error) = error

@@ -1,4 +1,4 @@
-//! The notification log: the current alerts, and when each webhook was last notified of each.
+//! The notification log: the current alerts, and for each alert the time at which each webhook was last notified.
 //!
 //! Like Alertmanager's log of the same name, it decides which messages are due, so that a webhook hears of each change
 //! once. It is stored as JSON, and thus survives restarts and changes of the leader. This module does no I/O. Times are
@@ -13,8 +13,9 @@ use telemetry_api::alerts::Alert;
 const MAX_ENTRIES: usize = 400;
 const MAX_ALERT_BYTES: usize = 1800;
 /// A webhook is reminded of a firing alert after this time, which is Alertmanager's default `repeat_interval`.
-const REPEAT: i64 = 4 * 3600;
-/// How long a resolved alert is still sent to Alertmanagers. One that misses all of that lets the alert expire.
+const REPEAT_INTERVAL: i64 = 4 * 3600;
+/// How long a resolved alert is still sent to Alertmanagers. An Alertmanager that is unreachable for this whole time
+/// lets the alert expire instead.
 const RESOLVED_KEPT: i64 = 5 * 60;
 /// How long a resolved alert is kept for a webhook that has not accepted the message yet.
 const UNDELIVERED_KEPT: i64 = 24 * 3600;
@@ -51,6 +52,7 @@ pub struct Update {
 
 /// Hashes strings with FNV-1a. Unlike the standard library's hash, it is the same in every release.
 pub fn fingerprint<'a>(parts: impl IntoIterator<Item = &'a String>) -> String {
+    // 0xFF separates the parts, since it never occurs in UTF-8.
     let bytes = parts.into_iter().flat_map(|part| part.bytes().chain([0xFF]));
     let hash = bytes.fold(0xCBF2_9CE4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01B3));
     format!("{hash:016x}")
@@ -105,8 +107,10 @@ impl NotificationLog {
         }
         self.0.retain(|_, entry| {
             let kept = if entry.notified_at.is_empty() { RESOLVED_KEPT } else { UNDELIVERED_KEPT };
+            // Use the absolute difference, so that entries also expire after the clock has been set back.
             entry.resolved.is_none_or(|time| (now - time).abs() < kept)
         });
+        // The most severe alerts come first, and so get any free space.
         firing.sort_by_key(|alert| alert.severity);
         for alert in firing {
             let key = key(&alert);
@@ -128,9 +132,11 @@ impl NotificationLog {
         update
     }
 
-    /// Ensures that there is space for a new alert, by evicting another if necessary. Returns false if there is none.
-    /// Alerts with a namespace and those without each get half of the log, so tenants cannot displace those of
-    /// machines.
+    /// Ensures that there is space for a new alert, by evicting another if necessary. Returns false if that is
+    /// impossible.
+    ///
+    /// Alerts with a namespace and alerts without one each get half of the log, so that the alerts of tenants cannot
+    /// displace the alerts about machines.
     fn make_space(&mut self, alert: &Alert) -> bool {
         let namespace = alert.labels.get("namespace");
         let same_half: Vec<(&String, &Entry)> = self
@@ -156,7 +162,8 @@ impl NotificationLog {
             }
         }
         let is_due = |entry: &Entry| {
-            entry.resolved.is_some() || entry.notified_at.get(webhook).is_none_or(|time| (now - time).abs() >= REPEAT)
+            entry.resolved.is_some()
+                || entry.notified_at.get(webhook).is_none_or(|time| (now - time).abs() >= REPEAT_INTERVAL)
         };
         groups.retain(|_, entries| entries.values().any(|entry| is_due(entry)));
         groups.into_iter().map(|(name, entries)| Group { name, entries }).collect()
@@ -174,8 +181,10 @@ impl NotificationLog {
     }
 }
 
-/// Returns the key of the entry to evict for a new alert of `namespace`. That is the entry that was resolved first, or
-/// else the newest alert of the namespace with the most alerts, provided that this makes the shares more even.
+/// Returns the key of the entry to evict for a new alert of `namespace`.
+///
+/// The entry that was resolved first is preferred. If none is resolved, the newest alert of the namespace with the most
+/// alerts is chosen, but only if that namespace has at least two more alerts than `namespace`.
 fn choose_eviction<'a>(entries: &[(&'a String, &'a Entry)], namespace: Option<&String>) -> Option<&'a String> {
     if let Some((_, key)) = entries.iter().filter_map(|(key, entry)| Some((entry.resolved?, *key))).min() {
         return Some(key);
@@ -212,6 +221,7 @@ pub mod tests {
         }
     }
 
+    /// Lists entries as `A1+` if the alert `A1` fires, or as `A1-` if it is resolved.
     fn show<'a>(entries: impl Iterator<Item = &'a Entry>) -> String {
         let sign = |entry: &Entry| if entry.resolved.is_some() { '-' } else { '+' };
         let mut all: Vec<_> =
@@ -223,15 +233,18 @@ pub mod tests {
     #[test]
     fn a_webhook_hears_of_each_change_once() {
         let mut notification_log = NotificationLog::default();
-        // The minute, what fires, the silent node, whether the webhook answers; the Events, and the messages.
+        // Columns: the minute, the firing alerts, a node that does not respond, whether the webhook is up, the expected
+        // changes, and the expected messages, which are separated by `|`.
         for (minute, firing, silent, is_up, events, messages) in [
             (0, "A1 B1", "", true, "A1+ B1+", "A1+ | B1+"),
             (1, "A1 B1", "", true, "", ""),
             (2, "A1 A2 B1", "", false, "A2+", "A1+ A2+"),
             (3, "A1 A2 B1", "", true, "", "A1+ A2+"),
+            // Node 1 does not respond, so its alerts are not resolved yet.
             (4, "A2", "1", true, "", ""),
             (5, "A2 B1", "", true, "A1-", "A1- A2+"),
             (6, "A2 B1", "", true, "", ""),
+            // The reminder for B1 is due after four hours.
             (240, "A2 B1", "", true, "", "B1+"),
             // B1 is resolved and fires again while the webhook is down, so the webhook needs no message.
             (241, "A2", "", false, "B1-", "B1-"),
@@ -240,7 +253,7 @@ pub mod tests {
             (600, "", "", true, "", "A2- | B1-"),
             (601, "", "", true, "", ""),
         ] {
-            // Every round has a new leader.
+            // Store and load the log, as happens when the leader changes.
             notification_log = serde_json::from_str(&serde_json::to_string(&notification_log).unwrap()).unwrap();
             let firing = firing.split_whitespace().map(alert).collect();
             let update = notification_log.update(firing, |alert| alert.labels["node"] == silent, minute * 60);
@@ -288,6 +301,7 @@ pub mod tests {
         firing.extend((0..200).map(|index| large(format!("B{index}"))));
         firing.insert(0, Alert { remedy: "x".repeat(MAX_ALERT_BYTES), ..alert("C1") });
         let mut notification_log = NotificationLog::default();
+        // Each half holds 200 alerts, so 400 of the tenant's are left out. C1 is left out because it is too large.
         assert_eq!(notification_log.update(firing, |_| false, 0).left_out, 401);
         assert_eq!(notification_log.entries().filter(|entry| entry.alert.name == "B").count(), 200);
         assert!(serde_json::to_vec(&notification_log).unwrap().len() < 1 << 20);
@@ -310,7 +324,9 @@ pub mod tests {
         notification_log.update(all.clone(), |_| false, 1);
         let count =
             |name: &str| notification_log.entries().filter(|entry| entry.alert.labels["namespace"] == name).count();
+        // `quiet` keeps all its alerts, and the other two divide the rest of the 200 entries evenly.
         assert_eq!(["loud", "quiet", "busy"].map(count), [99, 3, 98]);
+        // The result is stable: nothing changes, and 603 of the 803 alerts stay out.
         let update = notification_log.update(all, |_| false, 2);
         assert_eq!((update.changes.len(), update.left_out), (0, 603));
     }

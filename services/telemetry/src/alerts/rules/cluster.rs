@@ -1,7 +1,7 @@
 //! The conditions of the alert rules that only the leader evaluates: about Nodes, certificate authorities and volumes.
 //!
-//! A node either could not report these about itself, or all nodes would report the same. Names, severities and
-//! durations are in the table of the parent module.
+//! These rules do not run on each node, because a node either cannot report the condition about itself, or would report
+//! the same as all other nodes. Names, severities and durations are in the table of the parent module.
 
 use apimachinery::time::rfc3339;
 use telemetry_api::job::MACHINED;
@@ -75,12 +75,12 @@ pub fn failing_backups(facts: &Facts) -> Findings {
     each_volume(facts, |volume| Some(format!("cannot be backed up: {}", volume.backup_failure.as_ref()?)))
 }
 
-/// Finds volumes that have had no backup since the time by which, according to machined, one was due.
+/// Finds volumes whose last backup is too old. machined reports the time since which every volume should have a backup.
 pub fn overdue_backups(facts: &Facts) -> Findings {
     let due = facts.latest(MACHINED, "corten_volume_backups_due_timestamp_seconds")?;
     each_volume(facts, |volume| {
         if volume.backup_failure.is_some() || volume.is_lost {
-            // Another rule reports that.
+            // `failing_backups` or `lost_volumes` already reports this volume.
             return None;
         }
         let since = volume.last_backup_or_creation?;

@@ -26,18 +26,21 @@ fn on_data_mounts(samples: Option<Vec<Sample>>) -> Option<Vec<Sample>> {
 /// Finds file systems that will be full within a day, according to the last three hours.
 pub fn filling_up(facts: &Facts) -> Findings {
     let present = on_data_mounts(facts.latest(NODE, AVAILABLE));
+    // 36 steps of five minutes cover three hours.
     let past = facts.recent(NODE, AVAILABLE, SignedDuration::from_mins(5), 36)?;
-    findings_for(present, MOUNT, |now| {
-        let loss = steady_loss(past.iter().find(|series| series.labels == now.labels)?)?;
-        let hours = now.value / loss;
+    findings_for(present, MOUNT, |free| {
+        let loss = steady_loss(past.iter().find(|series| series.labels == free.labels)?)?;
+        let hours = free.value / loss;
         let mebibytes = loss / f64::from(1 << 20);
-        let mount = now.label("mountpoint");
+        let mount = free.label("mountpoint");
         (hours < 24.0).then(|| format!("{mount} loses {mebibytes:.0} MiB an hour, and is full in {hours:.1} hours."))
     })
 }
 
-/// Returns by how many bytes per hour the free space shrinks, in the slowest of the three thirds of the series. A
-/// linear regression would mistake the pull of one large image for a trend.
+/// Returns by how many bytes per hour the free space shrinks, or `None` if it does not shrink steadily.
+///
+/// The series is divided into thirds, and the lowest of the three rates is used. A linear regression would mistake the
+/// pull of one large image for a trend.
 fn steady_loss(Series { points, .. }: &Series) -> Option<f64> {
     let ((start, _), (end, _)) = (points.first()?, points.last()?);
     if end - start < SHORTEST_TREND_MS {
@@ -60,6 +63,7 @@ pub fn out_of_files(facts: &Facts) -> Findings {
     low(facts.ratio(NODE, "node_filesystem_files_free", "node_filesystem_files"), "inodes")
 }
 
+/// Finds the file systems whose free fraction of `what` is below [`LOW`].
 fn low(ratios: Option<Vec<Sample>>, what: &str) -> Findings {
     findings_for(on_data_mounts(ratios), MOUNT, |free| {
         (free.value < LOW)

@@ -28,6 +28,7 @@ pub fn unsynchronized(facts: &Facts) -> Findings {
     when_zero(facts, "corten_time_synchronized", "The clock follows no NTP server.")
 }
 
+/// Finds a clock that is more than 50 ms off its NTP server.
 pub fn skew(facts: &Facts) -> Findings {
     findings_for(facts.latest(MACHINED, "corten_time_offset_seconds"), &[], |offset| {
         let seconds = offset.value.abs();
@@ -80,8 +81,8 @@ pub fn targets_down(facts: &Facts) -> Findings {
     Some(findings)
 }
 
-/// Finds unhealthy members of the store. All members see the same state, so only the healthy one with the lowest name
-/// reports it. Without a quorum, the state is unknown.
+/// Finds unhealthy members of the store. All members see the same state, so to avoid duplicates only the healthy member
+/// with the lowest name reports them. Without a quorum, the state is unknown.
 pub fn members_down(facts: &Facts) -> Findings {
     if !no_leader(facts)?.is_empty() {
         return None;
@@ -140,8 +141,8 @@ pub fn lines_dropped(facts: &Facts) -> Findings {
     losses(facts, "Log shipping", [refused, dropped])
 }
 
-/// Returns one finding if any of the `counters` has grown recently. Each has a metric name and a text for what it
-/// counts.
+/// Returns one finding if any of the `counters` has grown recently. A counter is given as its metric name and a
+/// description of what it counts.
 fn losses(facts: &Facts, sender: &str, counters: [(&str, &str); 2]) -> Findings {
     let mut lost = Vec::new();
     for (name, what) in counters {
@@ -156,6 +157,7 @@ fn losses(facts: &Facts, sender: &str, counters: [(&str, &str); 2]) -> Findings 
     Some(vec![Finding::new(&[], format!("{sender} has lost {} in {WINDOW} minutes.", lost.join(" and ")))])
 }
 
+/// Finds alert receivers to which the last delivery has failed.
 pub fn undeliverable(facts: &Facts) -> Findings {
     findings_for(facts.latest(TELEMETRY, "telemetry_alert_receiver_failing"), &["receiver"], |state| {
         let receiver = state.label("receiver");

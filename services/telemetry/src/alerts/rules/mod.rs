@@ -1,7 +1,7 @@
 //! The tables of alert rules.
 //!
-//! The condition of each rule is a pure function of [`Facts`]. A rule has the same name as in kube-prometheus if that
-//! has an equivalent.
+//! The condition of each rule is a pure function of [`Facts`]. A rule has the same name as in kube-prometheus if
+//! kube-prometheus has an equivalent rule. The number in each call of [`rule`] is the rule's `hold` in minutes.
 
 mod cluster;
 mod disks;
@@ -28,7 +28,8 @@ pub struct Rule {
     pub remedy: &'static str,
 }
 
-/// The default interval. It is a little shorter than that of scraping, so that no periodic evaluation is skipped.
+/// The default interval. Evaluations are triggered every 30 seconds, and this is a little shorter so that none of them
+/// is skipped.
 const INTERVAL: Duration = Duration::from_secs(25);
 
 const fn rule(
@@ -150,6 +151,7 @@ pub static NODE_RULES: &[Rule] = &[
         "`cortenctl health`, `cortenctl logs kube-apiserver` and `cortenctl logs store` work without it, and show why.",
     ),
     Rule {
+        // This rule reads no history, so it can run on every change of a pod.
         interval: Duration::ZERO,
         ..rule(
             "KubePodCrashLooping",

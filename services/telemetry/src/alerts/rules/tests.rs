@@ -21,13 +21,14 @@ fn ago(seconds: i64) -> Timestamp {
     Timestamp::from_second(NOW - seconds).unwrap()
 }
 
-/// Records a scrape of a job every 30 seconds, for `minutes`. `page` is given the minutes that remain until `NOW`.
+/// Records a scrape of a job every 30 seconds, for `minutes`. `page` gets the age of the scrape in minutes, and
+/// returns its samples, separated by `; `.
 fn history(job: &str, minutes: i64, directory: &std::path::Path, page: impl Fn(i64) -> String) -> Db {
     let db = Db::open(Some((directory, telemetry_api::settings::Retention::HISTORY)));
-    for left in (0..=2 * minutes).rev() {
-        let page = format!("up 1\n{}", page(left / 2).replace("; ", "\n"));
+    for scrapes_ago in (0..=2 * minutes).rev() {
+        let page = format!("up 1\n{}", page(scrapes_ago / 2).replace("; ", "\n"));
         let samples: Vec<_> = exposition::samples(&page).map(Result::unwrap).collect();
-        db.append(&Labels::from([("job".into(), job.into())]), (NOW - 30 * left) * 1000, &samples);
+        db.append(&Labels::from([("job".into(), job.into())]), (NOW - 30 * scrapes_ago) * 1000, &samples);
     }
     db
 }
@@ -40,6 +41,7 @@ fn findings(job: &str, minutes: i64, page: impl Fn(i64) -> String, observed: &Ob
     let facts = Facts { node: "a", now: ago(0), history: &history, observed };
     let of = |rule: &Rule| {
         let found = (rule.check)(&facts).unwrap_or_default().into_iter().map(|finding| {
+            // Every `{label}` in the remedy must be a label of the finding. The label `node` is added later.
             let mut wanted = rule.remedy.split(['{', '}']).skip(1).step_by(2);
             assert!(wanted.all(|label| label == "node" || finding.labels.contains_key(label)), "{}", rule.name);
             format!("{}: {}", rule.name, finding.description)
@@ -49,6 +51,7 @@ fn findings(job: &str, minutes: i64, page: impl Fn(i64) -> String, observed: &Ob
     NODE_RULES.iter().chain(CLUSTER_RULES).flat_map(of).collect::<Vec<_>>().join("\n")
 }
 
+/// Asserts that `found` starts with `expected` and has no further findings.
 #[track_caller]
 fn check(found: &str, expected: &str) {
     let matches = found.starts_with(expected) && found.lines().count() == expected.lines().count();
@@ -56,8 +59,11 @@ fn check(found: &str, expected: &str) {
 }
 
 /// Blocks of test cases. The first line of a block has a job, and the labels that replace each `@`. Every other line
-/// has the form `SAMPLES => START OF THE EXPECTED FINDING`.
-const PRESENT: &str = r#"
+/// has the form `SAMPLES => START OF THE EXPECTED FINDING`, with nothing after the arrow if no finding is expected.
+///
+/// The expiry times lie just beyond and just within the thresholds: 93 and 81 days after [`NOW`] for a certificate, and
+/// 370 and 359 days for a CA. The rules run on the node `a`.
+const CURRENT_VALUE_CASES: &str = r#"
 node-exporter {mountpoint="/var"}
 node_filesystem_avail_bytes@ 11; node_filesystem_size_bytes@ 100; node_filesystem_readonly@ 0 =>
 node_filesystem_avail_bytes@ 9; node_filesystem_size_bytes@ 100 => NodeFilesystemAlmostOutOfSpace: /var has 9.0 %
@@ -107,8 +113,8 @@ telemetry_alert_receiver_failing@ 1 => TelemetryAlertsUndeliverable: cluster.tel
 "#;
 
 #[test]
-fn present_values_are_judged() {
-    for block in PRESENT.trim().split("\n\n") {
+fn rules_fire_on_current_values() {
+    for block in CURRENT_VALUE_CASES.trim().split("\n\n") {
         let (job, labels) = block.lines().next().unwrap().split_once(' ').unwrap();
         assert!([NODE, PODS, MACHINED, KUBELET, TELEMETRY].contains(&job));
         for (page, expected) in block.lines().skip(1).map(|line| line.split_once(" =>").unwrap()) {
@@ -120,22 +126,26 @@ fn present_values_are_judged() {
 #[test]
 fn only_a_steady_loss_of_space_is_a_trend() {
     const FULL: &str = "NodeFilesystemSpaceFillingUp: /var loses";
-    // The minutes of history, and the free MiB by the minutes that are left.
+    // Columns: the minutes of history, the free MiB as a function of a sample's age in minutes, and the finding.
     type Free = fn(i64) -> i64;
     let table: [(i64, Free, &str); 8] = [
-        (180, |left| 12_000 + 10 * left, &format!("{FULL} 600 MiB an hour, and is full in 20.0 hours")),
-        (180, |left| 15_000 + 10 * left, ""),
-        (60, |left| 1000 + 10 * left, FULL),
-        (30, |left| 1000 + 100 * left, ""),
-        // One large image, two of them, and a file every hour.
-        (180, |left| if left > 20 { 20_000 } else { 2000 }, ""),
-        (180, |left| 2000 + if left > 20 { 9000 } else { 0 } + if left > 90 { 9000 } else { 0 }, ""),
-        (180, |left| 2000 + (left + 30) / 60 * 1000, FULL),
-        // Logs that are rotated.
-        (180, |left| 2000 + left % 40 * 10, ""),
+        (180, |age| 12_000 + 10 * age, &format!("{FULL} 600 MiB an hour, and is full in 20.0 hours")),
+        // The disk is full only in 25 hours.
+        (180, |age| 15_000 + 10 * age, ""),
+        (60, |age| 1000 + 10 * age, FULL),
+        // The history is too short for a trend.
+        (30, |age| 1000 + 100 * age, ""),
+        // One large image is pulled.
+        (180, |age| if age > 20 { 20_000 } else { 2000 }, ""),
+        // Two large images are pulled.
+        (180, |age| 2000 + if age > 20 { 9000 } else { 0 } + if age > 90 { 9000 } else { 0 }, ""),
+        // A large file is written every hour.
+        (180, |age| 2000 + (age + 30) / 60 * 1000, FULL),
+        // Logs grow, and are rotated every 40 minutes.
+        (180, |age| 2000 + age % 40 * 10, ""),
     ];
     for (minutes, free, expected) in table {
-        let page = |left| format!("node_filesystem_avail_bytes{{mountpoint=\"/var\"}} {}", free(left) << 20);
+        let page = |age| format!("node_filesystem_avail_bytes{{mountpoint=\"/var\"}} {}", free(age) << 20);
         check(&findings(NODE, minutes, page, &Observed::default()), expected);
     }
 }
@@ -146,17 +156,19 @@ fn only_recent_growth_of_a_counter_counts() {
     const SAMPLES: &str = "prometheus_remote_storage_samples_dropped_total";
     const LINES: &str = "telemetry_log_refused_lines_total";
     type Count = fn(i64) -> i64;
+    // Columns: the job, the series, its value as a function of a sample's age in minutes, and the finding.
     let table: [(&str, &str, Count, &str); 6] = [
-        (MACHINED, RESTARTS, |left| 20 - left, "NodeServiceCrashLooping: kubelet has ended 10 times"),
-        (MACHINED, RESTARTS, |left| if left > 12 { 0 } else { 9 }, ""),
-        // A reboot, and one restart.
-        (MACHINED, RESTARTS, |left| if left > 3 { 50 } else { 1 }, ""),
-        (TELEMETRY, SAMPLES, |left| i64::from(left < 3), "TelemetrySamplesDropped: Remote write has lost 1 samples"),
-        (TELEMETRY, LINES, |left| 7 * i64::from(left < 3), "TelemetryLogsDropped: Log shipping has lost 7 lines"),
+        (MACHINED, RESTARTS, |age| 20 - age, "NodeServiceCrashLooping: kubelet has ended 10 times"),
+        // The restarts are older than the window of ten minutes.
+        (MACHINED, RESTARTS, |age| if age > 12 { 0 } else { 9 }, ""),
+        // A reboot resets the counter, and one restart follows.
+        (MACHINED, RESTARTS, |age| if age > 3 { 50 } else { 1 }, ""),
+        (TELEMETRY, SAMPLES, |age| i64::from(age < 3), "TelemetrySamplesDropped: Remote write has lost 1 samples"),
+        (TELEMETRY, LINES, |age| 7 * i64::from(age < 3), "TelemetryLogsDropped: Log shipping has lost 7 lines"),
         (TELEMETRY, LINES, |_| 7, ""),
     ];
     for (job, series, count, expected) in table {
-        check(&findings(job, 20, |left| format!("{series} {}", count(left)), &Observed::default()), expected);
+        check(&findings(job, 20, |age| format!("{series} {}", count(age)), &Observed::default()), expected);
     }
 }
 
@@ -175,11 +187,12 @@ fn a_page_that_cannot_be_read_resolves_nothing() {
 
 #[test]
 fn a_crash_loop_is_many_restarts_and_a_short_recent_run() {
+    // `started` and `finished` say how many seconds ago the last run began and ended.
     for (restarts, started, finished, expected) in [
         (5, 61, 60, "KubePodCrashLooping: Container c of pod shop/web has restarted 5 times, last after OOMKilled."),
-        (4, 61, 60, ""),
-        (50, 86_400, 60, ""),
-        (50, 601, 600, ""),
+        (4, 61, 60, ""),      // Too few restarts.
+        (50, 86_400, 60, ""), // The last run was long.
+        (50, 601, 600, ""),   // The last crash is not recent.
     ] {
         let (container, exit) = ("c".into(), "OOMKilled".into());
         let crashes = vec![Crash { container, restarts, exit, started: ago(started), finished: ago(finished) }];
@@ -190,9 +203,11 @@ fn a_crash_loop_is_many_restarts_and_a_short_recent_run() {
 }
 
 #[test]
-fn nodes_and_volumes_are_judged_for_the_cluster() {
+fn cluster_rules_fire_for_nodes_and_volumes() {
+    // A backup was due 100 seconds ago, so `volume` is just in time and `old` is overdue.
     let volume = Volume { node: "b".into(), last_backup_or_creation: Some(ago(100)), ..Volume::default() };
     let old = Volume { last_backup_or_creation: Some(ago(101)), ..volume.clone() };
+    // The first three columns describe Node b: its conditions Ready and DiskPressure, and whether it fails to respond.
     for (ready, pressure, is_silent, volume, expected) in [
         ("True", "False", false, volume.clone(), ""),
         ("False", "False", false, volume.clone(), "KubeNodeNotReady: Node b is not ready"),
