@@ -12,7 +12,8 @@ use super::time::TimestampCodec;
 /// The syslog severity of a line that has none.
 pub const INFO: u8 = 6;
 
-/// A position between two lines of a stream: a file of the store, and an offset in it.
+/// A position between two lines of a log. `segment` is the ID of one of the log's files, and `offset` is within that
+/// file.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Position {
     pub segment: u64,
@@ -54,6 +55,7 @@ impl<'a> Entry<'a> {
 
     /// Returns the syslog severity in the tags. Lines of containers have none.
     pub fn severity(&self) -> Option<u8> {
+        // The severity is the digit after `F:`.
         self.tags.get(2).filter(|digit| (b'0'..=b'7').contains(digit)).map(|digit| digit - b'0')
     }
 
@@ -94,7 +96,7 @@ pub enum Stop {
     Unfinished,
 }
 
-/// Passes the window's lines to `take` until it returns false. Advances `position` past the lines that it has accepted.
+/// Passes the window's lines to `take` until `take` returns false. Advances `position` past the accepted lines.
 pub fn scan(
     window: &Window<'_>,
     position: &mut Position,
@@ -116,7 +118,7 @@ pub fn scan(
             None if is_last_chance => (rest, &[][..]),
             None => break,
         };
-        // Skip the zeros that hole punching and power cuts leave.
+        // Skip leading NUL bytes. Eviction leaves them when it punches a hole into a file, and so can a power cut.
         while let [0, others @ ..] = line {
             line = others;
         }
@@ -176,7 +178,8 @@ fn join(first: &Entry<'_>, after: &[u8], timestamps: &mut TimestampCodec, whole:
 mod tests {
     use super::*;
 
-    /// Reads one line per call of `scan`, like a reader that is restarted after each. `@` stands for a time and `std`.
+    /// Reads one line per call of `scan`, like a reader that is restarted after each. Returns the lines
+    /// joined by `|`. In `file`, `@out` and `@err` stand for the time 100 ns, followed by `stdout` or `stderr`.
     fn lines(file: &str, after: AfterWindow) -> (String, Stop) {
         let file = file.replace('@', "1970-01-01T00:00:00.000000100Z std");
         let (mut position, mut lines) = (Position::default(), Vec::new());
@@ -198,8 +201,10 @@ mod tests {
 
     #[test]
     fn pieces_are_joined_per_channel() {
+        // The timeout applies in both directions, so a line is also overdue if its time lies in the future.
         let (waiting, overdue) =
             (AfterWindow::NotYet { now: 100, timeout: 9 }, AfterWindow::NotYet { now: 9, timeout: 9 });
+        // Columns: the file, what follows it, the expected lines, and the expected reason for stopping.
         for (file, after, want, stop) in [
             ("@out F a b\n@err F \n@out F\n", waiting, "a b||", Stop::Exhausted),
             ("@out P a\n@err P x\n@out P b\n@err F y\n@out F c\n@out F d\n", waiting, "abc|xy|d", Stop::Exhausted),

@@ -1,8 +1,8 @@
 //! Keeps the logs of this node's pods, services and kernel, serves queries of them, and ships them to external servers.
 //!
 //! [`collect`] adds files to the [`store`] and evicts old ones. All files there are in the [`cri`] log format. A
-//! [`query`] or a [`shipping`] destination holds only positions in those files. The same files therefore serve as the
-//! retained logs and as the backlog of every destination.
+//! [`query`] or a [`shipping`] destination buffers no lines, and holds only positions in those files. The same files
+//! therefore serve as the retained logs and as the backlog of every destination.
 
 mod collect;
 mod cri;
@@ -77,9 +77,9 @@ impl Logs {
     }
 
     pub fn metrics(&self, page: &mut Page) {
-        let held =
+        let released_bytes =
             |stream: &Arc<store::Stream>| stream.segments.lock().iter().map(Segment::released_bytes).sum::<u64>();
-        let kept: u64 = self.store.streams().iter().map(held).sum();
+        let kept: u64 = self.store.streams().iter().map(released_bytes).sum();
         page.single("telemetry_log_kept_bytes", Kind::Gauge, "Bytes of log that count against its bound.", kept);
         shipping::metrics(&self.destinations, &self.store, page);
     }

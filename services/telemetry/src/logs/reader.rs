@@ -11,8 +11,10 @@ use super::cri::{self, AfterWindow, Entry, Position, Stop, Window};
 use super::store::Stream;
 use super::time::{self, TimestampCodec};
 
-/// The sizes of reads. The first is small, because a query that merges streams often needs only one line.
+/// A *window* is the part of a file that one read returns. The first window is small, because a query that merges
+/// streams often needs only one line.
 const FIRST_WINDOW: usize = 4 << 10;
+/// Later windows grow up to this size, and beyond it only for a long line.
 const USUAL_WINDOW: usize = 64 << 10;
 /// A line that is longer than this is returned as several lines.
 const MAX_WINDOW: usize = 240 << 10;
@@ -22,7 +24,7 @@ const PARTIAL_LINE_TIMEOUT: u64 = 5_000_000_000;
 /// Tells the caller when to read again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Progress {
-    /// At once. The callback has declined a line, or the budget is used up.
+    /// At once. The callback has declined a line, or the reader has reached its limit on bytes.
     More,
     /// After a short delay, even if nothing is written. A line or a rotation is incomplete.
     Soon,
@@ -57,8 +59,8 @@ impl Reader {
         self.budget == 0
     }
 
-    /// Passes the lines from `position` up to `end` to `take`, until it returns false. Advances `position` past the
-    /// lines that it has accepted.
+    /// Passes the lines from `position` up to `end` to `take`, until `take` returns false. Advances `position` past
+    /// the accepted lines.
     pub fn read(
         &mut self,
         stream: &Stream,
@@ -73,8 +75,10 @@ impl Reader {
                 (ahead.next().copied(), ahead.next().copied())
             };
             let Some(segment) = segment else { return Ok(Progress::Done) };
+            // Skip any lines that have been evicted meanwhile.
             *position = Position::at(segment.id, segment.start).max(*position);
-            // A segment is complete if writing has moved on to the next one, or if the kubelet has removed its file.
+            // A segment is complete if writing has moved on to the next one, or if the kubelet has removed its file
+            // (`released`) and `end` does not cut the file short.
             let is_superseded =
                 next.is_some_and(|next| self.mode == Mode::Snapshot || next.previous_complete_at <= Instant::now());
             let is_complete = is_superseded
@@ -88,6 +92,7 @@ impl Reader {
             };
             match (progress, next) {
                 (Progress::Done, Some(next)) if is_complete => *position = Position::at(next.id, next.start),
+                // The next segment exists, but the container runtime may still append to this one.
                 (Progress::Done, Some(_)) => return Ok(Progress::Soon),
                 _ => return Ok(progress),
             }
@@ -113,6 +118,7 @@ impl Reader {
             }
             let wanted = limit.saturating_sub(offset).min(size as u64) as usize;
             let length = file.read_at(&mut self.buffer[..wanted], offset)?;
+            // Charge a minimum for each read, so that the budget also limits the number of reads.
             self.budget = self.budget.saturating_sub(length.max(FIRST_WINDOW));
             let after = if length == MAX_WINDOW {
                 AfterWindow::MoreThanFits
@@ -144,6 +150,7 @@ impl Reader {
 
 /// Returns the offset of the first line that starts at or after `offset`, or the file's size.
 pub fn line_start(file: &File, offset: u64) -> io::Result<u64> {
+    // Search from the previous byte, so that a line which starts exactly at `offset` is found.
     let Some(mut at) = offset.checked_sub(1) else { return Ok(0) };
     let mut buffer = [0; FIRST_WINDOW];
     loop {

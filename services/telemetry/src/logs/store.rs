@@ -4,6 +4,9 @@
 //! after its ID. A segment is "released" once it is complete and the store holds its only link. Only released segments
 //! take extra disk space, so only they count against the retention limits.
 //!
+//! Only one task, the *collector*, changes the store. Other tasks notice changes of the set of streams through the
+//! *generation*, a counter that each such change increments.
+//!
 //! ```text
 //! pods/NAMESPACE_POD_UID/CONTAINER/SEGMENT    a hard link to a log file of the container runtime
 //! pods/NAMESPACE_POD_UID/CONTAINER/pod.json   the pod's labels and owner
@@ -129,7 +132,7 @@ pub struct Stream {
     pub segments: Mutex<Vec<Segment>>,
     /// Changes whenever the stream may have new lines.
     pub version: Version,
-    /// The store's generation at which the stream was added, or its pod's metadata last changed.
+    /// The generation at which the stream was added, or at which its pod's metadata last changed.
     pub described: AtomicU64,
 }
 
@@ -177,6 +180,7 @@ struct Index {
     streams: BTreeMap<Arc<Origin>, Arc<Stream>>,
     /// Incremented whenever a stream is added or removed, or the metadata of its pod changes.
     generation: u64,
+    /// The highest segment ID so far.
     last_segment: u64,
 }
 
@@ -202,7 +206,7 @@ impl Store {
             store.load(Origin::Service(service));
         }
         for (pod, entry) in entries(&root.join("pods")) {
-            // An interrupted removal can leave an empty directory. This call fails for any other.
+            // An interrupted removal can leave an empty directory. This call has no effect unless it is empty.
             let _ = fs::remove_dir(entry.path());
             for origin in entries(&entry.path()).filter_map(|(container, _)| Origin::container(&pod, &container)) {
                 store.load(origin);
@@ -216,7 +220,7 @@ impl Store {
         let segment = |(name, entry): (String, fs::DirEntry)| {
             let id = name.parse().ok()?;
             let file = File::open(entry.path()).ok()?;
-            let start = trimmed(&file).unwrap_or_default();
+            let start = evicted_bytes(&file).unwrap_or_default();
             Some(Segment {
                 id,
                 inode: file.metadata().ok()?.ino(),
@@ -265,14 +269,15 @@ impl Store {
         Some(index.streams.values().cloned().collect())
     }
 
+    /// Records that the pod metadata of a stream has changed, so that running queries check their selectors again.
     pub fn mark_described(&self, stream: &Stream) {
         let mut index = self.index.lock();
         index.generation += 1;
         stream.described.store(index.generation, Ordering::SeqCst);
     }
 
-    /// Creates the stream's directory, and returns the ID for a new segment. IDs are derived from the clock, so that
-    /// the ID of a file lost in a power cut is not reused while a saved cursor still refers to it.
+    /// Creates the stream's directory, and returns the ID for a new segment. An ID is the time in microseconds, so the
+    /// ID of a file that was lost in a power cut is not reused while a saved shipping position still refers to it.
     pub fn prepare_segment(&self, stream: &Stream) -> io::Result<u64> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(stream.directory())?;
         let mut index = self.index.lock();
@@ -301,7 +306,7 @@ impl Store {
             Some(live) if live.released.is_none() && stream.origin.source() == LogSource::Pods => {
                 self.writes.watch(&stream.path(live.id), &stream.version).is_ok()
             }
-            // Nothing writes to a released file, and the collector increments the version of a journal itself.
+            // Nothing writes to a released file, and the collector increments the version of a copied log itself.
             _ => true,
         }
     }
@@ -309,7 +314,7 @@ impl Store {
 
 /// Returns the number of bytes that eviction has punched out of the start of a file, including the zeroed part of the
 /// first remaining block.
-fn trimmed(file: &File) -> io::Result<u64> {
+fn evicted_bytes(file: &File) -> io::Result<u64> {
     let hole = lseek(file, 0, Whence::SeekData)?.unsigned_abs();
     let mut block = [0; 4096];
     let length = file.read_at(&mut block, hole)?;

@@ -1,5 +1,5 @@
 //! Rate limiting for the warnings of the log pipeline. Each warning is itself a line that is collected and shipped, so
-//! an unlimited one could cause the next.
+//! without a limit, one warning could cause the next in an endless loop.
 
 use std::fmt::Arguments;
 use std::time::{Duration, Instant};

@@ -6,6 +6,7 @@ use std::time::SystemTime;
 use jiff::Timestamp;
 
 pub const SECOND: i64 = 1_000_000_000;
+/// The length of a timestamp without its fraction and time zone.
 const WHOLE_SECONDS: usize = "2026-01-02T03:04:05".len();
 
 pub fn nanos(time: SystemTime) -> i64 {
@@ -35,6 +36,7 @@ impl TimestampCodec {
         }
         let time: Timestamp = str::from_utf8(text).ok()?.parse().ok()?;
         let time = i64::try_from(time.as_nanosecond()).ok().filter(|time| *time >= 0)?;
+        // Cache only a time with a fraction and `Z`. With another offset, the same text would mean another second.
         if fraction.is_some() {
             self.second = time / SECOND;
             whole.clone_into(&mut self.text);
@@ -62,7 +64,7 @@ impl TimestampCodec {
     }
 }
 
-/// Reads `.123Z` as nanoseconds.
+/// Parses the end of a UTC timestamp, such as `.123Z`, into nanoseconds. Returns `None` for any other form.
 fn fraction(text: &[u8]) -> Option<i64> {
     let digits = text.strip_prefix(b".")?.strip_suffix(b"Z").filter(|digits| (1..=9).contains(&digits.len()))?;
     let mut value = 0;
@@ -86,9 +88,11 @@ mod tests {
             ("1970-01-01T00:01:00.5Z", Some(60_500_000_000)),
             ("1970-01-01T00:01:00.000000007Z", Some(60_000_000_007)),
             ("1970-01-01T00:01:00Z", Some(60 * SECOND)),
+            // A time with an offset must neither use nor change the cached second.
             ("1970-01-01T00:01:00.5-00:01", Some(120_500_000_000)),
             ("1970-01-01T00:01:00.25Z", Some(60_250_000_000)),
             ("1970-01-01T00:01:00.xZ", None),
+            // This time overflows 64 bits of nanoseconds.
             ("9999-01-01T00:01:00.5Z", None),
             ("soon", None),
         ] {

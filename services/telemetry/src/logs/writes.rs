@@ -32,6 +32,7 @@ impl Version {
 #[derive(Debug)]
 pub struct WriteWatcher {
     inotify: Inotify,
+    /// A duplicate of the inotify descriptor, with which tokio waits for events.
     readiness: AsyncFd<OwnedFd>,
     watches: Mutex<HashMap<WatchDescriptor, Version>>,
 }

@@ -1,10 +1,11 @@
-//! A journal is a stream of the log store that `telemetry` writes itself, by copying lines from another source.
+//! A *journal* is a log in the log store that `telemetry` writes itself, by copying lines from another source. Like
+//! every log in the store, it is a *stream* that consists of numbered files, called *segments*.
 //!
 //! The logs of pods are hard-linked instead. That is impossible for the kernel's log, which is not a file, and for the
 //! logs of services, which belong to another XFS quota project.
 //!
-//! The tags of each copied line hold the position in the source after that line. Copying therefore resumes exactly
-//! where the journal ends, however much of it a crash has lost.
+//! Lines are written in the CRI log format, with the tags `F:SEVERITY:SOURCE:OFFSET`. The last two are the position in
+//! the source after that line. Copying therefore resumes exactly where the journal ends, however much a crash has lost.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -20,8 +21,11 @@ use crate::logs::store::{Origin, Released, Segment, Store, Stream};
 use crate::logs::time::TimestampCodec;
 
 const SEGMENT_BYTES: u64 = 1 << 20;
-/// The limit on a copied line. With its time and tags, it must fit into the largest window of a reader.
+/// The maximum length of a copied line. With its time and tags, a line must fit into the largest buffer of a
+/// [`Reader`].
 pub const MAX_LINE: usize = 200 << 10;
+
+const NANOSECOND_DIGITS: usize = 9;
 
 /// A position in the source of a journal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,7 +45,7 @@ pub struct Lines {
 
 impl Lines {
     pub fn push(&mut self, time: i64, severity: u8, SourcePosition { source, offset }: SourcePosition, text: &[u8]) {
-        self.timestamps.write(time, 9, &mut self.bytes);
+        self.timestamps.write(time, NANOSECOND_DIGITS, &mut self.bytes);
         let _ = write!(self.bytes, " stdout F:{severity}:{source:x}:{offset:x} ");
         self.bytes.extend_from_slice(text);
         self.bytes.push(b'\n');
@@ -50,8 +54,8 @@ impl Lines {
 
 pub struct Journal {
     stream: Arc<Stream>,
-    /// The segment that is being written, and its size. Each process begins a new segment, because the last one may end
-    /// in an incomplete line.
+    /// The segment that is being written, and its size. Each process begins a new segment, because the previous
+    /// segment may end in an incomplete line.
     open: Option<(File, u64)>,
 }
 
@@ -68,9 +72,11 @@ impl Journal {
     fn last_line(&self, segment: &Segment) -> Option<(SourcePosition, Vec<u8>)> {
         let size = self.stream.size(segment);
         let file = File::open(self.stream.path(segment.id)).ok()?;
+        // Start far enough from the end that at least one whole line follows.
         let mut position = Position::at(segment.id, line_start(&file, size.saturating_sub(2 * MAX_LINE as u64)).ok()?);
         let mut last = None;
         let mut take = |entry: &Entry<'_>| {
+            // Skip the `F` and the severity.
             let mut numbers = str::from_utf8(entry.tags).unwrap_or_default().split(':').skip(2);
             let mut number = || u64::from_str_radix(numbers.next()?, 16).ok();
             if let (Some(source), Some(offset)) = (number(), number()) {
@@ -83,8 +89,8 @@ impl Journal {
         last
     }
 
-    /// Makes the segments before `id` eligible for eviction. The last one stays, since it holds the position to resume
-    /// at.
+    /// Makes the segments before `id` eligible for eviction. Callers spare the segment with the last line, because that
+    /// line holds the position at which copying resumes.
     fn release_before(&self, id: u64) {
         for segment in self.stream.segments().iter().filter(|segment| segment.id < id && segment.released.is_none()) {
             let released = self.stream.path(segment.id).metadata().ok().map(|metadata| Released::of(&metadata));
@@ -108,6 +114,7 @@ impl Journal {
         }
         let is_first = *size == 0;
         *size += lines.bytes.len() as u64;
+        // The new segment now holds the last line, so the earlier segments may be evicted.
         if is_first {
             self.release_before(self.stream.end().segment);
         }
@@ -120,6 +127,7 @@ impl Journal {
         let file = File::options().write(true).create_new(true).mode(0o600).open(self.stream.path(id))?;
         self.stream.segments.lock().push(Segment {
             id,
+            // Only the hard-linked files of containers are recognized by their inode.
             inode: 0,
             start: 0,
             previous_complete_at: Instant::now(),

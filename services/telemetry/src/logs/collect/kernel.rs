@@ -14,13 +14,16 @@ use super::journal::{Journal, Lines, SourcePosition};
 use crate::logs::store::{KERNEL, Store};
 use crate::logs::time;
 
-/// The limit on what one call of [`KernelLog::copy`] copies.
+/// The number of bytes after which one call of [`KernelLog::copy`] stops.
 const ROUND_BYTES: usize = 256 << 10;
+/// Each read of /dev/kmsg returns one record, and fails if the buffer is too small for it.
+const MAX_RECORD_BYTES: usize = 8192;
 
 pub struct KernelLog {
     device: AsyncFd<OwnedFd>,
+    /// The copy in the log store.
     journal: Journal,
-    /// Identifies this boot. Sequence numbers start at 0 in each.
+    /// Identifies this boot. Sequence numbers restart at 0 in each boot.
     boot: u64,
     /// The sequence number of the first record that has not been copied.
     next: u64,
@@ -39,8 +42,9 @@ impl KernelLog {
 
     fn new(store: &Store, device: OwnedFd, boot: u64) -> io::Result<Self> {
         let (journal, last) = Journal::open(store, KERNEL);
+        // Resume after the last copied record if that record is from this boot.
         let next = match last {
-            Some((mark, _)) if mark.source == boot => mark.offset,
+            Some((position, _)) if position.source == boot => position.offset,
             _ => 0,
         };
         Ok(KernelLog {
@@ -68,7 +72,7 @@ impl KernelLog {
         let mut lines = Lines::default();
         let mut next = self.next;
         let mut missed = 0;
-        let mut buffer = [0; 8192];
+        let mut buffer = [0; MAX_RECORD_BYTES];
         self.is_behind = true;
         while lines.bytes.len() < ROUND_BYTES && self.is_behind {
             match read(self.device.get_ref(), &mut buffer) {
@@ -113,14 +117,16 @@ struct Record {
 }
 
 impl Record {
-    /// Reads `6,339,5140900,-;text\n SUBSYSTEM=…`, whose text becomes `[    5.140900] text`.
+    /// Parses `PRIORITY,SEQUENCE,MICROSECONDS,FLAGS;TEXT`, and ignores any further lines. For `6,339,5140900,-;text`,
+    /// the text becomes `[    5.140900] text`.
     fn parse(record: &str) -> Option<Self> {
         let (head, text) = record.split_once(';')?;
         let mut fields = head.split(',');
+        // The first field is the facility times 8, plus the severity.
         let severity = (fields.next()?.parse::<u32>().ok()? % 8) as u8;
         let sequence = fields.next()?.parse().ok()?;
         let micros: i64 = fields.next()?.parse().ok()?;
-        // Redact URLs. One on the kernel's command line may serve the machine configuration, which contains keys.
+        // Redact URLs, because one on the kernel's command line may serve the secret machine configuration.
         let redact =
             |word: &str| word.split_once("://").map_or(word.into(), |(scheme, _)| format!("{scheme}://REDACTED"));
         let words: Vec<String> = text.lines().next().unwrap_or_default().split(' ').map(redact).collect();
@@ -142,6 +148,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let records = ["6,0,5140900,-;config=https://h/key quiet\n SUBSYSTEM=x\n", "27,1,6000000,-;two\n"];
         let mut lines = Vec::new();
+        // Each round is a restart of the service, with a boot ID and the number of records that the kernel has by then.
+        // A datagram socket stands in for /dev/kmsg.
         for (boot, count) in [(1, 1), (1, 2), (2, 1)] {
             let store = Store::open(directory.path()).unwrap();
             let (ring, device) = UnixDatagram::pair().unwrap();

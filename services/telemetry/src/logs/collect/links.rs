@@ -1,7 +1,8 @@
 //! Adds the log files of containers to the log store, as hard links.
 //!
 //! Nothing is read or copied. The links keep the files alive when the kubelet rotates or compresses them, or deletes
-//! the pod.
+//! the pod. The files of one container form a *stream*, in which each file is a *segment*. A segment is *released* once
+//! the kubelet has removed its own link.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fs::DirEntry;
@@ -17,7 +18,7 @@ use crate::logs::store::{Origin, POD_METADATA_FILE, PodMetadata, Released, Segme
 use crate::pods::{Pod, Pods};
 
 /// How long the container runtime may still write to a rotated file after it has created the next one.
-const HANDOVER: Duration = Duration::from_millis(500);
+const ROTATION_GRACE_PERIOD: Duration = Duration::from_millis(500);
 
 pub struct Links {
     /// The kubelet's directory of pod logs.
@@ -32,7 +33,7 @@ impl Links {
     }
 
     /// Links new files, and marks those that the kubelet has removed as released. It continues after an error, and
-    /// returns the first.
+    /// returns the first error at the end.
     pub fn scan(&self, store: &Store, watcher: &Watcher) -> io::Result<()> {
         let mut first_error = None;
         let mut record_error = |result: io::Result<()>, path: &Path| {
@@ -73,6 +74,7 @@ impl Links {
             if stream.segments.lock().is_empty() {
                 continue;
             }
+            // Each version of a pod has its own `Arc`, so equal pointers mean that this version is already stored.
             if self.described.get(&stream.id).is_some_and(|known| known.ptr_eq(&Arc::downgrade(&pod))) {
                 continue;
             }
@@ -118,26 +120,28 @@ fn link(store: &Store, stream: &Stream, path: &Path, inode: u64) -> io::Result<(
         return Ok(());
     }
     let id = store.prepare_segment(stream)?;
-    let kept = stream.path(id);
-    std::fs::hard_link(path, &kept)?;
-    if kept.metadata()?.ino() != inode {
+    let link_path = stream.path(id);
+    std::fs::hard_link(path, &link_path)?;
+    if link_path.metadata()?.ino() != inode {
         // The file was rotated after the listing. The next scan links both files in the right order.
-        std::fs::remove_file(kept)?;
+        std::fs::remove_file(link_path)?;
         return Err(io::ErrorKind::NotFound.into());
     }
     stream.segments.lock().push(Segment {
         id,
         inode,
         start: 0,
-        previous_complete_at: Instant::now() + HANDOVER,
+        previous_complete_at: Instant::now() + ROTATION_GRACE_PERIOD,
         released: None,
     });
     stream.version.increment();
     Ok(())
 }
 
-/// Returns the sort key of a log file, by which `ATTEMPT.log` follows its rotated `ATTEMPT.log.TIME`. Returns `None`
-/// for any other file. A compressed file is not needed, since it was linked before it was compressed.
+/// Returns the sort key of a log file, or `None` for any other file.
+///
+/// Files are sorted by the container's restart count, `ATTEMPT`. The current file `ATTEMPT.log` comes after the rotated
+/// files `ATTEMPT.log.TIME`. Compressed files are skipped, because they were linked before they were compressed.
 fn order(name: &str) -> Option<(u64, bool, String)> {
     let (attempt, time) = name.split_once(".log")?;
     if !time.bytes().all(|byte| byte.is_ascii_digit() || b".-".contains(&byte)) {

@@ -28,7 +28,7 @@ use super::store::{AUDIT, Origin, Store};
 use super::throttled_warning::ThrottledWarning;
 use crate::pods::Pods;
 
-/// The pause after each round. It lets one round handle a burst of events.
+/// The pause after each round, which lets the next round handle a burst of events.
 const PAUSE: Duration = Duration::from_millis(100);
 /// How often retention is applied and failed work is retried, if no event causes that sooner.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
@@ -59,7 +59,7 @@ pub struct Collector {
     services: Vec<ServiceLog>,
     kernel: Option<KernelLog>,
     warning: ThrottledWarning,
-    /// True if some work has failed, and no full round has succeeded since.
+    /// True if some work has failed, and no round with `scans` has succeeded since.
     has_failed: bool,
 }
 
@@ -124,6 +124,7 @@ impl Collector {
         let mut next_sweep = Instant::now();
         loop {
             let mut round = Round::default();
+            // If lines remain to be copied, start the next round at once. After a failure, wait for an event instead.
             let is_behind = !self.has_failed
                 && (self.services.iter().any(ServiceLog::is_behind)
                     || self.kernel.as_ref().is_some_and(KernelLog::is_behind));
@@ -135,6 +136,7 @@ impl Collector {
                 written = self.store.writes.next() => written?,
                 Ok(()) = kernel_readable(self.kernel.as_mut()) => {}
                 () = std::future::ready(()), if is_behind => {}
+                // A scan retries the work that has failed.
                 () = sleep_until(next_sweep) => round.scans = self.has_failed,
             }
             // Also handle pending writes, which the biased `select!` could otherwise starve.
@@ -169,7 +171,7 @@ impl Collector {
             outcomes.push(self.links.describe(store, &self.pods));
         }
         for service in &mut self.services {
-            // A change of the directory may be a rotation, which is no write to the watched file.
+            // Also copy after a change of the directory, because a rotation does not count as a write to the file.
             if round.scans || service.is_behind() {
                 outcomes.push(service.copy(store));
             }
@@ -185,6 +187,7 @@ impl Collector {
         if let Some(error) = failure {
             self.warning.warn(format_args!("some lines cannot be kept or shipped for now: {error}"));
         }
+        // Wake the queries and the shippers.
         store.changes.send_replace(());
     }
 }

@@ -1,8 +1,11 @@
 //! Applies the age and size limits to the log store.
 //!
-//! The limits cover only released segments: files to which the store holds the only link. The age limit removes a
-//! segment once all destinations have received it. The size limit evicts from the tenant that uses the most space, even
-//! lines that have not been shipped. A tenant is a namespace, the services, or the audit log.
+//! A *stream* is the log of one container or service, and each of its files is a *segment*. The limits cover only
+//! *released* segments, which are complete files to which the store holds the only link.
+//!
+//! The age limit removes an expired segment once all shipping destinations have received it. The size limit evicts from
+//! the *tenant* that uses the most space, even lines that have not been shipped. Each namespace is a tenant, all
+//! services together are another, and so is the audit log.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -21,15 +24,16 @@ use crate::logs::shipping::Destination;
 use crate::logs::store::{Segment, Store, Stream};
 use crate::logs::time;
 
-/// Each stream is charged at least the size limit divided by this number. That bounds the memory of the index.
+/// A stream's *charge* is the size with which it counts against the limit. It is at least the limit divided by this
+/// number, which bounds the number of streams and so the memory of the index.
 const MAX_STREAMS: u64 = 2000;
-/// The minimum charge for a stream: the disk blocks of its directories, its pod's metadata and one file.
+/// Another lower bound on a stream's charge: the disk blocks of its directories, its pod's metadata and one file.
 const MIN_CHARGE: u64 = 16 << 10;
 /// By default the kubelet begins to remove images, and then to evict pods, when this much of the disk is free.
 const PRESSURE_PERCENT: u64 = 15;
 /// Additional free space to leave, for what is written between two sweeps.
 const MARGIN: u64 = 256 << 20;
-/// This much is kept even on a full disk, because the last lines of evicted pods are most valuable then.
+/// This many bytes are kept even on a full disk, because the last lines of evicted pods are most valuable then.
 const MIN_SIZE_LIMIT: u64 = 16 << 20;
 
 /// Applies both limits once. Without a `retention`, lines are kept only until they have been shipped. Blocks.
@@ -75,6 +79,7 @@ fn enforce_size_limit(streams: &[Arc<Stream>], max_bytes: u64, destinations: &[A
     Ok(())
 }
 
+/// Returns true if at least `seconds` lie between the two times, which are in nanoseconds.
 fn is_expired(released: i64, now: i64, seconds: u64) -> bool {
     u64::try_from((now - released) / time::SECOND).is_ok_and(|age| age >= seconds)
 }
@@ -90,7 +95,7 @@ fn size_limit(max_bytes: u64, used: u64, free: u64, total: u64) -> u64 {
 struct StreamUsage<'a> {
     tenant: &'a str,
     bytes: u64,
-    /// When the newest of them was released.
+    /// When the newest of these segments was released.
     time: i64,
 }
 
@@ -126,7 +131,8 @@ fn allocate(usages: &[StreamUsage<'_>], limit: u64) -> Vec<u64> {
         let largest = candidates.max_by_key(|index| (charge(kept[*index]), Reverse(usages[*index].time)));
         let Some(index) = largest else { break };
         let bytes = kept[index];
-        // Take at most an eighth at a time, since another stream may then be the largest.
+        // Take at most an eighth at a time, since another stream may then be the largest. A stream of the minimum
+        // charge is removed entirely, because shrinking it would not lower its charge.
         kept[index] = if bytes <= min_charge { 0 } else { (bytes - excess.min(bytes / 8)).max(min_charge) };
         *total -= charge(bytes) - charge(kept[index]);
     }
@@ -186,6 +192,7 @@ mod tests {
 
     #[test]
     fn the_largest_user_is_evicted_first() {
+        // Columns: a title, the tenant and size of each stream, the limit, and the sizes that remain. All are in MiB.
         for (what, usages, bound, want) in [
             ("room", &[("a", 40), ("b", 60)][..], 100, &[40, 60][..]),
             ("a loud pod", &[("a", 10), ("a", 900), ("b", 20)], 100, &[10, 70, 20]),
@@ -205,11 +212,13 @@ mod tests {
         let mut usages = vec![StreamUsage { tenant: "quiet", bytes: 10, time: 0 }];
         usages.extend((1..=2100).map(|time| StreamUsage { tenant: "jobs", bytes: 10, time }));
         let kept = allocate(&usages, 2000 * MIB);
+        // Only 2000 of the 2101 streams fit, so the oldest 101 streams of `jobs` are evicted.
         assert_eq!((kept[0], kept[1], kept[101], kept[102], kept[2100]), (10, 0, 0, 10, 10));
     }
 
     #[test]
     fn files_are_evicted_before_the_disk_is_under_pressure() {
+        // Sizes are in MiB. Of the disk's 10,000, the reserve of 15 % and the margin of 256 must stay free: 1756.
         for (held, free, want) in [(0, 9000, 512), (512, 1500, 256), (300, 1756, 300), (512, 100, 16)] {
             assert_eq!(size_limit(512 * MIB, held * MIB, free * MIB, 10_000 * MIB), want * MIB, "{held} {free}");
         }
@@ -217,6 +226,7 @@ mod tests {
 
     #[test]
     fn a_clock_that_is_set_back_expires_nothing() {
+        // The segment was released at second 100, and is kept for 60 seconds.
         let expired = |now| is_expired(100 * time::SECOND, now * time::SECOND, 60);
         assert_eq!([0, 159, 160].map(expired), [false, false, true]);
     }

@@ -26,6 +26,7 @@ const MAX_READS_PER_ROUND: usize = 16;
 pub struct ServiceLog {
     name: &'static str,
     path: PathBuf,
+    /// The copy in the log store.
     journal: Journal,
     /// The position up to which the file has been copied.
     position: Option<SourcePosition>,
@@ -53,10 +54,11 @@ impl ServiceLog {
         log
     }
 
-    /// Checks that a saved position is still valid. The inode may have been reused, or a power cut may have truncated
-    /// the file.
+    /// Checks that a saved position is still valid, by looking for the last copied line `text` just before it. The
+    /// inode may have been reused, or a power cut may have truncated the file.
     fn has_line_before(&self, position: SourcePosition, text: &[u8]) -> bool {
         let Some(log) = self.files().into_iter().find(|log| log.inode == position.source) else { return false };
+        // The extra byte is for the newline.
         let mut found = vec![0; text.len() + 1];
         let start = position.offset.saturating_sub(found.len() as u64);
         let Ok(length) = log.file.read_at(&mut found, start) else { return false };
@@ -71,14 +73,14 @@ impl ServiceLog {
     /// Opens the rotated files and the current one, oldest first.
     fn files(&self) -> Vec<LogFile> {
         // Open the current file first. If it is rotated meanwhile, it is then found twice instead of missed.
-        let present = open(&self.path);
+        let current = open(&self.path);
         let rotated = entries(self.path.parent().unwrap_or(&self.path)).filter(|(name, _)| is_rotated(name, self.name));
         let mut paths: Vec<_> = rotated.map(|(_, entry)| entry.path()).collect();
         paths.sort();
-        let is_older = |log: &LogFile| present.as_ref().is_none_or(|present| present.inode != log.inode);
+        let is_older = |log: &LogFile| current.as_ref().is_none_or(|current| current.inode != log.inode);
         let mut files: Vec<_> = paths.iter().filter_map(|path| open(path)).take_while(is_older).collect();
-        if let Some(present) = present {
-            files.push(present);
+        if let Some(current) = current {
+            files.push(current);
         }
         files
     }
@@ -100,6 +102,7 @@ impl ServiceLog {
 
     /// Returns true if everything has been copied, and false if the limit on reads was reached.
     fn copy_files(&mut self, store: &Store) -> io::Result<bool> {
+        // List the rotated files only if copying does not simply continue in the current file.
         let mut files = Vec::from_iter(open(&self.path));
         if self.index_of_file_being_copied(&files).is_none() {
             files = self.files();
@@ -122,6 +125,7 @@ impl ServiceLog {
                     Some(newline) => newline + 1,
                     // The line is too long, or will never be completed.
                     None if bytes.len() == MAX_LINE || is_rotated => bytes.len(),
+                    // Wait for the rest of the line.
                     None => 0,
                 };
                 if end == 0 {
@@ -164,7 +168,8 @@ fn open(path: &Path) -> Option<LogFile> {
     Some(LogFile { file, inode })
 }
 
-/// Init rotates to `x.log.1`, the API server to `x-2026-01-02T03-04-05.006.log`.
+/// Recognizes rotated logs. Init renames `x.log` to `x.log.1`, and the API server renames it to
+/// `x-2026-01-02T03-04-05.006.log`.
 fn is_rotated(file: &str, service: &str) -> bool {
     let rest = file.strip_prefix(service).unwrap_or_default().as_bytes();
     rest == b".log.1" || matches!(rest, [b'-', b'0'..=b'9', .., b'.', b'l', b'o', b'g'])
@@ -190,7 +195,7 @@ fn to_cri_lines(bytes: &[u8], mut position: SourcePosition, written: i64) -> Lin
 fn time_and_severity(line: &[u8]) -> (&[u8], u8) {
     const STAGE: &[u8] = br#""stageTimestamp":""#;
     let line = match line.first() {
-        // An audit event. Search from the end, since the objects embedded before its own field may have one too.
+        // This is an audit event. Search from the end, because an embedded object may have a field of the same name.
         Some(b'{') => memmem::rfind(line, STAGE).map_or(line, |at| &line[at + STAGE.len()..]),
         _ => line.strip_prefix(b"time=\"").unwrap_or(line),
     };
@@ -218,9 +223,11 @@ mod tests {
             {\"a\":1,\"stageTimestamp\":\"1970-01-01T00:00:03.000000Z\"}\n";
         let lines = String::from_utf8(to_cri_lines(file.as_bytes(), SourcePosition { source: 10, offset: 8 }, 7).bytes)
             .unwrap();
+        // Bytes 17 to 41 of a line run from the seconds to the severity. The first line gets the file's time of 7 ns.
         let heads: Vec<_> = lines.lines().map(|line| &line[17..41]).collect();
         let want = ["00.000000007Z stdout F:6", "01.000002000Z stdout F:4", "01.000002000Z stdout F:6"];
         assert_eq!(heads, [&want[..], &["02.500000000Z stdout F:3", "03.000000000Z stdout F:6"]].concat());
+        // The tags end in the source (10) and the offset after the line (8 + 8), in hexadecimal.
         assert!(lines.starts_with("1970-01-01T00:00:00.000000007Z stdout F:6:a:10 no time\n"), "{lines}");
     }
 }

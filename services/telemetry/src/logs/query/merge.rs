@@ -1,8 +1,11 @@
 //! Merges the streams that a log query selects into one, in chronological order.
 //!
-//! This is a k-way merge that keeps no lines in memory, only a position in each stream and the time of its next line.
-//! It works in rounds. A round reads each stream up to where it ended when the round began. A query without `follow`
-//! has a single round.
+//! A *stream* is the log of one container or service. This is a k-way merge that keeps no lines in memory, only a
+//! position in each stream and the time of the stream's next line.
+//!
+//! The merge works in *rounds*. A round reads each stream up to the end that the stream had when the round began. A
+//! query without `follow` has a single round. A round is divided into *steps*, each of which does a bounded amount of
+//! work.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, HashSet};
@@ -30,18 +33,18 @@ pub struct Merge {
     query: Query,
     selector: Option<LabelSelector>,
     contains: Option<Finder<'static>>,
-    /// The store's generation at which the inputs were last selected.
+    /// The store's change counter at the time when the inputs were last selected.
     generation: u64,
     /// The selected streams, by ID.
     inputs: BTreeMap<u64, Input>,
-    /// The inputs that have more lines in this round: a lower bound on the time of the next line, and the ID.
+    /// The inputs that have more lines in this round: a lower bound on the next line's time, and the stream ID.
     heap: BinaryHeap<Reverse<(i64, u64)>>,
     /// Whether the inputs of the first round have been chosen.
     has_begun: bool,
     /// For a query with `tail`, the inputs whose starting positions have not been found yet.
     tails: Vec<(u64, Tail)>,
-    /// The number of merged lines to skip, so that only the last `tail` lines are sent. It starts at minus `tail`, and
-    /// the lines after each starting position are added.
+    /// The number of merged lines to skip, so that only the last `tail` lines are sent. Each input contributes its own
+    /// last lines, so this is the number of lines after all starting positions, minus `tail`.
     surplus: i64,
 }
 
@@ -131,11 +134,14 @@ impl Merge {
 
     /// Updates the selection of streams, and puts those that may have new lines on the heap.
     fn begin_round(&mut self) {
-        let known = self.generation;
+        let previous_generation = self.generation;
         if let Some(streams) = self.store.streams_since(&mut self.generation) {
             let present: HashSet<_> = streams.iter().map(|stream| stream.id).collect();
             self.inputs.retain(|id, _| present.contains(id));
-            for stream in streams.into_iter().filter(|stream| stream.described.load(Ordering::SeqCst) > known) {
+            // Only streams that are new, or whose pod metadata has changed, can have become selected.
+            for stream in
+                streams.into_iter().filter(|stream| stream.described.load(Ordering::SeqCst) > previous_generation)
+            {
                 if !self.inputs.contains_key(&stream.id) && self.selects(&stream) {
                     let position = self.query.since.map(|since| first_after(&stream, since)).unwrap_or_default();
                     self.inputs.insert(stream.id, Input { stream, position, end: position, version: None });
@@ -163,7 +169,7 @@ impl Merge {
 
     fn selects(&self, stream: &Stream) -> bool {
         let (namespace, pod, container) = match &*stream.origin {
-            // The audit log may hold Secrets, and the machine API gives it to administrators only.
+            // The audit log is never selected, because it may hold Secrets. Administrators read it via the machine API.
             Origin::Service(name) => {
                 return name != AUDIT && self.query.services.iter().any(|wanted| wanted == name || wanted == "*");
             }
@@ -187,7 +193,7 @@ impl Merge {
 /// Returns the start of the first segment that can have lines from `since` on, judging by modification times.
 fn first_after(stream: &Stream, since: i64) -> Position {
     let end = stream.end();
-    // Allow a second, because modification times come from a coarse clock.
+    // Allow a margin of one second, because modification times come from a coarse clock.
     let is_older = |id| {
         let written = stream.path(id).metadata().and_then(|metadata| metadata.modified());
         written.is_ok_and(|written| time::nanos(written) < since.saturating_sub(time::SECOND))

@@ -24,9 +24,9 @@ use super::store::Store;
 use super::time;
 
 /// The limit on open queries for one namespace.
-const PER_NAMESPACE: usize = 16;
-/// While this many queries are open in total, the limit for a namespace is one.
-const BUSY: usize = 128;
+const MAX_QUERIES_PER_NAMESPACE: usize = 16;
+/// While this many queries are open in total, each namespace may have only one open query.
+const BUSY_THRESHOLD: usize = 128;
 /// The delay before a query polls a stream that has an incomplete line or cannot be watched.
 const POLL_DELAY: Duration = Duration::from_millis(250);
 
@@ -38,13 +38,15 @@ pub enum QueryError {
     TooMany,
 }
 
+/// The queries of one namespace take turns on this lock before they compete for the worker. Each namespace therefore
+/// has at most one step waiting for the worker, however many queries it has open.
 type Queue = tokio::sync::Mutex<()>;
 
 #[derive(Debug)]
 pub struct Queries {
     store: Arc<Store>,
     node: String,
-    /// The queue of each namespace, and under `None` that of cluster-wide queries. Each open query holds a strong
+    /// The queue of each namespace, with `None` for cluster-wide queries. Each open query holds a strong
     /// reference, so the reference count is the number of open queries.
     queues: Mutex<HashMap<Option<String>, Weak<Queue>>>,
     /// Has one permit, which a step holds while it runs. That bounds memory and CPU time.
@@ -62,14 +64,14 @@ impl Queries {
         let queue = self.admit(query.pods.as_ref().and_then(|pods| pods.namespace.clone()))?;
         let follows_until = query.follow.then_some(query.until.unwrap_or(i64::MAX));
         let merge = Merge::new(Arc::clone(&self.store), self.node.clone(), query, selector);
-        let answer = QueryResponse {
+        let response = QueryResponse {
             queue,
             worker: Arc::clone(&self.worker),
             changes: self.store.changes.subscribe(),
             follows_until,
             progress: Progress::More,
         };
-        Ok(stream::unfold((answer, merge), |(answer, merge)| answer.next(merge)))
+        Ok(stream::unfold((response, merge), |(response, merge)| response.next(merge)))
     }
 
     /// Checks the limits on open queries, and returns the queue of the namespace.
@@ -77,9 +79,9 @@ impl Queries {
         let mut queues = self.queues.lock();
         queues.retain(|_, queue| queue.strong_count() > 0);
         // The lower limit does not apply to cluster-wide queries, so tenants cannot lock administrators out.
-        let is_busy = namespace.is_some() && queues.values().map(Weak::strong_count).sum::<usize>() >= BUSY;
+        let is_busy = namespace.is_some() && queues.values().map(Weak::strong_count).sum::<usize>() >= BUSY_THRESHOLD;
         let own = queues.entry(namespace).or_default();
-        let limit = if is_busy { 1 } else { PER_NAMESPACE };
+        let limit = if is_busy { 1 } else { MAX_QUERIES_PER_NAMESPACE };
         if own.strong_count() >= limit {
             return Err(QueryError::TooMany);
         }
@@ -104,17 +106,18 @@ impl QueryResponse {
     async fn next(mut self, mut merge: Merge) -> Option<(Bytes, (Self, Merge))> {
         loop {
             if self.progress != Progress::More {
-                // The response ends here unless the query follows, and its `until` is still in the future.
+                // All existing lines are sent. Go on only if the query has `follow` and its `until` is in the future.
                 let left = u64::try_from(self.follows_until?.saturating_sub(time::now())).ok()?;
-                let longest = if self.progress == Progress::Soon { POLL_DELAY } else { Duration::from_nanos(left) };
-                let _ = tokio::time::timeout(longest, self.changes.changed()).await;
+                let max_wait = if self.progress == Progress::Soon { POLL_DELAY } else { Duration::from_nanos(left) };
+                let _ = tokio::time::timeout(max_wait, self.changes.changed()).await;
             }
             let namespace_guard = Arc::clone(&self.queue).lock_owned().await;
             let worker_permit = Arc::clone(&self.worker).acquire_owned().await;
             let step = move || {
                 let mut lines = Vec::new();
                 let progress = merge.step(&mut lines);
-                // The thread holds both until here, even if the client has disconnected.
+                // Release both on this thread, so that they are held until the step ends even if the client
+                // disconnects.
                 drop((namespace_guard, worker_permit));
                 (merge, lines, progress)
             };

@@ -13,7 +13,7 @@ use crate::logs::store::Stream;
 const USUAL_LINE: u64 = 128;
 /// A part can begin in the middle of one long line of stdout and one of stderr. Two extra lines are required, so that
 /// such fragments are never among the last N.
-const TORN_LINES: usize = 2;
+const EXTRA_LINES: usize = 2;
 
 pub struct Tail {
     wanted: usize,
@@ -35,12 +35,13 @@ struct Attempt {
 
 impl Tail {
     pub fn new(wanted: usize, first: Position, end: Position) -> Self {
+        // Add a few lines, so that the first attempt usually finds enough.
         let bytes = (wanted as u64).saturating_add(8).saturating_mul(USUAL_LINE);
         Tail { wanted, first, end, bytes, attempt: None }
     }
 
-    /// Returns the starting position and the number of matching lines after it. Returns `None` if the reader's budget
-    /// is used up first, in which case the next call continues the search.
+    /// Returns the starting position and the number of matching lines after it. Returns `None` if the reader reaches
+    /// its limit on bytes first, in which case the next call continues the search.
     pub fn search(
         &mut self,
         reader: &mut Reader,
@@ -61,11 +62,13 @@ impl Tail {
             });
             match read {
                 Ok(Progress::More) => {}
-                Ok(_) if *start > self.first && *lines < self.wanted.saturating_add(TORN_LINES) => {
+                // There are too few lines, and the stream goes further back, so try again with a longer part.
+                Ok(_) if *start > self.first && *lines < self.wanted.saturating_add(EXTRA_LINES) => {
                     self.attempt = None;
                     self.bytes = self.bytes.saturating_mul(4);
                 }
-                // After an error, the merge fails at the same position and reports it.
+                // An error is ignored here, because the query meets it again when it reads the lines, and reports it
+                // then.
                 _ => return Some((*start, *lines)),
             }
         }
@@ -73,7 +76,7 @@ impl Tail {
     }
 }
 
-/// Returns the start of a line about `bytes` before `end`, or the start of the stream if that is shorter.
+/// Returns the start of a line about `bytes` before `end`, or the start of the stream if the stream is shorter.
 fn before(stream: &Stream, end: Position, mut bytes: u64) -> Position {
     for segment in stream.segments().iter().rev().filter(|segment| segment.id <= end.segment) {
         let size = if segment.id == end.segment { end.offset } else { stream.size(segment) };

@@ -1,5 +1,7 @@
 //! Encodes a batch of log lines in the format of a destination: JSON lines, syslog, Loki's push API or OTLP.
 //!
+//! A *stream* is the log of one container or service. *External labels* are configured labels that every line gets.
+//!
 //! Lines are added stream by stream, with [`Batch::begin`], [`Batch::push`] and [`Batch::end`]. The fields that all
 //! lines of a stream share, such as the pod's name, are encoded only once.
 
@@ -16,12 +18,14 @@ use crate::logs::cri::Entry;
 use crate::logs::store::Origin;
 use crate::logs::time::TimestampCodec;
 
-/// The size limit of a message over TCP or UDP. By default, rsyslog splits one above 8096 bytes into headerless pieces.
+/// The size limit of a message over TCP or UDP. By default, rsyslog splits a message of more than 8096 bytes into
+/// pieces that have no header.
 const MAX_MESSAGE: usize = 8000;
 /// The size limit of an entry over HTTP. Loki rejects lines of more than 256 kB.
 const MAX_ENTRY: usize = 250_000;
 /// Loki accepts 15 labels. A pod's stream has five, and Loki adds `service_name`.
 const LOKI_EXTERNAL_LABELS: usize = 9;
+const NANOSECOND_DIGITS: usize = 9;
 /// The names of a line's own fields. External labels with these names are left out.
 const RESERVED: [&str; 10] =
     ["container", "host", "msg", "namespace", "node", "pod", "pod_uid", "service", "stream", "time"];
@@ -54,7 +58,7 @@ impl Encoding {
     }
 
     /// Encodes the fields that the lines of a stream share.
-    fn head(&self, origin: &Origin) -> SharedFields {
+    fn shared_fields(&self, origin: &Origin) -> SharedFields {
         let external = self.labels.iter().map(|(name, value)| (name.as_str(), value.as_str()));
         let (own, uid) = match origin {
             Origin::Container { namespace, pod, uid, container } => {
@@ -63,6 +67,7 @@ impl Encoding {
             Origin::Service(service) => (vec![("service", service.as_str())], None),
         };
         let labels = own.into_iter().chain(external.clone());
+        // Encodes the labels and up to two more fields as a JSON object.
         let object = |more: [Option<(&str, &str)>; 2]| {
             let mut all: Vec<(&str, &str)> = labels.clone().collect();
             all.extend(more.into_iter().flatten());
@@ -76,7 +81,7 @@ impl Encoding {
                 fields + r#","time":""#
             })),
             LogFormat::Syslog => SharedFields::Syslog(syslog::SharedFields::new(&self.node, origin, labels)),
-            // With the UID, Loki does not reject a pod's backlog as older than the lines of a new pod of the same name.
+            // The UID separates pods of the same name. Otherwise Loki could reject the older pod's backlog as too old.
             LogFormat::Loki => {
                 SharedFields::Loki(object([Some(("node", &self.node)), uid.map(|uid| ("pod_uid", uid))]))
             }
@@ -101,13 +106,13 @@ pub struct Batch {
     pub lines: u64,
     pub truncated: u64,
     timestamps: TimestampCodec,
-    head: SharedFields,
+    shared: SharedFields,
     /// The offset in `bytes` at which the lines of the current stream begin.
     start: usize,
     /// The time of the current stream's last line.
     last_time: Option<i64>,
     /// The number of earlier lines with that same time. Loki would merge equal lines that have equal times, so this
-    /// many nanoseconds are added.
+    /// many nanoseconds are added to the line's time.
     repeats: i64,
 }
 
@@ -121,7 +126,7 @@ impl Batch {
             truncated: 0,
             timestamps: TimestampCodec::default(),
             // A placeholder until `begin` is called.
-            head: SharedFields::Loki(String::new()),
+            shared: SharedFields::Loki(String::new()),
             start: 0,
             last_time: None,
             repeats: 0,
@@ -133,7 +138,7 @@ impl Batch {
     }
 
     pub fn begin(&mut self, origin: &Origin) {
-        self.head = self.encoding.head(origin);
+        self.shared = self.encoding.shared_fields(origin);
         self.start = self.bytes.len();
         self.last_time = None;
     }
@@ -141,8 +146,11 @@ impl Batch {
     /// Adds a line of the current stream. Its text is truncated if the encoded line exceeds the format's limit.
     pub fn push(&mut self, entry: &Entry<'_>) {
         let whole = str::from_utf8(entry.text).map_or_else(|_| String::from_utf8_lossy(entry.text), Cow::Borrowed);
-        let limit =
-            if matches!(self.head, SharedFields::Json(_) | SharedFields::Syslog(_)) { MAX_MESSAGE } else { MAX_ENTRY };
+        let limit = if matches!(self.shared, SharedFields::Json(_) | SharedFields::Syslog(_)) {
+            MAX_MESSAGE
+        } else {
+            MAX_ENTRY
+        };
         self.repeats = if self.last_time == Some(entry.time) { self.repeats + 1 } else { 0 };
         self.last_time = Some(entry.time);
         let start = self.bytes.len();
@@ -164,24 +172,24 @@ impl Batch {
     fn write(&mut self, entry: &Entry<'_>, text: &str) {
         let out = &mut self.bytes;
         // Writing to a `Vec` cannot fail.
-        match &self.head {
+        match &self.shared {
             SharedFields::Json(starts) => {
                 out.extend_from_slice(starts[usize::from(entry.is_stderr)].as_bytes());
-                self.timestamps.write(entry.time, 9, out);
+                self.timestamps.write(entry.time, NANOSECOND_DIGITS, out);
                 out.extend_from_slice(br#"","msg":"#);
                 let _ = serde_json::to_writer(&mut *out, text);
                 out.extend_from_slice(b"}\n");
             }
-            SharedFields::Syslog(head) => {
-                head.write(entry, text, self.encoding.uses_octet_counting, &mut self.timestamps, out)
+            SharedFields::Syslog(shared) => {
+                shared.write(entry, text, self.encoding.uses_octet_counting, &mut self.timestamps, out)
             }
             SharedFields::Loki(_) => {
                 let _ = write!(out, r#"["{}","#, entry.time.saturating_add(self.repeats));
                 let _ = serde_json::to_writer(&mut *out, text);
                 out.extend_from_slice(b"],");
             }
-            SharedFields::Otlp(head) => {
-                head.write(&Entry { time: entry.time.saturating_add(self.repeats), ..*entry }, text, out);
+            SharedFields::Otlp(shared) => {
+                shared.write(&Entry { time: entry.time.saturating_add(self.repeats), ..*entry }, text, out);
             }
         }
     }
@@ -192,14 +200,15 @@ impl Batch {
         if self.bytes.len() == self.start {
             return;
         }
-        let envelope = match &self.head {
+        let envelope = match &self.shared {
             SharedFields::Json(_) | SharedFields::Syslog(_) => return,
             SharedFields::Loki(labels) => {
+                // Remove the comma after the last line.
                 self.bytes.pop();
                 self.bytes.extend_from_slice(b"]},");
                 format!(r#"{{"stream":{labels},"values":["#).into_bytes()
             }
-            SharedFields::Otlp(head) => head.envelope(self.bytes.len() - self.start),
+            SharedFields::Otlp(shared) => shared.envelope(self.bytes.len() - self.start),
         };
         self.bytes.splice(self.start..self.start, envelope);
     }
@@ -207,6 +216,7 @@ impl Batch {
     /// Returns the bytes to send. The batch must have at least one line.
     pub fn finish(mut self) -> Vec<u8> {
         if self.encoding.format == LogFormat::Loki {
+            // Remove the comma after the last stream.
             self.bytes.pop();
             self.bytes.extend_from_slice(b"]}");
         }
@@ -227,6 +237,7 @@ mod tests {
         Origin::container("shop_web-0_u1", "app").unwrap()
     }
 
+    /// Encodes streams on the node `n1`. Containers write to stderr, and services log with severity 4 (warning).
     fn encode(format: LogFormat, octet_counting: bool, labels: Labels, streams: &[(Origin, &[&[u8]])]) -> Vec<u8> {
         let destination = LogDestination { endpoint: Endpoint::default(), format, sources: Vec::new(), octet_counting };
         let mut batch = Batch::new(Arc::new(Encoding::new(&destination, "n1", &labels)));
@@ -242,6 +253,7 @@ mod tests {
         batch.finish()
     }
 
+    /// Encodes a line that needs escaping, an empty stream, and two equal lines. The external label `pod` is reserved.
     fn sample(format: LogFormat, octet_counting: bool) -> Vec<u8> {
         let labels = Labels::from([("site".into(), "a\"]".into()), ("pod".into(), "not this".into())]);
         let streams: [(_, &[&[u8]]); 3] =
@@ -262,6 +274,7 @@ mod tests {
 
     #[test]
     fn syslog_has_six_digits_of_a_second_and_either_framing() {
+        // The priority 14 is user.info, and 28 is daemon.warning.
         let pod = "<14>1 1970-01-01T00:16:40.123456Z n1 app - stderr [corten@32473 namespace=\"shop\" pod=\"web-0\" \
             container=\"app\" site=\"a\\\"\\]\"] a \"\u{fffd}";
         let service =
@@ -269,6 +282,7 @@ mod tests {
         let text = |uses_octet_counting| String::from_utf8(sample(LogFormat::Syslog, uses_octet_counting)).unwrap();
         assert_eq!(text(false), format!("{pod}\n{service}\n{service}\n"));
         assert_eq!(text(true), [pod, service, service].map(|message| format!("{} {message}", message.len())).concat());
+        // The fourth field, APP-NAME, is limited to 48 characters.
         let long = Origin::container("a_b_c", &"x".repeat(63)).unwrap();
         let message = String::from_utf8(encode(LogFormat::Syslog, false, Labels::new(), &[(long, &[b""])])).unwrap();
         assert_eq!(message.split(' ').nth(3).unwrap().len(), 48);
@@ -287,6 +301,7 @@ mod tests {
         assert_eq!(body, want);
         let many = (0..20).map(|index| (format!("l{index}"), "v".into())).collect();
         let body: Value = serde_json::from_slice(&encode(LogFormat::Loki, false, many, &[(pod(), &[b""])])).unwrap();
+        // The pod's five labels and nine external labels remain.
         assert_eq!(body["streams"][0]["stream"].as_object().unwrap().len(), 14);
     }
 
@@ -318,18 +333,23 @@ mod tests {
         let texts = |path: &[u32]| String::from_utf8(at(&request, path).join(&b' ')).unwrap();
         let pod = "service.name service.instance.id k8s.namespace.name k8s.pod.name k8s.pod.uid k8s.container.name";
         let service = "service.name service.instance.id";
+        // The paths are resource_logs.resource.attributes.key, and then value.string_value of the same attributes.
         assert_eq!(texts(&[1, 1, 1, 1]), format!("{pod} k8s.node.name site {service} k8s.node.name site"));
         assert_eq!(texts(&[1, 1, 1, 2, 1]), "app u1 shop web-0 u1 app n1 a\"] kubelet n1 n1 a\"]");
+        // [1, 2, 2] is resource_logs.scope_logs.log_records. A record has the fields 5 (body), 6 (attributes),
+        // 1 (time_unix_nano) and 2 (severity_number, where 13 is WARN).
         assert_eq!(texts(&[1, 2, 2, 5, 1]), "a\0\"\u{fffd} b b");
         assert_eq!(texts(&[1, 2, 2, 6, 2, 1]), "stderr");
         assert_eq!(at(&request, &[1, 2, 2, 1]), [TIME, TIME, TIME + 1].map(i64::to_le_bytes));
         assert_eq!(at(&request, &[1, 2, 2, 2]), [[13], [13]]);
+        // This response has a partial_success with 2 rejected records and the message "x".
         assert_eq!(otlp::rejected(b"\x0a\x05\x08\x02\x12\x01x"), Some((2, "x".into())));
         assert_eq!([&b""[..], b"\x0a\x00"].map(otlp::rejected), [None, None]);
     }
 
     #[test]
     fn a_long_line_is_cut_with_its_header_to_what_receivers_take() {
+        // Loki's limit here includes 200 bytes for the labels and the JSON around the entry.
         for (format, limit) in [(LogFormat::JsonLines, 8000), (LogFormat::Syslog, 8000), (LogFormat::Loki, 250_200)] {
             for text in ["é".repeat(130_000), "\x01".repeat(260_000)] {
                 let length = encode(format, true, Labels::new(), &[(pod(), &[text.as_bytes()])]).len();

@@ -1,5 +1,5 @@
-//! The positions up to which one log destination has received each stream. The unsent lines stay in the log store, so
-//! this is all the state that shipping needs.
+//! The positions up to which one log destination has received each *stream*, which is the log of one container or
+//! service. The unsent lines stay in the log store, so these positions are all the state that shipping needs.
 //!
 //! Over HTTP, a successful response confirms a batch. Plain TCP and UDP have no acknowledgements. There, lines count as
 //! confirmed once the connection has survived a whole checkpoint interval after they were sent.
@@ -22,7 +22,7 @@ pub struct Cursor {
     sent_at_checkpoint: Position,
     /// Everything before this has arrived. Sending resumes here after a restart or a broken connection.
     pub confirmed: Position,
-    /// The version of the stream that has been sent completely.
+    /// The value of the stream's write counter up to which everything has been sent. `None` forces another read.
     pub version: Option<u64>,
     /// The number of the last batch that included this stream, for round-robin scheduling.
     pub last_batch: u64,
@@ -41,7 +41,8 @@ impl Cursor {
     }
 }
 
-/// The cursors as they are stored on disk. Segment IDs are unique in the store, so a position identifies its stream.
+/// The cursors as they are stored on disk. A position names a file (segment) whose ID is unique in the store, so the
+/// position also identifies its stream.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Saved {
     sources: Vec<LogSource>,
@@ -52,7 +53,7 @@ pub struct Saved {
 pub struct Cursors {
     sources: Vec<LogSource>,
     pub by_stream: HashMap<u64, Cursor>,
-    /// The store's generation at which the set of streams was last refreshed.
+    /// The store's change counter at the time when the set of streams was last refreshed.
     generation: u64,
 }
 
@@ -79,6 +80,7 @@ impl Cursors {
     }
 
     pub fn save(&self) -> Saved {
+        // Segment 0 stands for the start of a stream, which is the default and need not be saved.
         let positions = self.by_stream.values().map(|cursor| cursor.confirmed).filter(|position| position.segment > 0);
         Saved { sources: self.sources.clone(), positions: positions.collect() }
     }
@@ -95,11 +97,12 @@ impl Cursors {
     }
 
     /// Returns the streams that may have lines to send, in round-robin order: across tenants first, and then across the
-    /// streams of each tenant.
+    /// streams of each tenant. A tenant is a namespace, the services, or the audit log.
     pub fn due(&self) -> Vec<Cursor> {
         let due = self.by_stream.values().filter(|cursor| cursor.version != Some(cursor.stream.version.get()));
         let mut due: Vec<_> = due.collect();
         due.sort_by_key(|cursor| cursor.last_batch);
+        // For each tenant, find the number of the last batch that included any of its streams.
         let mut last_served = HashMap::<_, u64>::new();
         for cursor in self.by_stream.values() {
             let batch = last_served.entry(cursor.stream.origin.tenant()).or_default();
@@ -128,7 +131,7 @@ impl Cursors {
         }
     }
 
-    /// Performs a checkpoint: confirms what had been sent at the previous one.
+    /// Performs a checkpoint: confirms what had been sent by the previous checkpoint.
     pub fn checkpoint(&mut self) {
         for cursor in self.by_stream.values_mut() {
             cursor.confirmed = cursor.sent_at_checkpoint;

@@ -1,8 +1,8 @@
 //! Ships log lines to external servers, called destinations. Delivery is at least once, and in order within each
-//! stream.
+//! *stream*, which is the log of one container or service. A stream consists of files, called *segments*.
 //!
-//! Each destination has a [`shipper`] task. That reads lines from the log store at its [`cursors`], encodes them as a
-//! [`batch`], and sends that over its [`transport`]. This file has the state that others need too.
+//! Each destination has a [`shipper`] task. The task reads lines from the log store at its [`cursors`], encodes them as
+//! a [`batch`], and sends the batch over its [`transport`].
 
 mod batch;
 mod cursors;
@@ -31,7 +31,7 @@ use super::throttled_warning::ThrottledWarning;
 /// The state of one destination, which its shipper shares with eviction and with the metrics page.
 #[derive(Debug)]
 pub struct Destination {
-    /// The URL, with a number if an earlier destination has the same.
+    /// The URL, followed by a number if an earlier destination has the same URL.
     name: String,
     settings: LogDestination,
     /// The file in which the cursors are saved.
@@ -59,6 +59,7 @@ impl Destination {
                 0 => url.clone(),
                 earlier => format!("{url} ({})", earlier + 1),
             };
+            // A URL is not a valid file name, so use the start of its hash.
             let file = directory.join(hex::encode(&Sha256::digest(&name)[..8]));
             let saved = serde_json::from_slice(&std::fs::read(&file).unwrap_or_default()).unwrap_or_default();
             let cursors = Mutex::new(Cursors::restore(store, &settings.sources, &saved));
@@ -106,6 +107,7 @@ impl Destination {
     /// Returns how many bytes in a range of a segment are still to be sent.
     fn unsent(&self, stream: &Stream, segment: u64, bytes: Range<u64>) -> u64 {
         let sent = self.cursors.lock().by_stream.get(&stream.id).map(|cursor| cursor.sent).unwrap_or_default();
+        // If `sent` is in a later segment, then so is `first`, and the whole range has been sent.
         let first = Position::at(segment, bytes.start).max(sent);
         let is_wanted = first.segment == segment && self.wants(stream.origin.source());
         if is_wanted { bytes.end.saturating_sub(first.offset) } else { 0 }

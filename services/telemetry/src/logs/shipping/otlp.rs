@@ -1,15 +1,12 @@
 //! Encodes log lines as OpenTelemetry's protobuf message `ExportLogsServiceRequest`, and decodes the response.
 //!
-//! The fields are written by hand, which needs no allocation per line. These are the field numbers:
+//! The fields are written by hand, which needs no allocation per line. The messages are nested as follows:
 //!
 //! ```text
-//! ExportLogsServiceRequest  1 resource_logs
-//! ResourceLogs              1 resource, 2 scope_logs
-//! Resource                  1 attributes
-//! ScopeLogs                 2 log_records
-//! LogRecord                 1 time_unix_nano, 2 severity_number, 5 body, 6 attributes
-//! KeyValue                  1 key, 2 value
-//! AnyValue                  1 string_value
+//! ExportLogsServiceRequest
+//!   resource_logs             one for each stream, which is the log of one container or service
+//!     resource.attributes     KeyValues that describe the stream
+//!     scope_logs.log_records  one LogRecord for each line
 //! ```
 
 use prost::Message;
@@ -18,8 +15,23 @@ use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 use crate::logs::cri::Entry;
 use crate::logs::store::Origin;
 
-/// OpenTelemetry's severity numbers, indexed by syslog's severity.
+/// OpenTelemetry's severity numbers, indexed by syslog's severity: FATAL, ERROR3, ERROR2, ERROR, WARN, INFO2, INFO and
+/// DEBUG.
 const SEVERITIES: [u8; 8] = [21, 19, 18, 17, 13, 10, 9, 5];
+
+// The protobuf field numbers, each named after its message and field.
+const REQUEST_RESOURCE_LOGS: u32 = 1;
+const RESOURCE_LOGS_RESOURCE: u32 = 1;
+const RESOURCE_LOGS_SCOPE_LOGS: u32 = 2;
+const RESOURCE_ATTRIBUTES: u32 = 1;
+const SCOPE_LOGS_LOG_RECORDS: u32 = 2;
+const RECORD_TIME_UNIX_NANO: u32 = 1;
+const RECORD_SEVERITY_NUMBER: u32 = 2;
+const RECORD_BODY: u32 = 5;
+const RECORD_ATTRIBUTES: u32 = 6;
+const KEY_VALUE_KEY: u32 = 1;
+const KEY_VALUE_VALUE: u32 = 2;
+const ANY_VALUE_STRING: u32 = 1;
 
 /// The encoded fields that all records of a stream share.
 #[derive(Debug, Default)]
@@ -32,8 +44,8 @@ pub struct SharedFields {
 
 impl SharedFields {
     pub fn new<'a>(node: &'a str, origin: &'a Origin, labels: impl Iterator<Item = (&'a str, &'a str)>) -> Self {
-        // Loki indexes `service.instance.id`, but neither the node nor the UID. Without it, Loki would reject the
-        // backlog of one machine or pod as older than the lines of another with the same service name.
+        // Loki indexes `service.instance.id`, but neither the node nor the UID. Without that attribute, machines or
+        // pods with the same service name would share one Loki stream, and Loki could reject one's backlog as too old.
         let mut own = match origin {
             Origin::Container { namespace, pod, uid, container } => vec![
                 ("service.name", container.as_str()),
@@ -47,12 +59,14 @@ impl SharedFields {
         };
         own.push(("k8s.node.name", node));
         let resource: Vec<u8> =
-            own.into_iter().chain(labels).flat_map(|(key, value)| attribute(1, key, value)).collect();
+            own.into_iter().chain(labels).flat_map(|(key, value)| attribute(RESOURCE_ATTRIBUTES, key, value)).collect();
         let attributes = match origin {
-            Origin::Container { .. } => ["stdout", "stderr"].map(|channel| attribute(6, "log.iostream", channel)),
+            Origin::Container { .. } => {
+                ["stdout", "stderr"].map(|channel| attribute(RECORD_ATTRIBUTES, "log.iostream", channel))
+            }
             Origin::Service(_) => Default::default(),
         };
-        SharedFields { resource: field(1, &resource), attributes }
+        SharedFields { resource: field(RESOURCE_LOGS_RESOURCE, &resource), attributes }
     }
 
     /// Appends an element of `log_records`.
@@ -60,17 +74,17 @@ impl SharedFields {
         let severity = entry.severity().map(|severity| SEVERITIES[usize::from(severity)]);
         let attributes = &self.attributes[usize::from(entry.is_stderr)];
         let body = field_length(text.len());
-        // Each key takes one byte. The time has eight more, and the severity one.
+        // The time takes 9 bytes and the severity 2, each including one byte for its key.
         let fixed_fields = if severity.is_some() { 9 + 2 } else { 9 };
-        open(2, fixed_fields + field_length(body) + attributes.len(), out);
-        encode_key(1, WireType::SixtyFourBit, out);
+        open(SCOPE_LOGS_LOG_RECORDS, fixed_fields + field_length(body) + attributes.len(), out);
+        encode_key(RECORD_TIME_UNIX_NANO, WireType::SixtyFourBit, out);
         out.extend_from_slice(&entry.time.to_le_bytes());
         if let Some(severity) = severity {
-            encode_key(2, WireType::Varint, out);
+            encode_key(RECORD_SEVERITY_NUMBER, WireType::Varint, out);
             out.push(severity);
         }
-        open(5, body, out);
-        open(1, text.len(), out);
+        open(RECORD_BODY, body, out);
+        open(ANY_VALUE_STRING, text.len(), out);
         out.extend_from_slice(text.as_bytes());
         out.extend_from_slice(attributes);
     }
@@ -79,9 +93,9 @@ impl SharedFields {
     /// `resource_logs`, with one element of `scope_logs`.
     pub fn envelope(&self, records: usize) -> Vec<u8> {
         let mut out = Vec::new();
-        open(1, self.resource.len() + field_length(records), &mut out);
+        open(REQUEST_RESOURCE_LOGS, self.resource.len() + field_length(records), &mut out);
         out.extend_from_slice(&self.resource);
-        open(2, records, &mut out);
+        open(RESOURCE_LOGS_SCOPE_LOGS, records, &mut out);
         out
     }
 }
@@ -92,6 +106,7 @@ fn open(number: u32, length: usize, out: &mut Vec<u8>) {
     encode_varint(length as u64, out);
 }
 
+/// Returns the encoded size of a length-delimited field with `length` bytes of content and a one-byte key.
 fn field_length(length: usize) -> usize {
     1 + encoded_len_varint(length as u64) + length
 }
@@ -105,7 +120,8 @@ fn field(number: u32, content: &[u8]) -> Vec<u8> {
 
 /// Encodes a `KeyValue` with a string value, as the field `number`.
 fn attribute(number: u32, key: &str, value: &str) -> Vec<u8> {
-    field(number, &[field(1, key.as_bytes()), field(2, &field(1, value.as_bytes()))].concat())
+    let any_value = field(ANY_VALUE_STRING, value.as_bytes());
+    field(number, &[field(KEY_VALUE_KEY, key.as_bytes()), field(KEY_VALUE_VALUE, &any_value)].concat())
 }
 
 #[derive(Message)]

@@ -1,7 +1,9 @@
 //! The task that ships log lines to one destination.
 //!
-//! It reads a batch from the log store, sends it, and advances the destination's cursors. While the destination is
-//! unreachable, no lines are held in memory: each attempt reads them again.
+//! It reads a batch from the log store, sends it, and advances the destination's *cursors*. There is one cursor for
+//! each *stream*, which is the log of one container or service. A cursor records how far the stream has been sent, and
+//! how far its arrival is *confirmed*. While the destination is unreachable, no lines are held in memory: each attempt
+//! reads them again.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -26,8 +28,10 @@ use crate::receiver::{InvalidEndpoint, SendError};
 const BATCH_BYTES: usize = 256 << 10;
 /// The minimum share of a batch that one stream may fill.
 const MIN_SHARE_BYTES: usize = 16 << 10;
-/// The interval at which cursors are confirmed and saved. It is longer than the TCP timeout, so a connection that is
-/// still alive has delivered everything that was sent before the previous checkpoint.
+/// The limit on the bytes that are read from disk for one batch.
+const READ_BYTES_PER_BATCH: usize = 16 * BATCH_BYTES;
+/// The interval between *checkpoints*, at which cursors are confirmed and saved. It is longer than the TCP timeout, so
+/// a connection that is still alive has delivered everything that was sent before the previous checkpoint.
 const CHECKPOINT_INTERVAL: Duration = TCP_USER_TIMEOUT.saturating_add(Duration::from_secs(5));
 /// The delay before a stream that has an incomplete line or cannot be watched is polled.
 const POLL_DELAY: Duration = Duration::from_millis(250);
@@ -106,11 +110,11 @@ impl Shipper {
             if progress == Progress::More {
                 continue;
             }
-            let soon = (progress == Progress::Soon).then(|| Instant::now() + POLL_DELAY);
-            let wake = self.checkpoint.into_iter().chain(soon).min();
+            let poll_at = (progress == Progress::Soon).then(|| Instant::now() + POLL_DELAY);
+            let wake_at = self.checkpoint.into_iter().chain(poll_at).min();
             tokio::select! {
                 _ = changes.changed() => {}
-                () = sleep_until(wake.unwrap_or_else(Instant::now)), if wake.is_some() => {}
+                () = sleep_until(wake_at.unwrap_or_else(Instant::now)), if wake_at.is_some() => {}
                 error = self.transport.peer_closed() => self.disconnect(error).await,
             }
         }
@@ -136,15 +140,16 @@ impl Shipper {
         }
         let Batch { lines, truncated, .. } = batch;
         let sent = if lines == 0 { Ok(None) } else { self.transport.send(batch.finish()).await };
-        let refused = match sent {
-            Ok(refused) => refused,
+        // If the destination has refused lines for good, this has their number and the reason.
+        let rejection = match sent {
+            Ok(rejection) => rejection,
             Err(SendError::Rejected { status, response_body }) => Some((lines, format!("{status}: {response_body}"))),
             Err(SendError::Retryable { reason, after }) => {
                 self.retry(&reason, after).await;
                 return Progress::More;
             }
         };
-        let refused = match refused {
+        let refused = match rejection {
             Some((refused, reason)) => {
                 self.rejections.warn(format_args!("{name} has refused {refused} lines, which are dropped: {reason}"));
                 refused.min(lines)
@@ -154,17 +159,17 @@ impl Shipper {
         counts.refused.fetch_add(refused, Ordering::Relaxed);
         counts.sent.fetch_add(lines - refused, Ordering::Relaxed);
         counts.truncated.fetch_add(truncated, Ordering::Relaxed);
-        let mut known = self.destination.cursors.lock();
+        let mut stored = self.destination.cursors.lock();
         for mut cursor in cursors {
             cursor.last_batch = batch_number;
-            known.by_stream.insert(cursor.stream.id, cursor);
+            stored.by_stream.insert(cursor.stream.id, cursor);
         }
-        if !known.is_confirmed() {
+        if !stored.is_confirmed() {
             self.checkpoint.get_or_insert_with(|| Instant::now() + CHECKPOINT_INTERVAL);
         }
         if self.transport.acknowledges() {
             self.backoff.reset();
-            known.confirm_all();
+            stored.confirm_all();
         }
         progress
     }
@@ -197,7 +202,7 @@ impl Shipper {
 /// Reads a share of lines from each stream in order, until the batch is full. Blocks.
 fn fill(store: &Store, mut batch: Batch, mut cursors: Vec<Cursor>) -> Filled {
     let share = (BATCH_BYTES / cursors.len()).max(MIN_SHARE_BYTES);
-    let mut reader = Reader::new(Mode::Follow, 16 * BATCH_BYTES);
+    let mut reader = Reader::new(Mode::Follow, READ_BYTES_PER_BATCH);
     let mut progress = Progress::Done;
     let mut error = None;
     let mut served = 0;
@@ -220,6 +225,7 @@ fn fill(store: &Store, mut batch: Batch, mut cursors: Vec<Cursor>) -> Filled {
         });
         batch.end();
         match read {
+            // Everything is read, and the next write will be noticed.
             Ok(Progress::Done) if is_watched => {
                 cursor.version = Some(version);
                 continue;

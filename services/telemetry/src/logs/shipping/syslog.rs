@@ -13,9 +13,10 @@ use crate::logs::time::TimestampCodec;
 const ELEMENT: &str = "corten@32473";
 const MAX_APP_NAME: usize = 48;
 const MAX_PARAMETER_NAME: usize = 32;
+const MICROSECOND_DIGITS: usize = 6;
 const TIME_LENGTH: usize = "2026-01-02T03:04:05.000006Z".len();
 
-/// The encoded fields that all messages of a stream share.
+/// The encoded fields that all messages of one container or service share.
 #[derive(Debug, Default)]
 pub struct SharedFields {
     facility: u8,
@@ -26,12 +27,14 @@ pub struct SharedFields {
 impl SharedFields {
     /// The names of `parameters` must contain no dots, because syslog-ng would split them there.
     pub fn new<'a>(host: &str, origin: &Origin, parameters: impl Iterator<Item = (&'a str, &'a str)>) -> Self {
+        // These are syslog's facilities kern, user, daemon and log audit.
         let facility = match origin.source() {
             LogSource::Kernel => 0,
             LogSource::Pods => 1,
             LogSource::Services => 3,
             LogSource::Audit => 13,
         };
+        // `name` becomes APP-NAME, and `ids` has the MSGID for stdout and for stderr. A dash means no value.
         let (name, ids) = match origin {
             Origin::Container { container, .. } => (container, ["stdout", "stderr"]),
             Origin::Service(service) => (service, ["-"; 2]),
@@ -58,7 +61,7 @@ impl SharedFields {
         out: &mut Vec<u8>,
     ) {
         let priority = self.facility * 8 + entry.severity().unwrap_or(INFO);
-        // This is the decimal form of the priority without leading zeros. It is faster than `write!`.
+        // Format the priority by hand, which is faster than `write!`: compute three digits, and skip leading zeros.
         let digits = [100, 10, 1].map(|unit| b'0' + priority / unit % 10);
         let digits = &digits[usize::from(priority < 100) + usize::from(priority < 10)..];
         let fields = &self.fields[usize::from(entry.is_stderr)];
@@ -68,11 +71,11 @@ impl SharedFields {
         out.push(b'<');
         out.extend_from_slice(digits);
         out.extend_from_slice(b">1 ");
-        timestamps.write(entry.time, 6, out);
+        timestamps.write(entry.time, MICROSECOND_DIGITS, out);
         out.extend_from_slice(fields.as_bytes());
         let start = out.len();
         out.extend_from_slice(text.as_bytes());
-        // Some servers end a message at a NUL byte, which would let a pod forge the messages of another.
+        // Replace NUL bytes. Some servers end a message at one, which would let a pod forge messages of other pods.
         for nul in memchr::memchr_iter(0, text.as_bytes()) {
             out[start + nul] = b' ';
         }

@@ -27,9 +27,9 @@ pub const TCP_USER_TIMEOUT: Duration = Duration::from_secs(10);
 const SEND_BUFFER: usize = 256 << 10;
 const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait for the peer's reaction to the last bytes, such as a reset.
-const ROUND_TRIP: Duration = Duration::from_secs(1);
+const REACTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// The limit on datagrams per millisecond. A backlog sent at full speed would overflow the receiver's socket buffer.
-const BURST: usize = 64;
+const DATAGRAMS_PER_MILLISECOND: usize = 64;
 
 pub enum Transport {
     Http { receiver: Box<Receiver>, path: &'static str, format: LogFormat },
@@ -67,6 +67,7 @@ impl Transport {
         };
         match (standard_path, url.scheme_str(), url.host().zip(url.port_u16())) {
             (Some(path), Some("http" | "https"), _) => {
+                // The standard path is appended only if the URL has no path or query of its own.
                 let path = if url.path() == "/" && url.query().is_none() { path } else { "" };
                 Ok(Transport::Http { receiver: Box::new(Receiver::new(endpoint)?), path, format: *format })
             }
@@ -100,6 +101,7 @@ impl Transport {
                 receiver.post(path, &[("content-type", "application/json")], batch).await.map(|_| None)
             }
             Transport::Socket { peer, connection } => {
+                // The connection is put back only on success, so the attempt after a failure connects again.
                 let sent = timeout(SEND_TIMEOUT, peer.send(connection.take(), &batch)).await;
                 let sent = sent.unwrap_or_else(|elapsed| Err(elapsed.into()));
                 *connection =
@@ -109,15 +111,18 @@ impl Transport {
         }
     }
 
-    /// Waits until the peer closes the connection (`None`) or it fails. Without this check, the next write would still
-    /// succeed, and its lines would be lost. Never resolves while there is no connection.
+    /// Returns `None` when the peer closes the connection, or the error when the connection fails.
+    ///
+    /// Without this check, the next write would still succeed, and its lines would be lost. Never resolves while there
+    /// is no connection.
     pub async fn peer_closed(&mut self) -> Option<io::Error> {
         let Transport::Socket { connection: Some(connection), .. } = self else { return std::future::pending().await };
         let mut ignored = [0; 512];
         loop {
             let read = match connection {
                 Connection::Stream { stream, .. } => stream.read(&mut ignored).await,
-                // Only an error matters here, such as an ICMP port unreachable. An empty datagram is no end of file.
+                // Only an error matters here, such as an ICMP port unreachable. The length is replaced by 1, so that an
+                // empty datagram is not taken for the end of the stream.
                 Connection::Udp(socket) => socket.recv(&mut ignored).await.map(|_| 1),
             };
             match read {
@@ -137,7 +142,7 @@ impl Transport {
         match (connection.take(), error) {
             (_, Some(error)) => Err(error),
             (Some(Connection::Stream { socket, .. }), None) => {
-                sleep(ROUND_TRIP).await;
+                sleep(REACTION_TIMEOUT).await;
                 match getsockopt(&socket, sockopt::SocketError)? {
                     0 => Ok(()),
                     code => Err(io::Error::from_raw_os_error(code)),
@@ -160,7 +165,7 @@ impl Transport {
                 _ => false,
             }
         };
-        timeout(ROUND_TRIP, closed).await.unwrap_or(false)
+        timeout(REACTION_TIMEOUT, closed).await.unwrap_or(false)
     }
 }
 
@@ -181,7 +186,7 @@ impl Peer {
                 for (index, end) in memchr::memchr_iter(b'\n', batch).enumerate() {
                     socket.send(&batch[start..end + usize::from(self.keeps_newline)]).await?;
                     start = end + 1;
-                    if index % BURST == BURST - 1 {
+                    if index % DATAGRAMS_PER_MILLISECOND == DATAGRAMS_PER_MILLISECOND - 1 {
                         sleep(Duration::from_millis(1)).await;
                     }
                 }

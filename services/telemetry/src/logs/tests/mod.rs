@@ -19,11 +19,13 @@ use super::*;
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
+/// The directories and the pods of a fake node.
 struct Node {
     root: tempfile::TempDir,
     pods: Arc<Pods>,
 }
 
+/// A running log pipeline.
 struct Service {
     logs: Logs,
     trigger: ShutdownTrigger,
@@ -50,6 +52,8 @@ impl Node {
     }
 
     /// Appends lines to the log of the pod `NAMESPACE_POD`. Each line has a time in Unix seconds and a text.
+    ///
+    /// `pod` also serves as the UID, so the directory of `a_web` is `pods/a_web_a_web`.
     fn log<T: std::fmt::Display>(&self, pod: &str, lines: impl IntoIterator<Item = (i64, T)>) {
         let line = |(second, text)| format!("{} stdout F {text}\n", Timestamp::from_second(second).unwrap());
         self.append(&format!("pods/{pod}_{pod}/app/0.log"), &lines.into_iter().map(line).collect::<String>());
@@ -84,6 +88,7 @@ impl Service {
         assert!(self.work.await.is_err());
     }
 
+    /// Runs a query to its end, and returns the texts of the lines.
     async fn texts(&self, query: Query) -> Vec<String> {
         within(lines(&self.logs, query).map(|line| line.text).collect()).await
     }
@@ -108,6 +113,7 @@ impl Service {
     }
 }
 
+/// Awaits `work`, and panics if it takes longer than [`DEADLINE`].
 async fn within<T>(work: impl Future<Output = T>) -> T {
     tokio::time::timeout(DEADLINE, work).await.expect("no outcome in time")
 }

@@ -1,4 +1,6 @@
 //! Tests the collection of logs and the queries of them: selection, ordering, tails, following and limits.
+//!
+//! A pod is written as `NAMESPACE_NAME`, and a line as `(SECOND, TEXT)`.
 
 use serde_json::{from_value, json};
 use telemetry_api::settings::Retention;
@@ -17,6 +19,7 @@ async fn lines_are_selected_and_merged_in_order() {
     node.log("a_web", [(1, "w1"), (4, "w4")]);
     node.rotate("a_web", 1);
     node.log("a_web", [(6, "w6")]);
+    // The sidecar's line "s5" is split into two pieces, and counts with the time of the first.
     node.append("pods/a_web_a_web/side/0.log", "1970-01-01T00:00:05Z stderr P s\n1970-01-01T00:00:09Z stderr F 5\n");
     node.log("a_db", [(2, "d2"), (7, "d7")]);
     node.log("b_web", [(3, "other")]);
@@ -26,6 +29,7 @@ async fn lines_are_selected_and_merged_in_order() {
     let service = node.start(&Settings::default()).await;
     let kubelet = "1970-01-01T00:00:03.5Z  INFO k";
     for (query, want) in [
+        // Columns: the query, and the texts of the expected lines, joined by `|`.
         (json!({}), ""),
         (json!({"pods": {"namespace": "a"}}), "w1|d2|w4|s5|w6|d7"),
         (json!({"pods": {"name": "web", "container": "app"}}), "w1|other|w4|w6"),
@@ -58,6 +62,8 @@ async fn a_tail_is_found_far_back_and_long_lines_are_whole() {
     assert_eq!(service.texts(tail(2, " 17")).await, ["line 17998.", "line 17999."]);
     assert_eq!(service.texts(tail(5, " 3.")).await, ["line 3."]);
     let lengths: Vec<_> = service.texts(tail(9, "x")).await.iter().map(String::len).collect();
+    // The line has 20 pieces of 16 KiB (1 << 14) and a final "x". Only 14 pieces fit into the reader's largest buffer,
+    // so the line is returned in two parts.
     assert_eq!(lengths, [14 << 14, (6 << 14) + 1]);
 }
 
@@ -83,6 +89,7 @@ async fn following_sees_rotations_restarts_and_later_pods() {
     expect("after").await;
     node.append("pods/a_p_a_p/app/1.log", "1970-01-01T00:00:06Z stdout F restarted\n");
     expect("restarted").await;
+    // This pod's lines match the label selector only once its metadata has arrived.
     node.log("a_q", [(7, "described late")]);
     service.until(async || service.texts(of_namespace("a")).await.contains(&"described late".into())).await;
     node.pods.insert(web("a_q"));
@@ -95,7 +102,7 @@ async fn following_sees_rotations_restarts_and_later_pods() {
 
 #[tokio::test]
 async fn a_deleted_pod_stays_until_it_expires_or_retention_is_off() {
-    for then in [None, Some(Retention { seconds: 0, ..Retention::LOGS })] {
+    for final_retention in [None, Some(Retention { seconds: 0, ..Retention::LOGS })] {
         let node = Node::new();
         let service = node.start(&Settings::default()).await;
         node.pods.insert(web("a_gone"));
@@ -110,7 +117,7 @@ async fn a_deleted_pod_stays_until_it_expires_or_retention_is_off() {
         let service = node.start(&Settings::default()).await;
         assert_eq!(service.texts(query).await, ["last words"]);
         service.stop().await;
-        let service = node.start(&Settings { logs: then, ..Settings::default() }).await;
+        let service = node.start(&Settings { logs: final_retention, ..Settings::default() }).await;
         service.until(async || !node.path("store/pods/a_gone_a_gone").exists()).await;
         assert_eq!(service.texts(of_namespace("a")).await, ["present"]);
     }
@@ -126,7 +133,7 @@ async fn a_service_is_copied_once_across_restarts_and_rotations() {
     fs::rename(node.path("services/kubelet.log"), node.path("services/kubelet.log.1")).unwrap();
     node.append("services/kubelet.log", "three\n");
     node.start(&Settings::default()).await.stop().await;
-    // As after a power cut that took the file's end.
+    // Simulate a power cut that has truncated the file, after which a new line is written.
     fs::write(node.path("services/kubelet.log"), "a new boot\n").unwrap();
     let service = node.start(&Settings::default()).await;
     assert_eq!(service.texts(query).await, ["one", "two", "three", "a new boot"]);
@@ -137,7 +144,9 @@ async fn a_tenant_cannot_use_up_the_queries_of_others() {
     let service = Node::new().start(&Settings::default()).await;
     let open = |namespace: &str| service.logs.query(of_namespace(namespace)).ok();
     let mut held: Vec<_> = (0..200).filter_map(|_| open("greedy")).collect();
+    // One namespace can have 16 open queries. From 128 queries in total, each further namespace gets only one.
     assert_eq!(held.len(), 16);
+    // Twenty more namespaces try to open twenty queries each.
     held.extend((0..400).filter_map(|index| open(&format!("n{}", index / 20))));
     assert!(held.len() < 150 && open("modest").is_some() && service.logs.query(Query::default()).is_ok());
     held.clear();

@@ -1,4 +1,6 @@
 //! Tests the shipping of logs to a fake Loki and to syslog servers, with failures, restarts and noisy pods.
+//!
+//! A pod is written as `NAMESPACE_NAME`, and a line as `(SECOND, TEXT)`.
 
 use std::convert::Infallible;
 use std::os::unix::fs::MetadataExt as _;
@@ -14,7 +16,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::*;
 
-fn to(url: String, format: LogFormat) -> Settings {
+fn settings_for(url: String, format: LogFormat) -> Settings {
     let sources = vec![LogSource::Services, LogSource::Pods, LogSource::Audit];
     let endpoint = Endpoint { url, ..Endpoint::default() };
     let log_destinations = vec![LogDestination { endpoint, format, sources, octet_counting: false }];
@@ -23,7 +25,7 @@ fn to(url: String, format: LogFormat) -> Settings {
 
 async fn listen(scheme: &str, format: LogFormat) -> (TcpListener, Settings) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let settings = to(format!("{scheme}://{}", listener.local_addr().unwrap()), format);
+    let settings = settings_for(format!("{scheme}://{}", listener.local_addr().unwrap()), format);
     (listener, settings)
 }
 
@@ -64,12 +66,14 @@ impl Loki {
         Ok(Response::builder().status(answer.await.unwrap_or(503)).body(String::new()).unwrap())
     }
 
-    async fn hold(&mut self) -> Push {
+    /// Waits for the next request, and leaves it unanswered.
+    async fn next_push(&mut self) -> Push {
         within(self.0.recv()).await.unwrap()
     }
 
+    /// Answers the next request with `status`, and returns its lines.
     async fn reply(&mut self, status: u16) -> Vec<(i64, String)> {
-        let push = self.hold().await;
+        let push = self.next_push().await;
         push.status.send(status).unwrap();
         push.lines
     }
@@ -84,6 +88,7 @@ impl Loki {
     }
 }
 
+/// Returns one line for each second. Its text is that number, padded to 100 bytes.
 fn numbered(seconds: std::ops::Range<i64>) -> Vec<(i64, String)> {
     seconds.map(|second| (second, format!("{second:0100}"))).collect()
 }
@@ -96,13 +101,14 @@ async fn an_hour_of_backlog_outlives_its_pod_a_crash_and_the_retention() {
     node.log("a_p", numbered(0..1800));
     node.rotate("a_p", 1);
     node.log("a_p", numbered(1800..3600));
-    // The clock jumps forth and back.
+    // The clock jumps forward and back.
     let jumps = [(4_000_000_000, "ahead".to_owned()), (5, "behind".to_owned())];
     node.log("a_p", jumps.clone());
+    // After a retryable error, sending starts again with the first line.
     for status in [503, 429] {
         assert_eq!(loki.reply(status).await[0].0, 0);
     }
-    let unanswered = loki.hold().await;
+    let unanswered = loki.next_push().await;
     node.delete("a_p");
     service.until(async || service.metric("kept_bytes") > 3600 * 100).await;
     assert_eq!(service.metric("backlog_bytes"), service.metric("kept_bytes"));
@@ -111,8 +117,9 @@ async fn an_hour_of_backlog_outlives_its_pod_a_crash_and_the_retention() {
     drop(unanswered);
     let service = node.start(&settings).await;
     assert_eq!(loki.take_until("behind").await, [numbered(0..3600), jumps.to_vec()].concat());
+    // The deleted pod's files go once they are shipped. A request that is unanswered at shutdown is sent again.
     node.log("a_q", [(1, "next")]);
-    let unanswered = loki.hold().await;
+    let unanswered = loki.next_push().await;
     service.until(async || !node.path("store/pods/a_p_a_p").exists()).await;
     service.stop().await;
     drop(unanswered);
@@ -145,9 +152,10 @@ async fn a_new_destination_starts_with_the_next_line_and_a_restart_repeats_none(
         let service = node.start(&settings).await;
         node.log("a_p", [(second, "answered")]);
         let lines = loki.take_until("answered").await;
+        // The old line 1 is never sent. The second round repeats only line 3, which was unanswered at shutdown.
         assert_eq!(lines.iter().map(|line| line.0).collect::<Vec<_>>(), if second == 2 { vec![2] } else { vec![3, 4] });
         node.log("a_p", [(second + 1, "unanswered")]);
-        let _unanswered = loki.hold().await;
+        let _unanswered = loki.next_push().await;
         service.stop().await;
     }
 }
@@ -159,7 +167,7 @@ async fn loud_pods_do_not_delay_others_at_a_slow_receiver() {
         node.log(&format!("loud_p{pod}"), numbered(0..1000));
     }
     let service = node.start(&settings).await;
-    let first = loki.hold().await;
+    let first = loki.next_push().await;
     node.log("quiet_p", [(1, "whisper")]);
     service.until(async || !service.texts(of_namespace("quiet")).await.is_empty()).await;
     first.status.send(204).unwrap();
@@ -174,12 +182,14 @@ async fn a_loud_pod_loses_its_own_oldest_lines_and_they_are_counted() {
     node.log("a_quiet", [(1, "whisper")]);
     let written = node.path("pods/a_loud_a_loud/app/0.log").metadata().unwrap().len();
     let service = node.start(&settings).await;
-    let unanswered = loki.hold().await;
+    let unanswered = loki.next_push().await;
     node.delete("a_quiet");
     node.delete("a_loud");
     service.until(async || service.metric("dropped_bytes_total") > 0).await;
+    // All lines have the same length, so the dropped bytes give the number of dropped lines.
     let dropped = (service.metric("dropped_bytes_total") / (written / 30_000)) as i64;
     assert!((1_000_000..=1 << 20).contains(&service.metric("kept_bytes")));
+    // The evicted lines must really be gone from the disk. `blocks` counts units of 512 bytes.
     let files = store::entries(&node.path("store/pods/a_loud_a_loud/app"));
     assert!(files.map(|(_, file)| file.metadata().unwrap().blocks() * 512).sum::<u64>() < 1_100_000);
     service.crash().await;
@@ -210,10 +220,11 @@ async fn lines_are_repeated_after_a_reset_but_not_after_an_orderly_close() {
 #[tokio::test]
 async fn each_line_is_a_datagram() {
     let (node, server) = (Node::new(), UdpSocket::bind("127.0.0.1:0").await.unwrap());
-    let mut settings = to(format!("udp://{}", server.local_addr().unwrap()), LogFormat::Syslog);
+    let mut settings = settings_for(format!("udp://{}", server.local_addr().unwrap()), LogFormat::Syslog);
     settings.log_destinations[0].octet_counting = true;
     let _service = node.start(&settings).await;
     node.log("a_p", [(1, "one"), (2, &"x".repeat(9000))]);
+    // A datagram has no length prefix despite `octet_counting`, and the long line is cut to 8000 bytes.
     for end in ["] one", "xxx"] {
         let mut datagram = vec![0; 65_536];
         let length = within(server.recv(&mut datagram)).await.unwrap();
