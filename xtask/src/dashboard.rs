@@ -14,13 +14,13 @@ use image::workspace_root;
 const WEB: &str = "services/dashboard/web";
 const WORK_DIRECTORY: &str = ".corten/cache/dashboard";
 const MACHINE_PROTO: &str = "lib/machine/machine-api/proto/machine.proto";
-/// The scripts of the scenario `ui`, which are formatted like the page's.
+/// The scripts of the scenario `ui`, which are formatted like the dashboard's own.
 const BROWSER_TESTS: &str = "tests/src/scenarios/operations/ui/browser/*.mjs";
-/// What the checks read of [`WEB`].
+/// The files and directories in [`WEB`] that the checks read.
 const INPUTS: &[&str] = &["src", "bundle.mjs", "machine-types.mjs", "biome.jsonc", "tsconfig.json"];
 
 const PRETTIER: &str = "node_modules/prettier/bin/prettier.cjs";
-/// Not `bin/tsc`: Node.js 18 may refuse a module without a file extension.
+/// This avoids `bin/tsc`, because Node.js 18 may refuse a module without a file extension.
 const TSC: &[&str] = &["node_modules/typescript/lib/tsc.js", "--project", "tsconfig.json"];
 const BIOME: &[&str] = &["node_modules/@biomejs/biome/bin/biome", "lint", "--error-on-warnings"];
 
@@ -49,7 +49,8 @@ impl Tools {
         lock.lock()?;
         let web = workspace_root().join(WEB);
         let wanted = fs::read(web.join("package-lock.json"))?;
-        // npm empties `node_modules` first, so an interrupted installation leaves no marker.
+        // The marker is a copy of the installed lock file. npm empties `node_modules` first, so an interrupted
+        // installation leaves no marker.
         let marker = directory.join("node_modules/.installed");
         if fs::read(&marker).ok().as_ref() != Some(&wanted) {
             for name in ["package.json", "package-lock.json"] {
@@ -73,7 +74,7 @@ impl Tools {
         Ok(())
     }
 
-    /// Runs all three checks, also after one has failed.
+    /// Runs all three checks, even if one fails.
     fn run_checks(&self) -> Result<()> {
         let checks = [("format", self.prettier("--check")), ("types", self.node(TSC)), ("lints", self.node(BIOME))];
         let mut failed = Vec::new();
@@ -92,7 +93,7 @@ impl Tools {
         command
     }
 
-    /// Prettier needs no libraries, so it works on the checkout itself. `mode` is `--check` or `--write`.
+    /// Prettier needs no libraries, so it runs on the checkout, not the copy. `mode` is `--check` or `--write`.
     fn prettier(&self, mode: &str) -> Command {
         let mut command = Command::new("node");
         command.arg(self.directory.join(PRETTIER)).args([mode, WEB, BROWSER_TESTS]).current_dir(workspace_root());

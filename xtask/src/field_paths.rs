@@ -1,5 +1,5 @@
-//! Checks the literal field paths in production code against the schema table. Objects are JSON trees, so a misspelled
-//! field compiles and reads as absent.
+//! Checks the literal field paths in production code against the *schema table*, which describes the fields of all
+//! built-in Kubernetes types. Objects are JSON trees, so a misspelled field would compile and read as absent.
 //!
 //! The check covers index chains, JSON pointers and the path arguments of the `tree` functions. It does not know the
 //! type of the value at which a path starts, so a path is valid if any type has it.
@@ -24,8 +24,8 @@ const CRATES: &[&str] = &[
     "services/device-manager",
 ];
 
-/// Names that the schema table lacks, separated by spaces, each group after its reason. The rest of a path behind such
-/// a name is not checked.
+/// Names that the schema table lacks. Each entry has a reason, and the names separated by spaces. The rest of a path
+/// after such a name is not checked.
 const EXCEPTIONS: &[(&str, &str)] = &[
     ("the metrics APIs are not in the table", "metricName timestamp usage window windowSeconds"),
     (
@@ -86,7 +86,7 @@ const LOCAL_EXCEPTIONS: &[(&str, &str, &str)] = &[
     ("services/device-manager/src/cdi.rs", "CDI specifications", "deviceNodes"),
 ];
 
-/// Functions with an argument `&["a", "b"]` or `"a"`, and the position of that argument.
+/// Functions that take a field path such as `&["a", "b"]` or `"a"`, each with the zero-based position of that argument.
 const ACCESSORS: [(&str, usize); 16] = [
     ("at", 1),
     ("bool_at", 1),
@@ -111,6 +111,7 @@ type FieldPath<'a> = Vec<Option<&'a str>>;
 
 /// Returns the length in bytes of the comment, literal, word or single character at the start of `text`.
 fn token_length(text: &str) -> usize {
+    // Returns the offset just after the first `end` at or after `from`.
     let through = |from: usize, end: &str| text[from..].find(end).map_or(text.len(), |at| from + at + end.len());
     match text.as_bytes() {
         [b'/', b'/', ..] => through(2, "\n"),
@@ -195,6 +196,7 @@ fn index_chain<'a>(mut tokens: &[&'a str]) -> FieldPath<'a> {
 /// Reads the field path of the expression that `tokens[1]` begins or continues, if it has one.
 fn path_at<'a>(tokens: &[&'a str]) -> Option<FieldPath<'a>> {
     match tokens {
+        // After a keyword, a bracket starts an array or a pattern instead of an index.
         ["in" | "let" | "return" | "mut", "[", ..] => None,
         [before, "[", ..] if before.ends_with(|c| is_word_character(c) || c == ')' || c == '?') => {
             Some(index_chain(&tokens[1..]))
@@ -207,6 +209,7 @@ fn path_at<'a>(tokens: &[&'a str]) -> Option<FieldPath<'a>> {
             let (_, position) = ACCESSORS.iter().find(|(name, _)| name == function)?;
             let (arguments, _) = group(&tokens[2..]);
             match *arguments.get(*position)? {
+                // An accessor takes the object first, so this is an unrelated function of the same name.
                 _ if literal(arguments[0]).is_some() => None,
                 list @ ["&", "[", ..] => Some(group(&list[1..]).0.into_iter().map(literal).collect()),
                 key => Some(vec![literal(key)]),
@@ -280,12 +283,14 @@ fn literal_field_paths_exist_in_the_schema() {
             }
         }
     }
+    // A broken scanner that finds nothing must not pass.
     assert!(checked > 2000, "the scanner found only {checked} paths");
     assert!(errors.is_empty(), "unknown fields; correct them or add them to EXCEPTIONS:\n{}", errors.join("\n"));
 }
 
 #[test]
 fn typos_are_detected() {
+    // Each case has a piece of code, and the unknown field that must be found in it.
     let cases = [
         (r#"pod["spec"]["containers"][0]["resources"]["limits"]["cpu"]"#, None),
         (r#"for word in ["nonsense"] {} // pod["nonsense"]"#, None),

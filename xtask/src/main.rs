@@ -1,5 +1,5 @@
-//! Tasks of the repository. They run cargo and the program `tests` as child processes, so this crate builds quickly.
-//! Its unit tests hold the rules of the code base.
+//! The repository's development tasks, such as `cargo verify`. They run cargo and the program `tests` as child
+//! processes, so this crate builds quickly. Its unit tests enforce the coding rules of the whole repository.
 #![allow(clippy::disallowed_methods, reason = "a tool may block, since it has no health check and no Lease")]
 
 mod dashboard;

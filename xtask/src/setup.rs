@@ -9,8 +9,9 @@ use image::Tool;
 
 use crate::step;
 
-/// Host tools for the checks: git lists the files, etcd is the store's peer, faketime moves clocks, nbdkit drops
-/// unflushed writes, and pip installs the official Python client. The package names are the same in Debian 12 and 13.
+/// Host tools for the checks: git lists the files, etcd is the reference for Corten's store, faketime moves clocks,
+/// nbdkit drops unflushed writes, and pip installs the official Python client. The package names are the same in Debian
+/// 12 and 13.
 const TOOLS: &[Tool] = &[
     Tool::new("git", "git"),
     Tool::new("etcd", "etcd-server"),
@@ -23,7 +24,7 @@ const TOOLS: &[Tool] = &[
     Tool::new("curl", "curl"),
     Tool::new("ip", "iproute2"),
     Tool::new("nft", "nftables"),
-    // Without this file, nft lists protocols by number, and nftables only recommends netbase.
+    // Without this file, nft lists protocols by number. The nftables package does not depend on netbase.
     Tool::new("/etc/protocols", "netbase"),
     Tool::new("fdisk", "fdisk"),
     Tool::new("cryptsetup", "cryptsetup-bin"),
@@ -58,7 +59,7 @@ pub fn prepare() -> Result<()> {
     Ok(())
 }
 
-/// Installs what unit tests need. Checks and scenarios fetch the rest themselves.
+/// Installs what unit tests need. The API checks and the end-to-end scenarios fetch their other tools themselves.
 pub fn install() -> Result<()> {
     image::ensure_tools(TOOLS)?;
     let fixtures =

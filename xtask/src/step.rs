@@ -13,10 +13,11 @@ use nix::unistd::Pid;
 /// How long output may still arrive after the command has ended. A process that a failed test has left behind can keep
 /// the pipe open for ever.
 const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often a silent command is checked for whether it should stop. A user's second Ctrl-C comes soon after the first.
+/// How often a silent command is checked for whether it should stop. It is short, because an impatient user's second
+/// Ctrl-C ends this process without any cleanup.
 const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// How many bytes from each end of a failure's report the summary shows. The summary may be all that a CI service
-/// displays.
+/// How many bytes from each end of a failure's report the summary shows. The summary includes these excerpts because
+/// it may be all that a CI service displays.
 const FAILURE_LENGTH: usize = 400;
 
 /// The result of one step.
@@ -54,6 +55,7 @@ impl Outcome {
     /// Updates the counts from one line of output.
     fn read(&mut self, line: &str) {
         if let Some(counts) = line.strip_prefix("test result: ") {
+            // Returns the number in front of a label, as in `10 passed;`.
             let count = |label: &str| counts.split_once(label)?.0.rsplit(' ').next()?.parse::<usize>().ok();
             self.has_counts = true;
             self.passed += count(" passed;").unwrap_or(0);
@@ -111,8 +113,8 @@ impl Outcome {
     }
 }
 
-/// Unlike `println!`, this does not panic if the output is closed. Ctrl-C also ends a `tee` that reads it, and the
-/// commands must still be stopped and cleaned up after.
+/// Prints a line. Unlike `println!`, this does not panic if the output is closed, as happens when Ctrl-C ends a `tee`
+/// that reads the output. This process must survive that, to stop its commands and clean up.
 pub fn print_line(prefix: &str, line: &str) {
     let _ = writeln!(io::stdout(), "{prefix}{line}");
 }
@@ -120,6 +122,7 @@ pub fn print_line(prefix: &str, line: &str) {
 /// Kills a process that has not been reaped yet. If it leads a process group, the group's other members are killed too.
 fn kill_with_group(child: &mut Child) -> io::Result<()> {
     match killpg(Pid::from_raw(child.id().cast_signed()), Signal::SIGKILL) {
+        // The process does not lead a group.
         Err(Errno::ESRCH) => child.kill(),
         result => Ok(result?),
     }
@@ -135,7 +138,7 @@ fn timed_test(line: &str) -> Option<(String, f64)> {
 pub fn cargo(args: &str) -> Command {
     let mut command = image::cargo();
     command.args(args.split(' ')).current_dir(image::workspace_root());
-    // Escape sequences would hide the counts.
+    // Color escape sequences would break the parsing of the test counts.
     command.env_remove("CLICOLOR_FORCE");
     command
 }
@@ -282,6 +285,7 @@ mod tests {
     #[test]
     fn the_output_of_libtest_itself_is_understood() {
         let mut outcome = Outcome::default();
+        // Run this test binary again, with a filter that selects the one test above.
         let mut command = Command::new(std::env::current_exe().unwrap());
         outcome.follow(command.args(["--quiet", "the_counts_of_all_programs"]), "| ", &|| false).unwrap();
         assert_eq!((outcome.succeeded, outcome.passed), (true, 1));

@@ -20,7 +20,7 @@ const LONG_FUNCTIONS: [&str; 0] = [];
 /// Crates that may contain `unsafe`, with their folders.
 const UNSAFE_ALLOWED: [&str; 2] = ["lib/os/linux/", "services/pause/"];
 
-/// Remaining `Result<_, String>` signatures per crate. These numbers may only shrink; no other fault is allowed at all.
+/// The number of `Result<_, String>` signatures that each crate may still have. These numbers may only shrink.
 const UNTYPED_ERRORS: &[(&str, usize)] = &[
     ("api-resources", 2),
     ("apimachinery", 30),
@@ -32,6 +32,7 @@ const UNTYPED_ERRORS: &[(&str, usize)] = &[
     ("test-web", 32),
 ];
 
+/// The kinds of faults that [`faults`] finds, in the order of its result.
 const FAULTS: [&str; 3] = [
     "comment lines over 120 columns",
     "functions with an untyped error: `Result<_, String>`",
@@ -85,6 +86,8 @@ fn names(value: &Value) -> BTreeSet<&str> {
     value.as_array().into_iter().flatten().filter_map(Value::as_str).collect()
 }
 
+/// `[workspace.metadata.layers]` in the root `Cargo.toml` assigns each crate to a layer. The names of the layers sort
+/// from the lowest to the highest, and a crate may not depend on a higher layer.
 #[test]
 fn crates_depend_only_downwards() {
     let metadata = metadata();
@@ -111,10 +114,11 @@ fn crates_depend_only_downwards() {
                 continue;
             }
             let dependency = dependency["name"].as_str().unwrap_or_default();
-            let Some(below) = layer_of.get(dependency) else { continue };
+            let Some(dependency_layer) = layer_of.get(dependency) else { continue };
+            // The crates in layer L3 are the services, which must not depend on each other.
             let same_allowed = *layer != "L3";
-            if below > layer || (below == layer && !same_allowed) {
-                violations.push(format!("{name} ({layer}) uses {dependency} ({below})"));
+            if dependency_layer > layer || (dependency_layer == layer && !same_allowed) {
+                violations.push(format!("{name} ({layer}) uses {dependency} ({dependency_layer})"));
             }
         }
     }
@@ -206,7 +210,8 @@ fn functions_are_short() {
     assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
-/// Functions over the limit. Relies on rustfmt: a function ends at the first `}` in the column where it began.
+/// Lists the functions over the limit with their lengths. This relies on rustfmt: a function ends at the first `}` in
+/// the column where it began.
 fn long_functions(text: &str) -> Vec<(String, usize)> {
     let lines: Vec<&str> = text.lines().collect();
     let mut long = Vec::new();
@@ -259,7 +264,8 @@ fn every_crate_root_is_documented() {
     assert!(undocumented.is_empty(), "crate roots without //! documentation:\n{}", undocumented.join("\n"));
 }
 
-/// Code that spawns without `daemon::task`: that module, tools, and a connection's relay in a crate without `daemon`.
+/// The code that may spawn tasks without a wrapper from `daemon::task`: that module itself, a command-line tool, and a
+/// connection relay in a crate that does not depend on `daemon`.
 const UNSUPERVISED: [&str; 3] = ["lib/os/daemon/src/task/", "services/cortenctl/", "lib/kube/cri-api/src/authority.rs"];
 
 #[test]
@@ -275,6 +281,7 @@ fn services_say_how_each_task_is_supervised() {
         }
     }
     assert!(violations.is_empty(), "spawned without a wrapper of daemon::task:\n{}", violations.join("\n"));
+    // Check the detector itself: only line 2 spawns a task without a wrapper.
     assert_eq!(Vec::from_iter(bare_spawns("a.spawn();\nb.spawn(c());\nd.spawn(task::finite(e))")), [2]);
 }
 
@@ -320,7 +327,8 @@ fn tests_leave_nothing_out_in_silence() {
     let sources: Vec<_> = sources().into_iter().filter(|(name, _)| name != file!()).collect();
     let notices = lines_where(&sources, |line| line.contains("println!(") && line.contains("skipped: "));
     assert!(notices.is_empty(), "fail, or call runner::skip:\n{}", notices.join("\n"));
-    // `cargo verify` filters out every test with such a part in its name.
+    // `cargo verify` skips every test whose name contains one of the two words below, so such a test must be ignored
+    // explicitly.
     for (name, text) in &sources {
         for (above, line) in text.lines().zip(text.lines().skip(1)) {
             let is_filtered = line.contains("fn ") && (line.contains("soak_") || line.contains("bless_"));
@@ -345,7 +353,7 @@ fn binaries_with_tests_disabled_contain_no_tests() {
     let programs: Vec<&Path> = targets
         .filter(|target| names(&target["kind"]).contains("bin") && target["test"] == false)
         .map(|target| Path::new(target["src_path"].as_str().expect("src_path")))
-        // A program in src/ shares its folder with a library.
+        // Check a program's whole folder, unless that is src/, which the program shares with a library.
         .map(|main| main.parent().filter(|folder| !folder.ends_with("src")).unwrap_or(main))
         .collect();
     assert!(!programs.is_empty(), "no manifest says `test = false`: remove this test");
@@ -378,6 +386,7 @@ fn structure_only_improves() {
     let metadata = metadata();
     let sources = sources();
     let test_modules = test_modules(&sources);
+    // Maps the folder of each crate to the crate's name and files.
     let mut crates: BTreeMap<String, (&str, Vec<File<'_>>)> = BTreeMap::new();
     for package in metadata["packages"].as_array().into_iter().flatten() {
         let folder = Path::new(package["manifest_path"].as_str().unwrap_or_default()).parent();
@@ -395,6 +404,7 @@ fn structure_only_improves() {
     for (name, files) in crates.values() {
         let untyped = UNTYPED_ERRORS.iter().find(|(listed, _)| listed == name).map_or(0, |(_, count)| *count);
         let found = faults(files, &test_modules);
+        // The allowed number of each of the FAULTS.
         let allowed = [0, untyped, 0];
         for ((fault, places), allowed) in FAULTS.iter().zip(&found).zip(allowed) {
             if places.len() > allowed {
@@ -408,7 +418,7 @@ fn structure_only_improves() {
     assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
 
-/// Finds the places of each of the [`FAULTS`] in the files of a crate. The last two do not count in tests.
+/// Finds the places of each of the [`FAULTS`] in the files of a crate. Test code is checked only for long comments.
 fn faults(files: &[File<'_>], test_modules: &[String]) -> [Vec<String>; 3] {
     let mut found: [Vec<String>; 3] = Default::default();
     let mut production = Vec::new();
@@ -426,7 +436,7 @@ fn faults(files: &[File<'_>], test_modules: &[String]) -> [Vec<String>; 3] {
     found
 }
 
-/// Modules that are compiled for tests only, as the beginnings of their files' names.
+/// Returns the path prefixes of the files of all modules that are compiled only for tests.
 fn test_modules(sources: &[(String, String)]) -> Vec<String> {
     let mut modules = Vec::new();
     for (name, text) in sources {
@@ -451,7 +461,7 @@ fn returns_text_as_error(line: &str) -> bool {
     returned.starts_with("Result<") && returned.ends_with(", String>")
 }
 
-/// Top modules of a crate that import each other in a circle.
+/// Describes the top-level modules of a crate that are part of an import cycle.
 fn import_cycles(files: &[File<'_>]) -> Vec<String> {
     let mut texts: BTreeMap<&str, String> = BTreeMap::new();
     for (name, text) in files {
@@ -483,12 +493,15 @@ fn import_cycles(files: &[File<'_>]) -> Vec<String> {
 
 /// The modules of its own crate that a file names, in imports or in paths.
 fn imported(text: &str) -> Vec<&str> {
-    let first = |path: &'_ str| path.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(path.len());
+    let first_segment_length =
+        |path: &'_ str| path.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(path.len());
     let mut names = Vec::new();
     for path in text.split("crate::").skip(1) {
         match path.strip_prefix('{').and_then(|group| group.split_once("};")) {
-            Some((group, _)) => names.extend(group.split(',').map(str::trim_start).map(|path| &path[..first(path)])),
-            None => names.push(&path[..first(path)]),
+            Some((group, _)) => {
+                names.extend(group.split(',').map(str::trim_start).map(|path| &path[..first_segment_length(path)]))
+            }
+            None => names.push(&path[..first_segment_length(path)]),
         }
     }
     names

@@ -1,5 +1,5 @@
 //! `cargo verify` runs everything that continuous integration runs: the lints, the build, and then the tests in stages.
-//! It continues after a failed step, unless that is the build, and prints a summary at the end.
+//! It continues after any failed step except the build, and prints a summary at the end.
 
 use std::panic::resume_unwind;
 use std::process::Command;
@@ -29,7 +29,7 @@ const STAGES: &[&[Lane]] = &[
     &[
         &[
             ("unit", "test --workspace --tests --no-fail-fast --quiet -- --include-ignored --skip soak_ --skip bless_"),
-            // No other crate has any, and rustdoc takes seconds to find that out for each.
+            // Only this crate has doctests, and rustdoc would take seconds to check each of the others.
             ("doctests", "test --package controller --doc --quiet"),
         ],
         &[
@@ -129,20 +129,28 @@ fn verdict(outcomes: &[Outcome], has_micromamba: bool) -> Result<String> {
 mod tests {
     use super::*;
 
-    fn judge(succeeded: bool, skipped: usize, skips: &[&str], has_micromamba: bool) -> Result<String> {
+    const WITH_MICROMAMBA: bool = true;
+    const WITHOUT_MICROMAMBA: bool = false;
+
+    /// Builds a step that has succeeded. It has skipped `skipped` tests, and has printed the reasons in `skips`.
+    fn passed(skipped: usize, skips: &[&str]) -> Outcome {
         let skips = skips.iter().map(|skip| (*skip).to_owned()).collect();
-        verdict(&[Outcome { succeeded, skipped, skips, ..Outcome::default() }], has_micromamba)
+        Outcome { succeeded: true, skipped, skips, ..Outcome::default() }
+    }
+
+    fn failed(skipped: usize, skips: &[&str]) -> Outcome {
+        Outcome { succeeded: false, ..passed(skipped, skips) }
     }
 
     #[test]
     fn only_a_missing_micromamba_excuses_a_skip() {
         const HELM: &str = "helm: needs micromamba";
-        assert_eq!(judge(true, 0, &[], true).unwrap(), "all checks passed");
-        assert!(judge(true, 1, &[HELM], false).unwrap().contains("in part: helm."));
-        assert!(judge(false, 0, &[], true).is_err());
-        assert!(judge(false, 1, &[HELM], false).is_err());
-        assert!(judge(true, 1, &[HELM], true).is_err());
-        assert!(judge(true, 2, &[HELM, "dns: no dig"], false).is_err());
-        assert!(judge(true, 1, &[], false).is_err());
+        assert_eq!(verdict(&[passed(0, &[])], WITH_MICROMAMBA).unwrap(), "all checks passed");
+        assert!(verdict(&[passed(1, &[HELM])], WITHOUT_MICROMAMBA).unwrap().contains("in part: helm."));
+        assert!(verdict(&[failed(0, &[])], WITH_MICROMAMBA).is_err());
+        assert!(verdict(&[failed(1, &[HELM])], WITHOUT_MICROMAMBA).is_err());
+        assert!(verdict(&[passed(1, &[HELM])], WITH_MICROMAMBA).is_err());
+        assert!(verdict(&[passed(2, &[HELM, "dns: no dig"])], WITHOUT_MICROMAMBA).is_err());
+        assert!(verdict(&[passed(1, &[])], WITHOUT_MICROMAMBA).is_err());
     }
 }

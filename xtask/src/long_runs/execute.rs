@@ -26,8 +26,9 @@ pub struct Executor<'a> {
     checkout: &'a Path,
     /// Returns the command that performs a run in a lane.
     command: fn(&Run, u8) -> Command,
-    /// The results of earlier calls, whose durations predict those of this one.
+    /// The results of earlier calls, from which the duration of each run is predicted.
     record: &'a Record,
+    /// The time during which runs may be started.
     budget: SignedDuration,
     start: Timestamp,
     interrupted: Arc<AtomicBool>,
@@ -56,7 +57,7 @@ impl<'a> Executor<'a> {
         self.interrupted.load(Ordering::SeqCst)
     }
 
-    /// Performs the runs that fit into the budget, at most `jobs` at a time, and goes on after a failed one.
+    /// Performs the runs that fit into the budget, at most `jobs` at a time, and continues after a failure.
     ///
     /// # Errors
     /// Code has been changed meanwhile, or the record cannot be written.
@@ -81,7 +82,7 @@ impl<'a> Executor<'a> {
         Ok(outcomes)
     }
 
-    /// Takes runs from the queue of a batch until that is empty.
+    /// Takes runs from the queue of a batch until the queue is empty.
     fn run_lane<'r>(&self, lane: u8, next: impl Fn() -> Option<&'r Run>) -> Result<Vec<Outcome>> {
         let mut outcomes = Vec::new();
         while let Some(run) = next() {
@@ -111,7 +112,7 @@ impl<'a> Executor<'a> {
         // In a process group of its own, the run can be killed together with the servers that it has started.
         command.process_group(0).stdin(Stdio::null());
         let outcome = step::run_command(&run.command, &prefix, command, &should_stop).without_skips();
-        // A signal that is sent to all processes can end the run before it is killed here.
+        // A signal to all processes can end the run before this code kills it, so that also counts as killed.
         if outcome.was_killed || (self.is_interrupted() && !outcome.succeeded) {
             self.has_killed_run.store(true, Ordering::SeqCst);
             if self.is_interrupted() {
@@ -132,6 +133,7 @@ impl<'a> Executor<'a> {
 fn cargo(run: &Run, lane: u8) -> Command {
     let mut command = step::cargo(&run.command);
     if run.command.starts_with("e2e ") {
+        // Each lane names its test cluster differently, so that concurrent runs do not collide.
         command.args(["--name", &format!("e2elane{lane}")]);
     }
     command
@@ -164,6 +166,7 @@ mod tests {
             has_killed_run: AtomicBool::new(false),
             checkout_lock: Mutex::new(()),
         };
+        // The first two runs finish. The interruption comes during or before the third, and the fourth never starts.
         let runs = ["false", "true", "sleep 100", "echo"].map(|line| Run { command: line.into(), mode: Mode::Alone });
         let results =
             || Vec::from_iter(record::read(checkout).unwrap().into_iter().map(|(run, last)| (run, last.passed)));

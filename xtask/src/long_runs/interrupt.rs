@@ -19,11 +19,13 @@ const TEST_CLUSTER_PREFIXES: [&str; 2] = ["e2e", "berlin"];
 pub fn catch_signals() -> Result<Arc<AtomicBool>> {
     let received = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
+        // This handler runs first, and ends the process if an earlier signal has already set the flag.
         signal_hook::flag::register_conditional_default(signal, Arc::clone(&received))?;
         signal_hook::flag::register(signal, Arc::clone(&received))?;
     }
-    // A hangup does not reach the runs, which have their own process groups, and it may be delivered twice. Under
-    // `nohup`, which redirects the output, it must stay ignored.
+    // SIGHUP must set the flag too, because it does not reach the runs, which have their own process groups. It never
+    // ends the process, since one hangup may be delivered twice. Under `nohup`, stderr is not a terminal, and the
+    // signal must stay ignored.
     if io::stderr().is_terminal() {
         signal_hook::flag::register(SIGHUP, Arc::clone(&received))?;
     }

@@ -77,14 +77,16 @@ pub fn run(options: &Options) -> Result<()> {
 }
 
 fn perform(runs: &[Run], record: &Record, options: &Options) -> Result<()> {
+    // Fail early if code is uncommitted.
     record::tested_commit(workspace_root())?;
-    // Otherwise the build would count towards the first run, and a compile error would be recorded for every run.
+    // Build first. Otherwise the build would count towards the first run, and a compile error would be recorded for
+    // every run.
     setup::prepare()?;
     let executor = Executor::new(record, options.budget.unwrap_or(SignedDuration::MAX))?;
     let outcomes = executor.run_all(runs, options.jobs)?;
     println!("\n{}", step::summary(&outcomes));
-    let is_left = |run: &Run| outcomes.iter().all(|outcome| outcome.name != run.command);
-    let left: Vec<Run> = due(runs, record).into_iter().filter(is_left).collect();
+    let was_not_run = |run: &Run| outcomes.iter().all(|outcome| outcome.name != run.command);
+    let left: Vec<Run> = due(runs, record).into_iter().filter(was_not_run).collect();
     if !left.is_empty() {
         println!("These runs were not reached, and hold up a release:\n{}", describe(&left, record));
     }
@@ -157,6 +159,7 @@ mod tests {
             (None, "never run"),
             (Some(entry(false, 0)), "failed"),
             (Some(entry(true, 15)), "expired"),
+            // A pass in the future was recorded with a wrong clock.
             (Some(entry(true, -1)), "expired"),
         ] {
             let record = Record::from_iter(last.map(|last| ("api twin".to_owned(), last)));

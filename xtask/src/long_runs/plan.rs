@@ -10,7 +10,8 @@ use super::table::{Mode, Run};
 const MAX_AGE: SignedDuration = SignedDuration::from_hours(14 * 24);
 /// A pass that lies further in the future was recorded with a wrong clock, so its age is unknown.
 const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_hours(1);
-/// The pause after the failure of a run that is longer than the budget. One that hangs must not starve the others.
+/// The pause before a failed run that takes longer than the whole time budget is tried again. Without the pause, a run
+/// that hangs would use up the budget of every call.
 const RETRY_DELAY: SignedDuration = SignedDuration::from_hours(3 * 24);
 
 /// What the record says about a run, the most urgent first.
@@ -51,16 +52,16 @@ pub fn sort_by_urgency(runs: &mut [Run], record: &Record, now: Timestamp) {
     });
 }
 
-/// Splits the runs into batches, whose members may overlap. The order is kept, so that a run that must be alone never
-/// waits for less urgent ones.
+/// Splits the runs into batches, whose members may run concurrently. The order is kept, so that a run that must be
+/// alone never waits for less urgent ones.
 pub fn batches(runs: &[Run]) -> impl Iterator<Item = &[Run]> {
     runs.chunk_by(|first, second| first.mode == Mode::Parallel && second.mode == Mode::Parallel)
 }
 
 /// Returns whether a run should start when `used` of the time `budget` has passed.
 ///
-/// A run must fit into the remaining time, judging by its last duration. One that is longer than the whole budget
-/// would then never run, so it starts at any time before the end unless it has passed within a week or failed
+/// A run must fit into the remaining time, judging by its last duration. A run that takes longer than the whole
+/// budget can never fit. Such a run starts whenever some budget is left, unless it has passed within a week or failed
 /// within three days.
 pub fn should_start(last: Option<&Entry>, now: Timestamp, used: SignedDuration, budget: SignedDuration) -> bool {
     match last {
@@ -77,8 +78,10 @@ pub fn should_start(last: Option<&Entry>, now: Timestamp, used: SignedDuration, 
 mod tests {
     use super::*;
 
+    /// An arbitrary time.
     const NOW: Timestamp = Timestamp::constant(1_800_000_000, 0);
 
+    /// Builds the result of a run that finished `days_ago` and took `minutes`.
     fn entry(passed: bool, days_ago: i64, minutes: i64) -> Entry {
         let finished = NOW - SignedDuration::from_hours(24 * days_ago);
         Entry { finished, passed, duration: SignedDuration::from_mins(minutes), commit: String::new() }
@@ -111,6 +114,7 @@ mod tests {
 
     #[test]
     fn only_neighbours_that_allow_it_overlap() {
+        // A capital letter is a run that must be alone.
         let run = |letter: char| Run {
             command: letter.to_string(),
             mode: if letter.is_uppercase() { Mode::Alone } else { Mode::Parallel },
@@ -121,11 +125,13 @@ mod tests {
 
     #[test]
     fn a_run_starts_if_it_is_expected_to_end_in_time() {
+        // Columns: the last result, the minutes that are used of a budget of 60, and whether the run starts.
         for (last, used, expected) in [
             (None, 59, true),
             (None, 60, false),
             (Some(entry(true, 1, 10)), 49, true),
             (Some(entry(false, 1, 10)), 51, false),
+            // The remaining runs take longer than the whole budget.
             (Some(entry(true, 1, 90)), 0, false),
             (Some(entry(true, 8, 90)), 30, true),
             (Some(entry(true, 15, 90)), 60, false),

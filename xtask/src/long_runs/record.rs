@@ -69,7 +69,7 @@ pub fn insert(checkout: &Path, run: &str, entry: Entry) -> Result<()> {
     fs::write(&partial, text).and_then(|()| fs::rename(partial, file)).context(FILE)
 }
 
-/// Returns the commit whose code the checkout has. Documents and the record itself may differ from it.
+/// Returns the commit that is checked out. Documentation and the record itself may have uncommitted changes.
 ///
 /// # Errors
 /// Other files have uncommitted changes.
@@ -111,6 +111,7 @@ pub(super) mod tests {
         insert(checkout, &run, entry.clone()).unwrap();
         assert_eq!(fs::read_to_string(checkout.join(FILE)).unwrap(), format!("{HEADER}\n{line}\n"));
         assert_eq!(read(checkout).unwrap(), Record::from([(run, entry)]));
+        // Each pair corrupts one part of the line.
         for (good, bad) in [("failed", "ok"), ("61", "-1"), ("2027-01", "January"), ("1a2b3c", ""), ("\t", " ")] {
             fs::write(checkout.join(FILE), format!("{HEADER}\n{}\n", line.replace(good, bad))).unwrap();
             assert_eq!(read(checkout).unwrap_err().to_string(), format!("{FILE}:2"));

@@ -40,7 +40,8 @@ const VARIATIONS: &[(&str, Mode)] = &[
     ("test --workspace --tests --quiet --no-fail-fast -- --ignored soak_", Mode::Alone),
 ];
 
-/// Each scenario in these partitions is a run, so a new scenario cannot be forgotten.
+/// A partition is a named group of end-to-end scenarios. Each entry has the arguments of cargo, the partition and the
+/// mode. Every scenario in these partitions is a run, so a new scenario cannot be forgotten.
 const PARTITIONS: &[(&str, &str, Mode)] = &[
     ("e2e --driver namespace", "long", Mode::Parallel),
     ("e2e --driver namespace", "long-alone", Mode::Alone),
@@ -61,13 +62,14 @@ pub fn runs() -> Result<Vec<Run>> {
     Ok(with_variations(scenarios))
 }
 
-/// Adds the [`VARIATIONS`]. A variation replaces its plain scenario, which it covers and whose cluster names it uses.
+/// Adds the [`VARIATIONS`]. A variation replaces the same scenario without flags, because it tests everything that the
+/// plain scenario does, and both would use the same cluster names.
 fn with_variations(mut runs: Vec<Run>) -> Vec<Run> {
     for &(command, mode) in VARIATIONS {
         runs.retain(|run| !command.starts_with(&format!("{} --", run.command)));
         runs.push(Run { command: command.to_owned(), mode });
     }
-    // Runs overlap only with their neighbours in the list.
+    // Put the parallel runs together, because only runs that are adjacent in the list can run concurrently.
     runs.sort_by_key(|run| run.mode == Mode::Alone);
     runs
 }

@@ -20,7 +20,8 @@ const SCENARIOS: &[(&str, &str)] = &[
     ("arm64", "metal-arm64"),
     ("upgrade", VIRTUAL),
     ("upgrade_from", VIRTUAL),
-    // The machine rolls back to the release. Most of the faulty images that it tries are development builds.
+    // Here the release is the system that the machine rolls back to. Most of the faulty upgrades are development
+    // builds.
     ("rollback", VIRTUAL),
     ("encryption", VIRTUAL),
     ("key_server", VIRTUAL),
@@ -41,7 +42,7 @@ pub fn scenarios(boards: &[String]) -> Result<Vec<&'static str>> {
 /// Runs the scenarios on the release in `folder`.
 ///
 /// # Errors
-/// One of them has failed or was skipped.
+/// A scenario has failed or was skipped.
 pub fn run(scenarios: &[&str], folder: &Path) -> Result<()> {
     let mut command = step::cargo("e2e --driver qemu --from-release");
     command.arg(std::path::absolute(folder)?).args(scenarios);

@@ -1,4 +1,4 @@
-//! Builds the files of a release that need no key. RELEASING.md describes them.
+//! Builds the files of a release that need no signing key. RELEASING.md describes them.
 
 use std::fs;
 use std::path::Path;
@@ -14,7 +14,7 @@ use super::VERSION;
 /// The directory of the result, in the checkout.
 pub const FOLDER: &str = ".corten/assets";
 
-/// Lists the architectures of the boards, and the host's, whose `cortenctl` signs the manifests.
+/// Lists the architectures of the boards. The host's is always included, because its `cortenctl` signs the manifests.
 pub fn architectures(boards: &[String]) -> Result<Vec<&'static Arch>> {
     let mut wanted = vec![arch::NATIVE];
     for name in boards {
@@ -26,7 +26,7 @@ pub fn architectures(boards: &[String]) -> Result<Vec<&'static Arch>> {
 /// Fills [`FOLDER`].
 ///
 /// # Errors
-/// A tool cannot be installed, Debian is out of reach, or a build fails.
+/// A tool cannot be installed, Debian's archive is unreachable, or a build fails.
 pub fn write(boards: &[String]) -> Result<()> {
     let folder = image::workspace_root().join(FOLDER);
     image::remove(&folder)?;

@@ -17,7 +17,7 @@ use super::{assets, git};
 const TOOLS: &[Tool] =
     &[Tool::new("mmdebstrap", "mmdebstrap"), Tool::new("unshare", "util-linux"), Tool::new("npm", "npm")];
 
-/// Enough to compile `xtask`, which installs the rest as it does on any host.
+/// The Debian packages that are needed to compile `xtask`, which then installs the other tools as on any host.
 const PACKAGES: &str = "gcc,libc6-dev,git";
 
 // Paths in the root.
@@ -34,7 +34,7 @@ pub struct BuildRoot {
 }
 
 impl BuildRoot {
-    /// Makes the root in cargo's target directory, or brings the last one to this commit.
+    /// Creates the chroot in cargo's target directory. With `resume`, it updates the previous chroot to this commit.
     pub fn prepare(commit: &str, architectures: &[&Arch], resume: bool) -> Result<BuildRoot> {
         check_compiler()?;
         image::ensure_tools(TOOLS)?;
@@ -55,14 +55,14 @@ impl BuildRoot {
     fn bootstrap(&self) -> Result<()> {
         eprintln!("release: installing Debian {} in {}", image::SUITE, self.folder.display());
         remove(&self.folder)?;
-        // In a mount namespace, so that not even a killed mmdebstrap leaves the host's /dev below the folder.
+        // Use a mount namespace, so that the host's /dev does not stay mounted in the folder if mmdebstrap is killed.
         let mut command = Command::new("unshare");
         command.args(["--mount", "mmdebstrap", "--mode=root", "--variant=apt", "--format=directory", "--include"]);
         run(command.args([PACKAGES, image::SUITE]).arg(&self.folder))?;
         Ok(fs::create_dir_all(self.folder.join(CHECKOUT))?)
     }
 
-    /// Uses git without the host's settings, which could convert line ends.
+    /// Checks out the commit in the chroot. The host's git settings are ignored, because they could convert line ends.
     fn copy_commit(&self) -> Result<()> {
         let source = image::workspace_root().to_string_lossy();
         let steps: [&[&str]; _] = [
@@ -91,7 +91,8 @@ impl BuildRoot {
         Ok(fs::write(home.join("config.toml"), config)?)
     }
 
-    /// Leaves out optional components: `rust-src` changes the paths in panics, and `rustfmt` the lines of bindings.
+    /// Copies the Rust toolchain without its optional components, which would affect the result: `rust-src` changes the
+    /// paths in panic messages, and `rustfmt` changes the line numbers of generated bindings.
     fn copy_rust(&self, architectures: &[&Arch]) -> Result<()> {
         for arch in architectures {
             image::ensure_standard_library(arch)?;

@@ -42,7 +42,8 @@ pub struct Options {
     resume: bool,
 }
 
-/// Checks all that it can before the build, which takes long. The output appears only when it has passed its tests.
+/// Makes a release. The build takes long, so all preconditions are checked first. The output directory appears only
+/// after the release has passed its tests.
 ///
 /// # Errors
 /// The key, the checkout, the compiler, the changelog or the record of long runs is unfit, the output exists or cannot
@@ -67,6 +68,7 @@ pub fn run(options: &Options) -> Result<()> {
     }
 
     umask(Mode::from_bits_truncate(0o022));
+    // The files are built in a temporary directory, tested in OUTPUT.candidate, and then renamed to OUTPUT.
     let parent = std::path::absolute(folder)?.with_file_name("");
     let partial = fs::create_dir_all(&parent).and_then(|()| tempfile::tempdir_in(&parent));
     let partial = partial.with_context(|| format!("--output {}", folder.display()))?;
@@ -97,7 +99,7 @@ fn check_key(key: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Writes a manifest for each kernel image and layer, and the patch with which machines trust them.
+/// Writes a manifest for each kernel image and layer, and the configuration patch that makes machines trust the key.
 fn sign(folder: &Path, boards: &[String], key: &Path) -> Result<()> {
     let generate = |what: &str| {
         let mut command = Command::new(folder.join(cortenctl(arch::NATIVE)));
@@ -123,6 +125,7 @@ mod tests {
     #[test]
     fn a_key_must_last_until_the_build_ends() {
         let file = tempfile::NamedTempFile::new().unwrap();
+        // An empty file is not a key.
         assert!(check_key(file.path()).is_err());
         fs::write(&file, release_signing::SigningKey::generate().unwrap()).unwrap();
         check_key(file.path()).unwrap();

@@ -9,7 +9,7 @@ const WHERE_TO_BEGIN: &str = "To install, take your board's ISO and `cortenctl`,
 /// Renders the notes of a version such as `0.2.0+1a2b3c4d`.
 ///
 /// # Errors
-/// The newest section is empty or, unless this is a draft, is not that version's.
+/// The newest section is empty, or its title is not the version number. A draft may have any title.
 pub fn from_changelog(changelog: &str, version: &str, is_draft: bool) -> Result<String> {
     let newest = changelog.split("\n## ").nth(1).and_then(|section| section.trim().split_once('\n'));
     let (title, changes) = newest.context("the newest section of CHANGELOG.md is empty")?;

@@ -1,4 +1,7 @@
 //! Keeps the crate `workspace-hack` complete, so that testing one crate compiles no dependency a second time.
+//!
+//! Cargo compiles a dependency again for each different set of features. `workspace-hack` enables the union of the
+//! features that the workspace's members use, so that all members get the same set.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -8,10 +11,10 @@ use super::{metadata, root};
 const MANIFEST: &str = "xtask/workspace-hack/Cargo.toml";
 const GENERATED: &str = "# `cargo bless` generates the rest of this file.\n";
 
-/// Asking cargo about every member takes half a minute, so the check asks about the smallest and the largest.
+/// Asking cargo about every member takes half a minute, so the check covers only the smallest and largest members.
 const SAMPLE: &[&str] = &["workspace-hack", "cortenctl", "kube-apiserver", "kubelet", "machined", "store"];
 
-/// One compilation of an outside crate.
+/// One compilation of a third-party crate.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Build {
     /// Name and version, as in `serde v1.0.229`.
@@ -28,7 +31,7 @@ fn builds(selection: &str) -> BTreeSet<Build> {
         let features = features.split_terminator(',').map(str::to_owned).collect();
         Some(Build { package: package.replace(" (proc-macro)", ""), features })
     };
-    // Our own crates are printed with their directories.
+    // Skip our own crates, which are printed with their directories.
     tree.lines().filter(|line| !line.contains(" (/")).filter_map(parse).collect()
 }
 
@@ -48,9 +51,10 @@ fn varying_packages(members: &[&str]) -> BTreeMap<String, BTreeSet<String>> {
     varying
 }
 
-/// Writes a line of the manifest. Its key includes the version, since the workspace uses two of some packages.
+/// Formats a line of the manifest. Its key includes the version, since some packages are used in two versions.
 fn dependency((package, features): (&String, &BTreeSet<String>)) -> String {
     let (name, version) = package.split_once(" v").unwrap();
+    // Keep the part of the version that determines compatibility: `1` of 1.2.3, or `0.2` of 0.2.3.
     let significant = if version.starts_with("0.") { 2 } else { 1 };
     let version = Vec::from_iter(version.split('.').take(significant)).join(".");
     let key = format!("{name}-{}", version.replace('.', "-"));

@@ -1,5 +1,5 @@
-//! cortenctl must build for macOS and Windows. Only a compiler for those proves it, which the release workflow has;
-//! this finds the usual mistakes on any host.
+//! Checks that cortenctl can build for macOS and Windows. Only the release workflow, which compiles for those systems,
+//! proves that. These tests find the usual mistakes on any host.
 
 use std::process::Command;
 
@@ -10,12 +10,13 @@ const LINUX_CRATES: [&str; 5] = ["daemon", "linux", "linux-raw-sys", "netlink", 
 
 struct System {
     target: &'static str,
-    /// Further crates that it lacks.
+    /// Further crates that do not build for this system.
     crates: &'static [&'static str],
-    /// The attributes that keep an item out of its build.
+    /// The attributes that keep an item out of this system's build.
     gates: &'static [&'static str],
-    /// Paths that need a gate, and the exceptions among them.
+    /// Source text that does not work on this system, and so needs one of the `gates`.
     lacks: &'static [&'static str],
+    /// Exceptions to `lacks`.
     has: &'static [&'static str],
 }
 
@@ -40,6 +41,7 @@ fn cortenctl_needs_nothing_that_only_linux_has() {
     let sources = sources();
     let mut violations = Vec::new();
     for system in [MACOS, WINDOWS] {
+        // `cargo tree` marks a repeated crate with `(*)`, and prints our own crates with their folders.
         for line in tree(system.target).lines().filter(|line| !line.ends_with("(*)")) {
             let name = line.split(' ').next().unwrap_or_default();
             if LINUX_CRATES.contains(&name) || system.crates.contains(&name) {
@@ -60,6 +62,7 @@ fn a_gate_covers_one_item() {
     let lib = format!("#[cfg(unix)]\nmod gated;\nmod open;\n#[cfg(unix)]\nfn f() {{\n\n    {unix}}}\n{unix}");
     let files = [("src/lib.rs", lib.as_str()), ("src/gated.rs", unix), ("src/open.rs", unix)];
     let files = files.map(|(name, text)| (name.to_owned(), text.to_owned()));
+    // The gates cover the module `gated` and the function `f`, but not the module `open` or the last line of lib.rs.
     let expected = ["src/lib.rs:9", "src/open.rs:1"].map(|place| format!("{}: {place}", WINDOWS.target));
     assert_eq!(WINDOWS.faults(files.iter()), expected);
 }
@@ -78,8 +81,8 @@ fn tree(target: &str) -> String {
 }
 
 impl System {
-    /// Finds the lines of a crate that this system would compile and cannot. Relies on rustfmt: an item ends with the
-    /// first line that has its indentation and ends with `;` or `}`.
+    /// Finds the lines of a crate that are not gated, but do not work on this system. This relies on rustfmt: an item
+    /// ends at the first line that has the item's indentation and ends with `;` or `}`.
     fn faults<'a>(&self, files: impl Iterator<Item = &'a (String, String)>) -> Vec<String> {
         let indent = |line: &str| line.len() - line.trim_start().len();
         let mut gated_modules = Vec::new();
