@@ -1,9 +1,11 @@
 //! The `telemetry` service, which runs on every node and keeps its metrics, logs and alerts.
 //!
-//! It owns the node's history, which is a local database of recent metrics (`tsdb`, fed by [`scrape`]), its current
-//! resource [`usage`], its [`logs`] and its [`alerts`]. The API server reads all of these through [`server`]. It must
-//! never be needed for a pod to start, stop working while the API server is down, or evaluate a query language. Start
-//! reading at [`run`], which connects the parts.
+//! It owns the node's *history*, which is a local database of recent metrics (`tsdb`, fed by [`scrape`]). It also owns
+//! the node's current resource [`usage`], [`logs`] and [`alerts`]. The API server reads all of these through
+//! [`server`]. A *page* is the text that a metrics endpoint serves.
+//!
+//! The service must keep working while the API server is down. It must never be needed for a pod to start, and never
+//! evaluate a query language. Start reading at [`run`], which connects the parts.
 
 mod alerts;
 mod logs;
@@ -181,6 +183,7 @@ fn open_alerts(flags: &Flags, settings: &Settings, history: &Arc<Db>) -> Result<
     Ok(Some(Arc::new(alerts)))
 }
 
+/// If VictoriaMetrics is enabled, starts the task that makes remote write send to its instances on the control plane.
 fn feed_victoria_metrics(
     flags: &Flags,
     settings: &Settings,
@@ -214,6 +217,7 @@ fn collectors(alerts: Option<Arc<Alerts>>, logs: Arc<Logs>, sinks: Arc<Sinks>) -
     vec![Collector::new(job::NODE, node_exporter::page), Collector::new(job::TELEMETRY, own)]
 }
 
+/// Starts the servers on the HTTPS port and on the Unix socket.
 async fn serve(
     flags: &Flags,
     client: Client,
@@ -232,8 +236,8 @@ async fn serve(
     Ok(())
 }
 
-/// Takes part in leader election until `shutdown`. The leader sends the alerts of the whole cluster. `is_leader` is
-/// true meanwhile, which makes this node also scrape the cluster's object metrics.
+/// Takes part in leader election until `shutdown`. The leader sends the alerts of the whole cluster. While this node
+/// leads, `is_leader` is true, which makes the node also scrape the metrics about the cluster's objects.
 async fn lead(client: &Client, is_leader: &AtomicBool, shutdown: &Shutdown, alerts: Option<&Arc<Alerts>>) {
     let elector = controller::LeaderElector::new(client, NAMESPACE, NAME);
     let work = || async {
@@ -253,7 +257,7 @@ impl Drop for LeaderGuard<'_> {
     }
 }
 
-/// Removes everything that the service has stored, when it is disabled.
+/// Removes everything that the service has stored. This runs after the service has been disabled.
 async fn clean_up(directory: &Path, leader_client: Option<&Client>) -> Outcome {
     remove_directory(directory)?;
     daemon::fs::remove_if_exists(telemetry_api::SOCKET.as_ref())?;

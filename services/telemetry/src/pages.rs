@@ -16,7 +16,7 @@ use serde_json::Value;
 use telemetry_api::job;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
-const MAX_PAGE: usize = 256 << 20;
+const MAX_PAGE_BYTES: usize = 256 << 20;
 
 /// A service whose metrics can be fetched over loopback.
 #[derive(Debug, PartialEq, Eq)]
@@ -35,6 +35,7 @@ const fn component(job: &'static str, service: &'static str, origin: &'static st
     Component { job, service, origin, paths: &["/metrics"], is_control_plane_only: false }
 }
 
+/// The paths of a Kubernetes component that also serves service level indicators (SLIs).
 const WITH_SLIS: &[&str] = &["/metrics", "/metrics/slis"];
 
 pub const KUBELET: Component = Component {
@@ -98,7 +99,7 @@ pub enum FetchError {
     Encoding,
 }
 
-/// Fetches the pages of components, with the node's identity or, on a control plane, with that of the leader.
+/// Fetches the pages of components, with the node's identity or, on a control plane, with the controller's identity.
 pub struct Pages {
     node: Reloading<web::Client>,
     control_plane: Option<Reloading<web::Client>>,
@@ -112,7 +113,7 @@ impl Pages {
         })
     }
 
-    /// Returns true if the component should be serving its pages on this machine. Any other is not a scrape target.
+    /// Returns true if the component should be serving its pages on this machine. Otherwise it is not scraped.
     pub fn is_expected(&self, component: &Component) -> bool {
         let is_control_plane = self.control_plane.is_some();
         (is_control_plane || !component.is_control_plane_only) && component.is_enabled()
@@ -124,7 +125,7 @@ impl Pages {
             Some(client) if component.job != job::KUBELET => client,
             _ => &self.node,
         };
-        fetch(&client.current(), &format!("{}{path}", component.origin), MAX_PAGE, TIMEOUT).await
+        fetch(&client.current(), &format!("{}{path}", component.origin), MAX_PAGE_BYTES, TIMEOUT).await
     }
 }
 
@@ -148,7 +149,8 @@ pub fn identity(kubeconfig: &Path) -> Result<rustls::sign::CertifiedKey, Failure
     Ok(identity.map_err(|error| format!("{}: {error}", kubeconfig.display()))?)
 }
 
-/// Fetches a page of at most `limit` bytes. Redirects are not followed, or a pod could make the node fetch any address.
+/// Fetches a page of at most `limit` bytes. Redirects are not followed, because a pod could otherwise make the node
+/// fetch any address.
 pub async fn fetch(client: &web::Client, url: &str, limit: usize, timeout: Duration) -> Result<String, FetchError> {
     let exchange = async {
         let request = Request::get(url).header(ACCEPT, "text/plain;version=0.0.4,*/*;q=0.1").body(web::body(""))?;

@@ -19,7 +19,7 @@ const MAX_RESPONSE_BYTES: usize = 64 << 10;
 /// How many characters of a response body an error message includes.
 const MAX_QUOTED_CHARS: usize = 300;
 
-/// Clones share their connections.
+/// The client for one receiver. Clones share their connections.
 #[derive(Debug, Clone)]
 pub struct Receiver {
     client: web::Client,
@@ -109,6 +109,7 @@ fn classify_response(status: StatusCode, headers: &HeaderMap, response_body: Byt
         return Ok(response_body);
     }
     let response_body: String = String::from_utf8_lossy(&response_body).trim().chars().take(MAX_QUOTED_CHARS).collect();
+    // Bad Request, Conflict, Content Too Large and Unprocessable Content blame the body, so a retry cannot succeed.
     if matches!(status.as_u16(), 400 | 409 | 413 | 422) {
         return Err(SendError::Rejected { status, response_body });
     }
@@ -123,6 +124,7 @@ mod tests {
 
     #[test]
     fn only_a_fault_of_the_body_is_final() {
+        // The receiver asks for a delay of a day, which must be capped.
         let headers = HeaderMap::from_iter([(RETRY_AFTER, HeaderValue::from_static("86400"))]);
         for (status, want) in [
             (204, "ok"),

@@ -1,7 +1,8 @@
 //! The current CPU and memory usage of the node and its containers, computed from the kubelet's `/metrics/resource`.
 //!
-//! The page is fetched on demand, so reports are fresh and an idle node does little work. CPU usage is the average over
-//! a window. The window begins at an earlier reading or, as in metrics-server, at the start of a young container.
+//! That endpoint is read on demand, so reports are fresh and an idle node does little work. CPU usage is the average
+//! over a time *window*. The window begins at an earlier reading or, as in metrics-server, at the start of a container
+//! that is too new to have one.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -18,12 +19,13 @@ use crate::pages::{FetchError, KUBELET, Pages};
 /// The interval of background readings, which provide the start of a window.
 const INTERVAL: Duration = Duration::from_secs(30);
 /// How long a reading is reused for further requests. This bounds the load that clients can cause.
-const FRESH: Duration = Duration::from_secs(1);
-/// Window lengths in milliseconds. One shorter than the preferred length is used only if there is no other.
+const MAX_READING_AGE: Duration = Duration::from_secs(1);
+/// Window lengths in milliseconds. A window shorter than the preferred length is used only if no longer one exists.
 const SHORTEST_WINDOW: i64 = 1000;
 const PREFERRED_WINDOW: i64 = 5000;
 const LONGEST_WINDOW: i64 = 75_000;
-/// If the wall clock and the monotonic clock drift apart by more milliseconds, the wall clock has been stepped.
+/// If the wall clock and the monotonic clock drift apart by more than this many milliseconds, the wall clock has been
+/// stepped.
 const CLOCK_TOLERANCE: i64 = 500;
 
 pub struct UsageMeter {
@@ -81,7 +83,7 @@ impl UsageMeter {
     }
 
     async fn refresh(&self, readings: &mut VecDeque<Reading>) -> Result<(), FetchError> {
-        if readings.back().is_none_or(|last| last.taken.elapsed() >= FRESH) {
+        if readings.back().is_none_or(|last| last.taken.elapsed() >= MAX_READING_AGE) {
             let page = self.pages.read(&KUBELET, "/metrics/resource").await?;
             remember(readings, Reading::parse(&page, Instant::now(), Timestamp::now().as_millisecond()));
         }
@@ -122,6 +124,7 @@ impl Reading {
 fn remember(readings: &mut VecDeque<Reading>, new: Reading) {
     let age = |old: &Reading| (new.taken - old.taken).as_millis() as i64;
     readings.retain(|old| age(old) <= LONGEST_WINDOW && (new.time - old.time - age(old)).abs() <= CLOCK_TOLERANCE);
+    // Of the readings that are old enough for the preferred window, keep only the newest.
     while readings.get(1).is_some_and(|second| age(second) >= PREFERRED_WINDOW) {
         readings.pop_front();
     }
@@ -147,6 +150,7 @@ fn report(readings: &[Reading], query: &Query) -> Report {
 fn usage<'a>(point: &Point, earlier: impl Iterator<Item = &'a Point>) -> Option<Usage> {
     let (time, seconds) = point.cpu?;
     let same_run = earlier.filter(|old| old.started == point.started).filter_map(|old| old.cpu);
+    // The last candidate is the container's start, when it had used no CPU time.
     let mut beginnings = same_run.chain(point.started.map(|started| (started, 0.0)));
     let (since, before) = beginnings
         .find(|(since, before)| (SHORTEST_WINDOW..=LONGEST_WINDOW).contains(&(time - since)) && *before <= seconds)?;
@@ -154,6 +158,7 @@ fn usage<'a>(point: &Point, earlier: impl Iterator<Item = &'a Point>) -> Option<
     Some(Usage {
         time: Timestamp::from_millisecond(time).ok()?,
         window_millis: window.unsigned_abs(),
+        // 1e12 converts the window's milliseconds to seconds (1e3), and cores to nanocores (1e9).
         nano_cores: ((seconds - before) * 1e12 / window as f64).round() as u64,
         working_set_bytes: point.working_set? as u64,
         swap_bytes: point.swap.map(|bytes| bytes as u64),
@@ -167,7 +172,8 @@ mod tests {
     /// One reading, all in seconds: the monotonic clock, the wall clock, the container's start time and its CPU time.
     type Step = (u64, i64, i64, f64);
 
-    fn after(steps: &[Step], namespace: &str) -> Option<(u64, u64)> {
+    /// Takes the readings, and returns the reported window in seconds and the CPU usage in millicores.
+    fn usage_after(steps: &[Step], namespace: &str) -> Option<(u64, u64)> {
         let origin = Instant::now();
         let mut readings = VecDeque::new();
         for (elapsed, wall, started, cpu) in steps {
@@ -200,8 +206,8 @@ mod tests {
             ("a long silence", &[(0, 2000, 1, 0.0), (600, 2600, 1, 30.0)], None),
         ];
         for (case, steps, want) in table {
-            assert_eq!(after(steps, "n"), want, "{case}");
-            assert_eq!(after(steps, "other"), None, "{case}");
+            assert_eq!(usage_after(steps, "n"), want, "{case}");
+            assert_eq!(usage_after(steps, "other"), None, "{case}");
         }
     }
 }

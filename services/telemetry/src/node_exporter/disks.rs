@@ -42,6 +42,7 @@ pub fn write(root: &Path, page: &mut Page) {
 /// Returns false for partitions, floppy drives, loop devices and RAM disks, as the node exporter's default filter does.
 fn is_disk(name: &str) -> bool {
     let stem = name.trim_end_matches(|letter: char| letter.is_ascii_digit());
+    // A name without a trailing number, such as `sda`, is always a whole disk.
     if stem == name {
         return true;
     }
@@ -84,8 +85,9 @@ fn array<'a>(first: &'a str, second: &str) -> Option<Array<'a>> {
     });
     let count = |mark| members.matches(mark).count();
     // A RAID level without redundancy has no `[required/active]`, so its members are counted instead.
-    let all = if members.starts_with("active") { count("[") } else { 0 };
-    let (required, active) = counts.unwrap_or((all, all));
+    // Each member is written with its index in brackets, such as `sda[0]`.
+    let member_count = if members.starts_with("active") { count("[") } else { 0 };
+    let (required, active) = counts.unwrap_or((member_count, member_count));
     Some(Array { name, required, states: [("active", active), ("failed", count("(F)")), ("spare", count("(S)"))] })
 }
 

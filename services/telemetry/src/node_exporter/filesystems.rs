@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 
 use super::family;
 
-/// The delay that a mount causes when it begins to hang. Later pages do not wait for it again.
+/// How long to wait for one mount. A hung mount delays only one scrape, because later scrapes skip it while it hangs.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 const KERNEL_PATHS: &[&str] = &["/dev", "/proc", "/sys"];
@@ -39,7 +39,7 @@ struct Usage {
 }
 
 /// The calls that have timed out and are still running, by mount point. No second call is started for such a mount, so
-/// it occupies only one thread.
+/// each hung mount occupies only one thread.
 struct HungMounts(BTreeMap<PathBuf, Receiver<nix::Result<Usage>>>);
 
 static HUNG_MOUNTS: Mutex<HungMounts> = Mutex::new(HungMounts(BTreeMap::new()));
@@ -107,7 +107,7 @@ fn write_sample(page: &mut Page, name: &str, mount: &Mounted, error: Option<Errn
     page.sample(name, &labels, value);
 }
 
-/// Selects the mounts to report. Of several on one mount point, only the topmost can be measured.
+/// Selects the mounts to report. Of several mounts on one mount point, only the last and topmost can be measured.
 fn select(mounted: Vec<Mounted>) -> Vec<Mounted> {
     let is_within = |path: &Path, tops: &[&str]| tops.iter().any(|top| path.starts_with(top));
     let mut topmost = BTreeMap::new();
@@ -162,6 +162,7 @@ mod tests {
             source: String::new(),
             root: "/".into(),
         };
+        // /devices is not below /dev, ext4 is the topmost mount on /var, and /var/lib/kubelet itself belongs to no pod.
         assert_eq!(select(mounts.map(mount).into()), [mounts[2], mounts[5], mounts[6]].map(mount));
     }
 
@@ -169,6 +170,7 @@ mod tests {
     fn a_mount_that_hangs_is_waited_for_once_and_measured_again_when_it_answers() {
         const LONG: Duration = Duration::from_secs(60);
         static SERVER: Mutex<()> = Mutex::new(());
+        // This measurement hangs while the test holds the lock, like a mount whose server is gone.
         let remote = |_: &Path| {
             drop(SERVER.lock());
             Ok(of_size(1))
@@ -180,7 +182,7 @@ mod tests {
         assert_eq!(hung_mounts.measure(hung, |_| Ok(of_size(2)), LONG), Err(Errno::ETIMEDOUT));
         assert_eq!(hung_mounts.measure(other, |_| Ok(of_size(3)), LONG), Ok(of_size(3)));
         drop(outage);
-        // The result, and then the end of the thread.
+        // Wait for the late result, and then for the end of the thread that has sent it.
         assert_eq!(hung_mounts.0[hung].recv_timeout(LONG), Ok(Ok(of_size(1))));
         assert_eq!(hung_mounts.0[hung].recv_timeout(LONG), Err(RecvTimeoutError::Disconnected));
         assert_eq!(hung_mounts.measure(hung, |_| Ok(of_size(4)), LONG), Ok(of_size(4)));

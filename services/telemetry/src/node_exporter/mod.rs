@@ -1,8 +1,8 @@
 //! The machine's own metrics, with the names, labels and units of Prometheus's node exporter.
 //!
-//! It covers the families that kube-prometheus's rules and dashboards use, and a few related ones. The history stores
-//! all of them, so the network interfaces and mounts of pods, which come and go, are left out. A family is absent if
-//! the kernel lacks its source.
+//! It covers the metric families that kube-prometheus's rules and dashboards use, and a few related ones. The node's
+//! metrics history stores every series, so the short-lived network interfaces and mounts of pods are left out. A family
+//! is absent if the kernel does not provide its data.
 
 mod disks;
 mod filesystems;
@@ -16,7 +16,7 @@ use std::path::Path;
 
 use daemon::metrics::{Kind, Page};
 
-/// Renders the metrics page. Blocks, but a hung mount delays it by only a few seconds.
+/// Renders the metrics page. This call blocks, but a hung mount delays it by only a few seconds.
 pub fn page() -> String {
     page_of(Path::new("/"))
 }
@@ -75,7 +75,7 @@ impl<T> DeviceFamily<T> {
     }
 }
 
-/// Writes the families for all devices, with the name of the device in `label`. Writes nothing if there are none.
+/// Writes the families for all devices, with the name of the device in `label`. Writes nothing without devices.
 fn write_devices<T>(page: &mut Page, label: &str, families: &[DeviceFamily<T>], devices: &BTreeMap<String, T>) {
     if devices.is_empty() {
         return;

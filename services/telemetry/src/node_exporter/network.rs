@@ -8,7 +8,7 @@ use procfs::net::{DeviceStatus, InterfaceDeviceStatus};
 
 use super::{DeviceFamily, parse, read, write_devices};
 
-/// The prefix of the host's end of a pod's interface. The kubelet reports that traffic, under the name of the pod.
+/// The name prefix of the host's end of a pod's interface. These are skipped, since the kubelet reports pod traffic.
 const POD_LINK_PREFIX: &str = "veth";
 
 #[rustfmt::skip]

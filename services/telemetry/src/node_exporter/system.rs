@@ -25,16 +25,16 @@ pub fn write(root: &Path, page: &mut Page) {
     }
     if let Some(load) = parse::<LoadAverage>(root, "proc/loadavg") {
         // The kernel writes two decimal places. Rounding removes the error of the parser's `f32`.
-        let exact = |load: f32| Some((f64::from(load) * 100.0).round() / 100.0);
-        single(page, "node_load1", "Load average over a minute.", exact(load.one));
-        single(page, "node_load5", "Load average over 5 minutes.", exact(load.five));
-        single(page, "node_load15", "Load average over 15 minutes.", exact(load.fifteen));
+        let rounded = |load: f32| Some((f64::from(load) * 100.0).round() / 100.0);
+        single(page, "node_load1", "Load average over a minute.", rounded(load.one));
+        single(page, "node_load5", "Load average over 5 minutes.", rounded(load.five));
+        single(page, "node_load15", "Load average over 15 minutes.", rounded(load.fifteen));
     }
     kernel_tables(root, page);
     uname(page);
 }
 
-/// Parses /proc/stat by hand, because `procfs` drops the numbers of the CPUs, which have gaps if some are offline.
+/// Parses /proc/stat by hand, because `procfs` drops the CPU numbers. Those have gaps if some CPUs are offline.
 fn cpus(stat: &str, page: &mut Page) {
     const NAME: &str = "node_cpu_seconds_total";
     family(page, NAME, "Time of each processor in each mode.");

@@ -12,7 +12,7 @@ use telemetry_api::series::Labels;
 
 use super::*;
 
-/// A link that `cargo verify` creates.
+/// A symbolic link to the node exporter's binary, which `cargo verify` creates.
 const PROGRAM: &str = concat!(env!("CARGO_WORKSPACE_DIR"), ".corten/prometheus-node-exporter");
 const COLLECTORS: &str = "bonding conntrack cpu diskstats filefd filesystem loadavg mdadm meminfo netclass netdev netstat stat time timex uname vmstat";
 /// Files that are copied from this machine's /proc, so that they do not change between the two readings.
@@ -42,8 +42,8 @@ const ADDED: &[(&str, &str)] = &[
 ];
 /// Parts of the names of series that change between two readings. Only their names and labels are compared.
 const CHANGING: &[&str] = &["_free", "_avail", "node_filesystem_files", "node_timex_"];
-/// The names that kube-prometheus's rules and dashboards use on Linux, without `node_`. It also asks about systemd and
-/// about text files, which a machine does not have.
+/// The names that kube-prometheus's rules and dashboards use on Linux, without `node_`. The metrics of the systemd and
+/// textfile collectors are left out, since they do not apply to a Corten machine.
 const USED: &str = "bonding_active bonding_slaves cpu_seconds_total disk_io_time_seconds_total \
     disk_io_time_weighted_seconds_total disk_read_bytes_total disk_written_bytes_total exporter_build_info \
     filefd_allocated filefd_maximum filesystem_avail_bytes filesystem_files filesystem_files_free filesystem_readonly \
@@ -55,6 +55,7 @@ const USED: &str = "bonding_active bonding_slaves cpu_seconds_total disk_io_time
     nf_conntrack_entries nf_conntrack_entries_limit time_seconds timex_maxerror_seconds timex_offset_seconds \
     timex_sync_status uname_info vmstat_pgmajfault";
 
+/// Builds a directory with the copies of /proc and /sys.
 fn machine() -> tempfile::TempDir {
     let root = tempfile::tempdir().unwrap();
     let append = |path: &str, text: &str| {
@@ -72,6 +73,7 @@ fn machine() -> tempfile::TempDir {
     for (path, text) in MADE_UP.iter().chain(ADDED) {
         append(path, text);
     }
+    // The node exporter reads the list of mounts from the directory of PID 1.
     std::os::unix::fs::symlink("/proc/self", root.path().join("proc/1")).unwrap();
     root
 }
@@ -81,7 +83,7 @@ fn upstream_page(root: &Path) -> String {
     command.args(["120", PROGRAM, "--web.listen-address=127.0.0.1:0", "--collector.disable-defaults"]);
     command.args(COLLECTORS.split(' ').map(|name| format!("--collector.{name}")));
     command.args(["proc", "sys"].map(|name| format!("--path.{name}fs={}", root.join(name).display())));
-    // As in kube-prometheus, but from the file.
+    // Exclude pod interfaces, as kube-prometheus does. With netlink off, the exporter reads the copied /proc/net/dev.
     command.args(["--collector.netdev.device-exclude=^veth", "--collector.netclass.ignored-devices=^veth"]);
     let mut server = command.arg("--no-collector.netdev.netlink").stderr(Stdio::piped()).spawn().unwrap();
     let mut log = BufReader::new(server.stderr.take().unwrap()).lines().map(Result::unwrap);
@@ -118,18 +120,20 @@ fn the_page_agrees_with_the_node_exporter() {
     let (ours, theirs) = (page_of(root.path()), upstream_page(root.path()));
     let (mut ours, mut theirs) = (parse(&ours), parse(&theirs));
     let names: BTreeSet<&str> = ours.keys().map(|(name, _)| *name).collect();
-    // Other tests mount and unmount file systems meanwhile.
+    // Compare only the families that we export. Of the mounts, compare only / and /run, because other tests mount and
+    // unmount file systems meanwhile.
     let is_compared = |(name, labels): &(&str, Labels), _: &mut f64| {
         let is_steady = labels.get("mountpoint").is_none_or(|point| matches!(point.as_str(), "/" | "/run"));
         is_steady && names.contains(name) && *name != "node_exporter_build_info"
     };
     ours.retain(is_compared);
     theirs.retain(is_compared);
-    let only = |a: &BTreeMap<_, f64>, b: &BTreeMap<_, f64>| {
+    let keys_only_in_first = |a: &BTreeMap<_, f64>, b: &BTreeMap<_, f64>| {
         a.keys().filter(|key| !b.contains_key(*key)).cloned().collect::<Vec<_>>()
     };
-    assert_eq!((only(&ours, &theirs), only(&theirs, &ours)), (vec![], vec![]));
+    assert_eq!((keys_only_in_first(&ours, &theirs), keys_only_in_first(&theirs, &ours)), (vec![], vec![]));
     for (key, value) in ours.iter().filter(|((name, _), _)| !CHANGING.iter().any(|part| name.contains(part))) {
+        // The two pages are rendered at different times. All other values may differ only by rounding.
         let tolerance = if key.0 == "node_time_seconds" { 120.0 } else { value.abs() * 1e-12 };
         assert!((value - theirs[key]).abs() <= tolerance, "{key:?}: {value}, not {}", theirs[key]);
     }

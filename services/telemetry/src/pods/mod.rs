@@ -23,7 +23,7 @@ use self::object::PodObject;
 pub struct Pod {
     pub namespace: String,
     pub name: String,
-    /// The UID that the kubelet uses. A static pod's differs from that of its mirror in the API.
+    /// The UID that the kubelet uses. For a static pod, it differs from the UID of the mirror pod in the API.
     pub uid: String,
     pub labels: Labels,
     /// Only the annotations that begin with `prometheus.io/`.

@@ -11,7 +11,8 @@ use telemetry_api::series::Labels;
 use super::{Crash, Pod};
 
 const SCRAPE_PREFIX: &str = "prometheus.io/";
-/// Labels and owners are stored with a pod's logs, and the API limits them only by the size of the object.
+/// Labels and owners need limits here, because they are stored with a pod's logs, and the API limits them only by the
+/// size of the whole object.
 const MAX_LABELS: usize = 64;
 /// The length of the longest valid `kind/name`.
 const MAX_OWNER: usize = 63 + 1 + 253;
@@ -117,8 +118,10 @@ impl PodObject {
         self.metadata.owner_references.iter().find(|owner| owner.controller)
     }
 
-    /// Returns the UID in the name of the pod's log directory. For a static pod that is a hash, which has no dash. So a
-    /// tenant cannot use the annotation to claim the UID, and thus the logs, of another pod.
+    /// Returns the UID that the kubelet uses in the name of the pod's log directory.
+    ///
+    /// For a static pod, this is the hash in the mirror annotation. A value with a dash is ignored, because a hash has
+    /// none and the UIDs of ordinary pods do. A tenant therefore cannot use the annotation to claim such a pod's logs.
     fn kubelet_uid(&self) -> &str {
         let is_static = self.controller().is_some_and(|owner| owner.kind == "Node");
         match self.metadata.annotation(MIRROR) {
@@ -171,7 +174,7 @@ impl ContainerStatus {
     }
 }
 
-/// Container runtimes report the Unix epoch for a time that is not set.
+/// Parses a time. Returns `None` for the Unix epoch, which container runtimes report for a time that is not set.
 fn parse_time(text: &str) -> Option<Timestamp> {
     text.parse().ok().filter(|time| *time > Timestamp::UNIX_EPOCH)
 }
@@ -187,7 +190,7 @@ fn workload(owner: &str, template_hash: Option<&str>) -> String {
     let parent = owner.split_once('/').and_then(|(kind, name)| Some((kind, name.rsplit_once('-')?)));
     match parent {
         Some(("replicaset", (name, suffix))) if Some(suffix) == template_hash => format!("deployment/{name}"),
-        // A CronJob appends the scheduled time, in minutes since the Unix epoch.
+        // A CronJob appends the scheduled time, in minutes since the Unix epoch, which has eight digits.
         Some(("job", (name, suffix))) if suffix.len() == 8 && suffix.parse::<u32>().is_ok() => {
             format!("cronjob/{name}")
         }
@@ -229,6 +232,8 @@ mod tests {
     fn only_containers_that_will_run_again_have_crashes() {
         let finished = "2026-01-01T00:00:00Z";
         let ended = |code| json!({"terminated": {"exitCode": code, "startedAt": null, "finishedAt": finished}});
+        // Columns: the pod's phase, the list that holds the container, its current state, and the expected crash. The
+        // container's previous run has always ended with exit code 1.
         for (phase, list, state, want) in [
             ("Running", "containerStatuses", json!({"waiting": {}}), Some("exit code 1")),
             ("Running", "containerStatuses", ended(0), Some("exit code 0")),

@@ -3,9 +3,9 @@
 //! The backlog is a queue whose older part is in files and whose newer part is in memory. While the receiver keeps up,
 //! nothing is written to disk.
 //!
-//! A namespace may add requests only while it uses less than the space that all namespaces together leave free. Network
-//! switches share their buffers by the same rule. A single namespace thus gets at most half of the space, and cannot
-//! displace the samples of others.
+//! A namespace may add requests only while its own usage is less than the space that all namespaces together leave
+//! free, like the dynamic buffer thresholds of network switches. A single namespace thus gets at most half of the
+//! space, and cannot displace the samples of others. In the code, a namespace is called a *tenant*.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, DirBuilder, File};
@@ -29,6 +29,8 @@ const SYNC_INTERVAL: Duration = Duration::from_secs(30);
 const FILES: u64 = 128;
 /// The file with the number of the first batch that is still to be sent.
 const CURSOR: &str = "cursor";
+/// The size of that file: the header of one frame, and the number.
+const CURSOR_FILE_BYTES: u64 = 16;
 
 /// One request, with samples of one scrape.
 #[derive(Debug, Clone)]
@@ -37,14 +39,16 @@ pub struct Batch {
     pub number: u64,
     /// A checksum of the target's labels.
     pub target: u32,
-    /// A checksum of the pod's namespace, or 0 for a page of the machine.
+    /// A checksum of the pod's namespace, or 0 for the machine's own metrics, which have no limit.
     pub tenant: u32,
+    /// The time of the scrape in Unix milliseconds.
     pub time: i64,
     pub samples: u32,
     pub body: Bytes,
 }
 
 impl Batch {
+    /// Encodes the batch as a frame, which is a record with a length and a checksum.
     fn frame(&self) -> Vec<u8> {
         frame::encode(&[
             &self.number.to_be_bytes(),
@@ -112,7 +116,9 @@ pub struct Backlog {
 impl Backlog {
     /// Opens a backlog, with the batches that an earlier process has left. Its files take at most `limit` bytes.
     pub fn open(directory: &Path, limit: u64) -> Backlog {
-        let cursor = File::open(directory.join(CURSOR)).ok().and_then(|file| frame::read(&file, &mut 0, 16).ok()?);
+        let cursor = File::open(directory.join(CURSOR))
+            .ok()
+            .and_then(|file| frame::read(&file, &mut 0, CURSOR_FILE_BYTES).ok()?);
         let cursor = cursor.and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_be_bytes);
         let mut backlog = Backlog {
             dropped: 0,
@@ -181,6 +187,7 @@ impl Backlog {
         used_by_tenant < self.limit.saturating_sub(used_by_all)
     }
 
+    /// Adds a batch. If `is_receiver_down`, the batch is written to disk at once.
     pub fn push(&mut self, batch: Batch, is_receiver_down: bool) {
         if !self.has_space_for(batch.tenant) {
             self.drop_samples(batch.samples.into());
@@ -238,6 +245,7 @@ impl Backlog {
         if self.writer.is_none() || self.segments.back().is_none_or(|last| last.end >= self.limit / FILES) {
             self.sync()?;
             DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
+            // The zero padding makes the file names sort in numerical order.
             let path = self.directory.join(format!("{:020}", batch.number));
             self.writer = Some(File::create(&path)?);
             self.segments.push_back(Segment::new(path));
@@ -267,6 +275,7 @@ impl Backlog {
             if !batches.is_empty() {
                 return batches;
             }
+            // Nothing can be read from this file, so it is damaged or empty.
             self.drop_segment();
         }
         if self.memory.is_empty() {

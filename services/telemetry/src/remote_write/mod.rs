@@ -36,7 +36,7 @@ const BACKLOG_BYTES: u64 = 256 << 20;
 pub enum Group {
     /// Listed in the machine configuration.
     Configured,
-    /// The VictoriaMetrics of a control plane.
+    /// The VictoriaMetrics server on a control-plane node.
     VictoriaMetrics,
 }
 
@@ -48,7 +48,8 @@ pub struct RemoteWrite {
     runtime: Handle,
     /// The receivers, by group and by the name of their backlog's directory.
     remotes: Mutex<BTreeMap<(Group, String), Remote>>,
-    /// True if `remotes` is not empty. Async code must not take that lock, which is held while backlogs are opened.
+    /// True if `remotes` is not empty. Async code reads this instead of locking `remotes`, because that lock is held
+    /// during disk I/O.
     has_receivers: AtomicBool,
     /// The series in the previous scrape of each target, for staleness markers.
     previous_series: Mutex<BTreeMap<Labels, PreviousSeries>>,
@@ -101,7 +102,7 @@ impl RemoteWrite {
         let mut wanted = BTreeMap::new();
         for receiver in receivers {
             let mut name = format!("{:08x}", crc32fast::hash(receiver.url().as_bytes()));
-            // The same URL can be listed several times, for tenants that differ only in a header.
+            // The same URL can be listed several times, for example with different tenant headers.
             while wanted.contains_key(&name) {
                 name.push('+');
             }
@@ -146,7 +147,8 @@ impl RemoteWrite {
         if queues.is_empty() {
             return;
         }
-        // External labels override those of the page, like the target's, so that no pod can pose as another cluster.
+        // The configured external labels are treated like the target's labels: they override the labels that were
+        // scraped, so that no pod can pose as another cluster.
         let all = self.external_labels.iter().chain(target).filter(|(_, value)| !value.is_empty());
         let all: Labels = all.map(|(name, value)| (name.clone(), value.clone())).collect();
         let mut checksum = crc32fast::Hasher::new();
@@ -154,7 +156,9 @@ impl RemoteWrite {
             checksum.update(value.as_bytes());
         }
         let checksum = checksum.finalize();
+        // The tenant 0 is reserved for the machine's own metrics.
         let tenant = target.get("namespace").map_or(0, |namespace| crc32fast::hash(namespace.as_bytes()).max(1));
+        // Each backlog assigns its own number.
         let batch = |(samples, body)| Batch { number: 0, target: checksum, tenant, time, samples, body };
         let batches: Vec<_> =
             request::encode(&all, time, samples, &mut previous_series).into_iter().map(batch).collect();
@@ -195,6 +199,7 @@ impl RemoteWrite {
     }
 }
 
+/// The name, the type and the help text of a metric, and the function that reads its value.
 type Family = (&'static str, Kind, &'static str, fn(&QueueStats, &Backlog) -> u64);
 
 #[rustfmt::skip]

@@ -1,8 +1,10 @@
 //! Sends the backlog of one remote write receiver, oldest first, with retries.
 //!
-//! Each request holds samples of a single scrape, which has three benefits. Old samples never share a request with
-//! fresh ones. A series has only one sample in a request, so repeating it is safe. And if the receiver rejects one
-//! page, no other page loses samples.
+//! Each request, called a *batch*, holds samples of a single scrape. That has three benefits:
+//!
+//! - Old samples never share a request with fresh ones.
+//! - A series has only one sample in a request, so the request is safe to repeat.
+//! - If the receiver rejects the samples of one target, no other target loses samples.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -24,7 +26,7 @@ const HEADERS: &[(&str, &str)] = &[
     ("x-prometheus-remote-write-version", "0.1.0"),
 ];
 /// The maximum number of concurrent requests.
-const WINDOW: usize = 4;
+const MAX_CONCURRENT_REQUESTS: usize = 4;
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -67,6 +69,7 @@ impl Queue {
         let mut backoff = BACKOFF;
         // The numbers of batches that are done, but cannot be removed yet because an earlier one must be retried.
         let mut finished: Vec<u64> = Vec::new();
+        // All batches up to this number are done, and are removed in the next iteration.
         let mut acknowledged = None;
         loop {
             let queue = Arc::clone(&self);
@@ -78,9 +81,10 @@ impl Queue {
                 self.pushed.notified().await;
                 continue;
             }
-            let width = if self.stats.lock().is_down { 1 } else { WINDOW };
-            let open = window.iter().filter(|batch| !finished.contains(&batch.number)).take(width);
-            let attempts: Vec<_> = open.map(|batch| self.send(batch)).collect();
+            // While the receiver is down, probe it with a single request.
+            let concurrency = if self.stats.lock().is_down { 1 } else { MAX_CONCURRENT_REQUESTS };
+            let unfinished = window.iter().filter(|batch| !finished.contains(&batch.number)).take(concurrency);
+            let attempts: Vec<_> = unfinished.map(|batch| self.send(batch)).collect();
             let mut pause = None;
             for outcome in join_all(attempts).await {
                 match outcome {
@@ -107,7 +111,7 @@ impl Queue {
         if is_down {
             backlog.spill();
         }
-        backlog.oldest(WINDOW)
+        backlog.oldest(MAX_CONCURRENT_REQUESTS)
     }
 
     /// Sends a batch once. Returns its number if it was accepted or rejected for good. If it must be retried, the error

@@ -12,8 +12,18 @@ use telemetry_api::series::Labels;
 
 /// The NaN by which Prometheus marks the end of a series.
 pub const STALE: u64 = 0x7ff0_0000_0000_0002;
-/// The size of a request before compression. That is about 1,000 samples; Prometheus sends up to 2,000 at once.
+/// The uncompressed size at which a request is full. That is about 1,000 samples; Prometheus sends up to 2,000 at once.
 const MAX_BYTES: usize = 192 << 10;
+/// [`PreviousSeries`] compresses this many series at a time, so that the text of a large scrape is never held whole.
+const SERIES_PER_PART: usize = 500;
+
+// The protobuf field numbers, each named after its message and field.
+const WRITE_REQUEST_TIMESERIES: u8 = 1;
+const TIME_SERIES_LABELS: u8 = 1;
+const TIME_SERIES_SAMPLES: u8 = 2;
+const LABEL_NAME: u8 = 1;
+const LABEL_VALUE: u8 = 2;
+const WIRE_TYPE_LENGTH_DELIMITED: u8 = 2;
 
 /// The series of a target's previous scrape. They are stored compressed, one per line, because they are needed only
 /// when the set of series changes.
@@ -36,7 +46,7 @@ impl PreviousSeries {
         }
         self.hash = hash;
         let lines = |part: &[Sample]| part.iter().flat_map(|sample| [sample.series, "\n"]).collect::<String>();
-        let parts = samples.chunks(500).map(|part| compress(lines(part).as_bytes()).into());
+        let parts = samples.chunks(SERIES_PER_PART).map(|part| compress(lines(part).as_bytes()).into());
         std::mem::replace(&mut self.parts, parts.collect())
     }
 }
@@ -83,18 +93,19 @@ impl Encoder {
         let out = &mut self.series;
         out.clear();
         for (name, value) in labels(target, series) {
+            // An encoded string has a one-byte key, a length and its text.
             let size = |text: &str| 1 + prost::length_delimiter_len(text.len()) + text.len();
-            begin(out, 1, size(&name) + size(&value));
-            field(out, 1, name.as_bytes());
-            field(out, 2, value.as_bytes());
+            begin(out, TIME_SERIES_LABELS, size(&name) + size(&value));
+            field(out, LABEL_NAME, name.as_bytes());
+            field(out, LABEL_VALUE, value.as_bytes());
         }
         if !self.seen.insert(self.hasher.hash_one(&out)) {
             return;
         }
         let point = Point { value, timestamp };
-        begin(out, 2, point.encoded_len());
+        begin(out, TIME_SERIES_SAMPLES, point.encoded_len());
         let _ = point.encode(out);
-        field(&mut self.request, 1, out);
+        field(&mut self.request, WRITE_REQUEST_TIMESERIES, out);
         self.count += 1;
         if self.request.len() >= MAX_BYTES {
             self.end_request();
@@ -121,7 +132,8 @@ pub struct Point {
 
 /// Begins a length-delimited field.
 fn begin(out: &mut Vec<u8>, number: u8, length: usize) {
-    out.push(number << 3 | 2);
+    // The key has the field number above the three bits of the wire type.
+    out.push(number << 3 | WIRE_TYPE_LENGTH_DELIMITED);
     // Writing to a `Vec` cannot fail.
     let _ = prost::encode_length_delimiter(length, out);
 }
@@ -131,7 +143,7 @@ fn field(out: &mut Vec<u8>, number: u8, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// Snappy fails only for inputs of gigabytes.
+/// Compresses with Snappy. The error is ignored, because it occurs only for inputs of gigabytes.
 fn compress(bytes: &[u8]) -> Vec<u8> {
     snap::raw::Encoder::new().compress_vec(bytes).unwrap_or_default()
 }
@@ -147,6 +159,7 @@ fn labels<'a>(target: &'a Labels, series: &'a str) -> Vec<(Cow<'a, str>, Cow<'a,
             value = value.parse().map_or(value, |number| format_float_label(number).into());
         }
         let mut name = Cow::from(name);
+        // As in Prometheus, a scraped label whose name is taken gets the prefix `exported_`.
         while all.iter().any(|(taken, _)| *taken == name) {
             name.to_mut().insert_str(0, "exported_");
         }
@@ -157,7 +170,7 @@ fn labels<'a>(target: &'a Labels, series: &'a str) -> Vec<(Cow<'a, str>, Cow<'a,
 }
 
 /// Formats the value of `le` or `quantile` as Prometheus 3 does when it scrapes. Prometheus does not normalize what it
-/// receives by remote write, so its rules would otherwise not match.
+/// receives by remote write, so rules that select `le="1.0"` would otherwise not match.
 fn format_float_label(number: f64) -> String {
     if number.is_infinite() {
         return if number > 0.0 { "+Inf" } else { "-Inf" }.to_owned();

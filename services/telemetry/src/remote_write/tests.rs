@@ -19,7 +19,9 @@ use tokio::sync::{RwLock, watch};
 use super::request::{Point, STALE};
 use super::*;
 
+/// An arbitrary time, in Unix milliseconds.
 const START: i64 = 1_800_000_000_000;
+/// The time between scrapes, in milliseconds.
 const INTERVAL: i64 = 30_000;
 const DEADLINE: Duration = Duration::from_secs(120);
 
@@ -45,6 +47,7 @@ struct Label {
     value: String,
 }
 
+/// The state of the fake receiver.
 #[derive(Default)]
 struct Store {
     /// If set, every request gets this status.
@@ -54,6 +57,8 @@ struct Store {
 }
 
 impl Store {
+    /// Stores a request and returns the HTTP status. A sample that is out of order, a duplicate, or in a series named
+    /// `poison` makes it reject the whole request.
     fn take(&mut self, body: &[u8]) -> u16 {
         let request = WriteRequest::decode(&snap::raw::Decoder::new().decompress_vec(body).unwrap()[..]).unwrap();
         let mut new = HashMap::new();
@@ -137,7 +142,8 @@ impl Fixture {
         tokio::time::timeout(DEADLINE, self.store.subscribe().wait_for(condition)).await.unwrap().unwrap();
     }
 
-    /// Waits until everything appended so far has been sent. The second of two scrapes of a target is sent only then.
+    /// Waits until everything appended so far has been sent. It appends two scrapes of one more target, with one sample
+    /// each, and waits for the second, which is sent only after all earlier requests.
     async fn drain(&self, writer: &RemoteWrite, name: &str) {
         scrape(writer, name, START, "last 1");
         scrape(writer, name, START + 1, "last 1");
@@ -159,7 +165,7 @@ fn scrape(writer: &RemoteWrite, job: &str, time: i64, page: &str) {
     writer.append(&[("job".to_owned(), job.to_owned())].into(), time, &samples);
 }
 
-/// Scrapes three targets with ten series each, whose labels do not compress.
+/// Appends 30 samples for each round: three targets with ten series each. Their labels do not compress.
 fn scrape_rounds(writer: &RemoteWrite, rounds: std::ops::Range<i64>) {
     let page: String = (0..10_u8).map(|n| format!("n{{n=\"{:08x}\"}} 1\n", crc32fast::hash(&[n]))).collect();
     for round in rounds {
@@ -181,6 +187,8 @@ async fn series_arrive_once_with_external_labels_and_end_with_a_marker() {
     let mut fixture = Fixture::new(None).await;
     fixture.settings.external_labels = [("cluster".into(), "c".into()), ("job".into(), "other".into())].into();
     let writer = fixture.start();
+    // The first scrape has the series `a` twice, and its own timestamp (5) is ignored. `b` ends with the second scrape,
+    // and `a` with the third.
     scrape(&writer, "j", START, "a{x=\"1\",y=\"2\"} 1 5\na{y=\"2\",x=\"1\"} 9\nb{cluster=\"d\"} 0");
     scrape(&writer, "j", START + 1, "a{y=\"2\",x=\"1\"} NaN");
     scrape(&writer, "j", START + 2, "");
@@ -215,6 +223,7 @@ async fn an_hour_without_a_receiver_and_a_restart_lose_nothing() {
         scrape_rounds(&writer, 60..120);
         fixture.recover();
         fixture.drain(&writer, "end").await;
+        // There are 120 rounds of 30 samples, and 2 from `drain`.
         assert_eq!(fixture.store.borrow().samples(), 3602);
         assert_eq!(fixture.files().len(), 1, "only the cursor stays");
     }
@@ -233,6 +242,7 @@ async fn a_slow_receiver_blocks_no_scrape_and_the_oldest_samples_go_first() {
     fixture.drain(&writer, "end").await;
     let dropped = metric(&writer, "dropped_total");
     assert!(dropped > 0);
+    // There are 120 rounds of 30 samples, and 2 from `drain`.
     assert_eq!(fixture.store.borrow().samples() + dropped, 3602);
     let store = fixture.store.borrow();
     let without_gaps =
@@ -246,10 +256,11 @@ async fn a_refused_request_is_counted_and_neither_repeated_nor_harmful() {
     let writer = fixture.start();
     scrape(&writer, "tenant", START, "poison 1\ngood 1");
     scrape_rounds(&writer, 10..12);
-    // The clock goes back, and the receiver refuses until it has caught up.
+    // The clock goes back, so round 11 is repeated. The receiver rejects its three requests as out of order.
     scrape_rounds(&writer, 11..14);
     fixture.drain(&writer, "end").await;
     assert_eq!(fixture.store.borrow().statuses.iter().filter(|status| **status == 400).count(), 4);
+    // The poisoned request (2 samples) and the repeated round (30) fail. Four rounds and `drain` (2) arrive.
     assert_eq!((metric(&writer, "failed_total"), fixture.store.borrow().samples()), (32, 122));
 }
 
@@ -260,6 +271,7 @@ async fn a_large_page_takes_several_requests() {
     let page: String = (0..10_000).map(|n| format!("n{{n=\"{n}\"}} 1\n")).collect();
     scrape(&writer, "j", START, &page);
     scrape(&writer, "j", START + 1, "");
+    // Each series has a sample and a staleness marker.
     fixture.until(|store| store.samples() == 20_000).await;
     assert!(fixture.store.borrow().statuses.len() > 4);
 }
@@ -277,6 +289,10 @@ async fn receivers_come_and_go_with_their_files() {
     assert_eq!(fs::read_dir(fixture.directory.path()).unwrap().count(), 0);
 }
 
+/// The argument of [`Backlog::push`] that makes it write to disk at once.
+const RECEIVER_DOWN: bool = true;
+
+/// Builds a batch with one sample and a body of this size.
 fn batch(bytes: usize) -> Batch {
     Batch { number: 0, target: 0, tenant: 0, time: START, samples: 1, body: vec![1; bytes].into() }
 }
@@ -288,16 +304,18 @@ fn a_restart_repeats_nothing_and_survives_a_torn_file() {
     let numbers = |backlog: &mut Backlog| backlog.oldest(9).iter().map(|batch| batch.number).collect::<Vec<_>>();
     let mut backlog = open();
     for _ in 0..5 {
-        backlog.push(batch(100), true);
+        backlog.push(batch(100), RECEIVER_DOWN);
     }
     backlog.acknowledge(1);
     assert_eq!(numbers(&mut open()), [2, 3, 4]);
     let path = directory.path().join(format!("{:020}", 0));
     let whole = fs::read(&path).unwrap();
+    // Simulate a power cut, which replaces the end of batch 4 with zeros. The next batch then reuses the number 4.
     fs::write(&path, [&whole[..whole.len() - 50], &[0; 4096]].concat()).unwrap();
     let mut backlog = open();
-    backlog.push(batch(100), true);
+    backlog.push(batch(100), RECEIVER_DOWN);
     assert_eq!((numbers(&mut backlog), backlog.pending_samples()), (vec![2, 3], 3));
+    // Destroying the first file drops the batches 2 and 3.
     fs::write(&path, "damaged while it waits").unwrap();
     assert_eq!((numbers(&mut backlog), backlog.dropped), (vec![4], 2));
 }
@@ -311,7 +329,7 @@ fn a_loud_namespace_pushes_nobody_out_even_over_a_restart() {
             backlog = Backlog::open(directory.path(), 1 << 20);
         }
         for (tenant, bytes) in [(0, 200), (1, 10_000), (2, 200)] {
-            backlog.push(Batch { tenant, ..batch(bytes) }, true);
+            backlog.push(Batch { tenant, ..batch(bytes) }, RECEIVER_DOWN);
         }
     }
     let mut kept = [0; 3];
@@ -319,6 +337,7 @@ fn a_loud_namespace_pushes_nobody_out_even_over_a_restart() {
         kept[batch.tenant as usize] += 1;
         backlog.acknowledge(batch.number);
     }
+    // Tenant 1 gets about half of the 1 MiB, which is 52 of its batches. The machine (0) and tenant 2 lose nothing.
     assert_eq!(kept, [300, 52, 300]);
 }
 
@@ -326,9 +345,10 @@ fn a_loud_namespace_pushes_nobody_out_even_over_a_restart() {
 fn with_a_full_disk_the_newest_requests_wait_in_memory() {
     let directory = tempfile::tempdir().unwrap();
     let mut backlog = Backlog::open(directory.path(), BACKLOG_BYTES);
+    // Every write to the first file fails. The 2 MiB of memory hold four of the ten batches.
     std::os::unix::fs::symlink("/dev/full", directory.path().join(format!("{:020}", 0))).unwrap();
     for _ in 0..10 {
-        backlog.push(batch(512 << 10), true);
+        backlog.push(batch(512 << 10), RECEIVER_DOWN);
     }
     assert_eq!((backlog.dropped, backlog.pending_samples()), (6, 4));
     assert_eq!(backlog.oldest(1)[0].number, 6);

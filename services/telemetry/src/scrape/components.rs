@@ -1,5 +1,5 @@
-//! Scrapes the services of this machine, and the pages that `telemetry` renders itself. Each page has a loop of its
-//! own.
+//! Scrapes the metrics endpoints, called *pages*, of this machine's services and of `telemetry` itself. Each page has
+//! its own loop. The samples go to remote write, and some also to the *history*, the node's local metrics database.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,8 +12,8 @@ use tokio::sync::Mutex;
 use super::{FAST_INTERVAL, Keep, SLOW_INTERVAL, Sinks, Target, ticks};
 use crate::pages::{Component, PRIVATE, PUBLIC, Pages};
 
-/// Decides what the history keeps of a component's page. A page of which it keeps nothing is scraped only while remote
-/// write has a receiver.
+/// Decides what the history keeps of a component's page. If the history keeps nothing, the page is scraped only while
+/// remote write has a receiver.
 fn kept_series(job: &str, path: &str) -> Keep {
     match (job, path) {
         (job::MACHINED, "/metrics") => Keep::AllButControllerMetrics,
@@ -86,6 +86,7 @@ async fn scrape_periodically(
         labels.insert("instance".into(), job::KUBE_STATE.into());
     }
     let target = Target { labels, keep, sample_limit: None };
+    // Autoscalers use the gateway's request counts, so those must be fresh.
     let mut ticks = ticks(if component.job == job::GATEWAY { FAST_INTERVAL } else { SLOW_INTERVAL });
     let mut last_scrape = LastScrape::None;
     loop {
@@ -103,7 +104,7 @@ async fn scrape_periodically(
         match sinks.record(target.clone(), page).await {
             Ok(_) => last_scrape = LastScrape::Succeeded,
             Err(error) => {
-                // Only the first failure is logged, and none while the service is still starting.
+                // Log only a failure that follows a success. That skips repeats, and a service that is still starting.
                 if last_scrape == LastScrape::Succeeded {
                     tracing::warn!(job = component.job, path, %error, "a scrape failed");
                 }

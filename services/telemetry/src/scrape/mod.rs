@@ -1,5 +1,5 @@
 //! Scrapes the metrics pages of this machine's [`components`] and of its annotated [`pods`], and passes the samples to
-//! the local history and to remote write.
+//! remote write and to the *history*, the node's local metrics database. A *page* is the text of one metrics endpoint.
 
 pub mod components;
 pub mod pods;
@@ -39,7 +39,7 @@ struct Target {
     /// The labels that are added to all its series.
     labels: Labels,
     keep: Keep,
-    /// Set for the untrusted page of a pod. It also enables the limits on labels.
+    /// The maximum number of samples. It is set for the untrusted page of a pod, and also enables the limits on labels.
     sample_limit: Option<usize>,
 }
 
@@ -49,7 +49,8 @@ enum Keep {
     Nothing,
     /// `up`, and the series whose names begin with one of these prefixes.
     Prefixes(&'static [&'static str]),
-    /// The standard metrics of controllers have many series, and neither alerts nor the dashboard read them.
+    /// Omits the standard metrics of controllers. They have many series, and neither alerts nor the dashboard read
+    /// them.
     AllButControllerMetrics,
     All,
 }
@@ -152,8 +153,8 @@ fn parse(page: &str, limit: Option<usize>) -> Result<Vec<Sample<'_>>, ScrapeErro
     Ok(samples)
 }
 
-/// Returns false if a series has too many labels, or the same one twice. Each duplicate would get one more `exported_`
-/// prefix, so a short line could otherwise take much memory.
+/// Returns false if a series has too many labels, or the same label twice. Duplicates are renamed with one more
+/// `exported_` prefix each, so a short line could otherwise take much memory.
 fn has_valid_labels(series: &str) -> bool {
     let mut seen = [""; MAX_LABELS];
     for (index, (name, _)) in exposition::labels(series).enumerate() {
@@ -189,6 +190,7 @@ mod tests {
     #[test]
     fn an_untrusted_page_is_taken_whole_or_not_at_all() {
         let long = format!("a{{b=\"{}\"}} 1", "c".repeat(MAX_SERIES_LENGTH));
+        // `want` is the number of accepted samples, or the error.
         for (page, limit, want) in [
             ("a 1\nb 2", Some(2), "2"),
             ("a 1\nb 2\nc 3", Some(2), "the page has more than 2 series"),

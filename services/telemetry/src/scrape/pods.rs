@@ -20,13 +20,14 @@ use crate::pages::fetch;
 use crate::pods::{Pod, Pods};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
-const MAX_PAGE: usize = 2 << 20;
+const MAX_PAGE_BYTES: usize = 2 << 20;
+/// The limit on the series of one pod.
 const POD_SERIES: usize = 5000;
 /// The limit for all pods of a namespace on this node together.
 const NAMESPACE_SERIES: usize = 20_000;
 /// How many pages of one namespace are fetched at the same time.
 const CONCURRENCY: usize = 4;
-/// The failure in a row at which an Event is recorded. The first is ignored, as a pod that starts is not listening yet.
+/// An Event is recorded after this many consecutive failures. One is tolerated, as a new pod may not be listening yet.
 const FIRST_REPORTED_FAILURE: u32 = 2;
 /// The Event is repeated after this many scrapes, which take half an hour. Events expire after an hour.
 const REPORT_INTERVAL: u32 = 180;
@@ -36,7 +37,7 @@ enum PodScrapeError {
     #[error("the annotation prometheus.io/{0} must be {1}")]
     Annotation(&'static str, &'static str),
     #[error("the pods of this namespace have more than {NAMESPACE_SERIES} series on this node")]
-    Budget,
+    NamespaceLimit,
     #[error(transparent)]
     Scrape(ScrapeError),
 }
@@ -88,7 +89,7 @@ fn wants_scraping(pod: &Pod) -> bool {
     pod.ip.is_some() && annotation(pod, "scrape") == Some("true")
 }
 
-/// Returns the URL of a pod's page. Without a port in the annotations, it has the first that the pod declares.
+/// Returns the URL of a pod's page. The default port is the first that the pod declares, or else 80.
 fn url(pod: &Pod) -> Result<String, PodScrapeError> {
     let port = match annotation(pod, "port") {
         Some(text) => text.parse().ok().or_else(|| Some(pod.ports.iter().find(|(name, _)| name == text)?.1)),
@@ -105,7 +106,7 @@ fn url(pod: &Pod) -> Result<String, PodScrapeError> {
 }
 
 impl Scraper {
-    /// Scrapes a namespace periodically. Returns its name once it has no pod to scrape.
+    /// Scrapes the pods of a namespace periodically. Returns the namespace's name once no pod is left to scrape.
     async fn scrape_periodically(self: Arc<Self>, namespace: String) -> String {
         let mut known = HashMap::new();
         let mut ticks = ticks(FAST_INTERVAL);
@@ -125,30 +126,32 @@ impl Scraper {
         }
     }
 
+    /// Scrapes each of a namespace's pods once. `known` has the state of the pods by name.
     async fn round(&self, pods: Vec<Arc<Pod>>, known: &mut HashMap<String, PodState>) {
         let read = |pod: Arc<Pod>| async move {
             let page = match url(&pod) {
-                Ok(url) => Ok(fetch(&self.client, &url, MAX_PAGE, TIMEOUT).await),
+                Ok(url) => Ok(fetch(&self.client, &url, MAX_PAGE_BYTES, TIMEOUT).await),
                 Err(error) => Err(error),
             };
             (pod, page)
         };
         let mut pages = stream::iter(pods).map(read).buffered(CONCURRENCY).boxed();
-        let mut budget = NAMESPACE_SERIES;
+        let mut series_left = NAMESPACE_SERIES;
         while let Some((pod, page)) = pages.next().await {
             let scraped =
                 known.entry(pod.name.clone()).or_insert_with(|| PodState { target: self.target(&pod), failures: 0 });
-            let target = Target { sample_limit: Some(budget.min(POD_SERIES)), ..scraped.target.clone() };
+            let target = Target { sample_limit: Some(series_left.min(POD_SERIES)), ..scraped.target.clone() };
             let outcome = match page {
                 Ok(page) => self.sinks.record(target, page).await.map_err(|error| match error {
-                    ScrapeError::TooMany(limit) if limit < POD_SERIES => PodScrapeError::Budget,
+                    // A limit below the pod's own means that the namespace's limit was the lower one.
+                    ScrapeError::TooMany(limit) if limit < POD_SERIES => PodScrapeError::NamespaceLimit,
                     error => PodScrapeError::Scrape(error),
                 }),
                 Err(error) => Err(error),
             };
             match outcome {
                 Ok(series) => {
-                    budget -= series;
+                    series_left -= series;
                     scraped.failures = 0;
                 }
                 Err(error) => {

@@ -1,5 +1,5 @@
 //! Serves the API that `telemetry_api` describes, on an HTTPS port and on a Unix socket. Both have the same [`routes`].
-//! Only the port has [`access`] control.
+//! Only the port has [`access`] control, because only root can use the socket.
 
 mod access;
 mod query_limiter;

@@ -1,7 +1,7 @@
-//! Limits how many queries of the history run at once, because each holds its whole result in memory.
+//! Limits how many queries of the node's metrics history run at once, because each holds its whole result in memory.
 //!
 //! A query first waits for the earlier queries of its own namespace, and only then joins the shared queue. A namespace
-//! that sends many queries therefore delays others by at most one.
+//! that sends many queries therefore delays other namespaces by at most one query.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -68,11 +68,14 @@ mod tests {
             range: has_range.then_some(Range { start: 0, end: 1, step: 1 }),
             ..Query::default()
         };
-        let (query_limiter, loud, quiet) = (QueryLimiter::default(), query("loud", true), query("quiet", true));
+        let (range_query, instant_query) = (|namespace| query(namespace, true), |namespace| query(namespace, false));
+        let (query_limiter, loud, quiet) = (QueryLimiter::default(), range_query("loud"), range_query("quiet"));
         let running = query_limiter.wait(&loud).await;
         let (mut second, mut other) = (Box::pin(query_limiter.wait(&loud)), Box::pin(query_limiter.wait(&quiet)));
         assert!(poll!(&mut second).is_pending() && poll!(&mut other).is_pending());
-        assert!(query_limiter.wait(&query("loud", false)).now_or_never().is_some());
+        // An instant query does not wait for the range queries.
+        assert!(query_limiter.wait(&instant_query("loud")).now_or_never().is_some());
+        // The other namespace goes next, although the second query of `loud` has waited longer.
         drop(running);
         assert!(poll!(&mut second).is_pending() && poll!(&mut other).is_ready());
     }

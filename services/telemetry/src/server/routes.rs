@@ -82,14 +82,14 @@ impl Routes {
         Ok(response(StatusCode::OK, "application/x-ndjson", body))
     }
 
-    /// Serves `/metrics/NAME`, where the name is a job, optionally followed by `/slis`. The page is either rendered by
-    /// this process or fetched from a service that listens only on loopback.
+    /// Serves `/metrics/NAME`, where the name is a scrape job, optionally followed by `/slis`. The metrics are either
+    /// rendered by this process or fetched from a service that listens only on loopback.
     async fn page(&self, head: &Parts, name: &str) -> HandlerResult {
         let page = if let Some(collector) = self.collectors.iter().find(|collector| collector.job == name) {
             collector.render().await
         } else {
-            let (job, below) = name.split_at(name.find('/').unwrap_or(name.len()));
-            let path = format!("/metrics{below}");
+            let (job, subpath) = name.split_at(name.find('/').unwrap_or(name.len()));
+            let path = format!("/metrics{subpath}");
             let component =
                 PRIVATE.iter().find(|component| component.job == job && component.paths.contains(&path.as_str()));
             let component = component.filter(|component| self.pages.is_expected(component)).ok_or_else(not_found)?;
@@ -100,7 +100,7 @@ impl Routes {
     }
 }
 
-/// Both variants are sent to the client. The error exists so that handlers can use `?`.
+/// Both variants are sent to the client. `Err` holds an error response, so that handlers can return early with `?`.
 type HandlerResult = Result<Response, Box<Response>>;
 
 fn not_found() -> Box<Response> {

@@ -18,7 +18,7 @@ use telemetry_api::victoria_metrics::{ADDRESS, PASSWORD_FILE, USER};
 
 use super::{PREFIX, WRITE};
 
-/// Longer than VictoriaMetrics's own limits on queueing and running a query together.
+/// This exceeds the sum of VictoriaMetrics's own timeouts for queueing a query and for running it.
 const TIMEOUT: Duration = Duration::from_secs(90);
 /// The paths below `/api/v1/` that readers may use, in addition to `label/NAME/values`.
 const READS: &[&str] = &["labels", "metadata", "query", "query_range", "series", "status/buildinfo"];
@@ -74,7 +74,8 @@ pub async fn forward(head: &Parts, body: Incoming) -> Result<Response<Body>, Err
     let subpath = head.uri.path().strip_prefix(PREFIX).filter(|subpath| is_allowed(&head.method, subpath));
     let url =
         format!("http://{ADDRESS}{}?{}", subpath.ok_or(Error::PathNotAllowed)?, head.uri.query().unwrap_or_default());
-    // The file is on tmpfs. It is read for each request because it changes whenever VictoriaMetrics is enabled.
+    // The file is on tmpfs. It is read for each request because the password changes whenever VictoriaMetrics is
+    // enabled.
     let password = std::fs::read_to_string(PASSWORD_FILE).map_err(|_| Error::Disabled)?;
     let credentials = format!("Basic {}", BASE64_STANDARD.encode(format!("{USER}:{password}")));
     let request = Request::builder().method(&head.method).uri(url).header(AUTHORIZATION, credentials);
@@ -98,6 +99,7 @@ mod tests {
 
     #[test]
     fn a_reader_reaches_only_what_grafana_needs() {
+        // `None` means that the path is not forwarded.
         for (subpath, want) in [
             ("/api/v1/query_range", Some(Purpose::Read)),
             ("/api/v1/label/__name__/values", Some(Purpose::Read)),

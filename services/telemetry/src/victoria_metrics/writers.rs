@@ -1,8 +1,9 @@
 //! Discovers the control planes, and registers their VictoriaMetrics servers as receivers of remote write.
 //!
-//! The control planes are the Endpoints of the Service `kubernetes`. A node may get that object but not watch it, so it
-//! is polled. The addresses are also stored in a file, so that samples flow and backlogs survive if the process starts
-//! while the API server is down.
+//! The control planes are the Endpoints of the Service `kubernetes`. Nodes may get that object but not watch it, so the
+//! object is polled.
+//! The addresses are also stored in a file, so that samples are still sent, and queued samples are kept, if the process
+//! starts while the API server is down.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -30,7 +31,7 @@ use crate::receiver::Receiver;
 use crate::remote_write::{Group, RemoteWrite};
 
 const INTERVAL: Duration = Duration::from_secs(60);
-/// A control plane that is down disappears from the Endpoints. It stays a receiver, with its backlog, for this long.
+/// A control plane that is down disappears from the Endpoints. Samples are still queued for it for this long.
 const GRACE_PERIOD: Duration = Duration::from_secs(3 * 3600);
 
 /// When each control plane was last an endpoint.
@@ -126,7 +127,7 @@ impl Reconciler {
     }
 }
 
-/// Records the current endpoints, and forgets those that have been gone for long. Returns false, and changes nothing,
+/// Records the current endpoints, and forgets those gone for [`GRACE_PERIOD`]. Returns false, and changes nothing,
 /// if there are no endpoints.
 fn update(seen: &mut LastSeen, endpoints: &Endpoints, now: Instant) -> bool {
     let addresses = endpoints.subsets.iter().flat_map(|subset| &subset.addresses);
@@ -166,6 +167,8 @@ mod tests {
     #[test]
     fn a_control_plane_is_forgotten_only_long_after_it_was_an_endpoint() {
         let (mut seen, start) = (LastSeen::new(), Instant::now());
+        // Columns: the hours since the start, the current endpoints, and the known control planes. The grace period is
+        // three hours, and an empty list of endpoints changes nothing.
         for (hours, endpoints, want) in [
             (0, &["::1", "::2"][..], &["::1", "::2"][..]),
             (2, &["::2"], &["::1", "::2"]),
