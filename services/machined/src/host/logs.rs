@@ -98,7 +98,10 @@ async fn send_rest(path: &Path, mut current: Arc<File>, follow: bool, out: &Out)
         let Some(watcher) = watcher else { return Ok(()) };
         let next = open_at_start(path).await?;
         if !same(&current, &next)? {
-            // The file was rotated and has been drained above. Continue with the new one.
+            // The file was rotated. Lines may have been added to it between the read above and the rotation.
+            if !drain(&current, out).await? {
+                return Ok(());
+            }
             current = next;
             continue;
         }
