@@ -2,16 +2,17 @@
 //!
 //! machined reads the objects with its own identity, so that roles without rights in Kubernetes can see the summary.
 
-use apimachinery::tree::{items, str_at};
+use api_types::Condition;
+use client::{ListParams, nulls};
 use machine_api::v1::{FleetMachine, FleetResponse};
-use serde_json::Value;
+use metal_api::{MACHINES, MachineStatus, ProvisioningStep};
 use tonic::Status;
 
 use super::{Running, api_client, api_status};
 use crate::identity::lifecycle::Lifecycle;
 use crate::machine::Machine;
 
-const MACHINES: &str = "/apis/metal.corten.dev/v1/machines";
+const PAGE_SIZE: u32 = 200;
 /// A condition that is false for one of these reasons is not a problem. It merely reflects how the owner has configured
 /// the Machine.
 const EXPECTED_REASONS: [&str; 2] = ["NoBMC", "WakeOnLAN"];
@@ -26,42 +27,45 @@ pub(super) async fn call(machine: &Machine, running: &Running) -> Result<FleetRe
     }
     let client = api_client(machine, running)?;
     let mut machines = Vec::new();
-    let mut token = String::new();
+    let mut params = ListParams { limit: PAGE_SIZE, ..ListParams::default() };
     loop {
-        let query = client::query_string(&[("limit", "200"), ("continue", &token)]);
-        let page = client.get_raw(&format!("{MACHINES}{query}")).await.map_err(api_status)?;
-        machines.extend(items(&page, &["items"]).iter().map(summary));
-        token = str_at(&page, &["metadata", "continue"]).to_owned();
-        if token.is_empty() {
+        let page = client.list(MACHINES, None, &params).await.map_err(api_status)?;
+        for item in &page.items {
+            let object = nulls::from_value(item).map_err(|error| Status::internal(format!("a Machine: {error}")))?;
+            machines.push(summary(&object));
+        }
+        if page.continue_token.is_empty() {
             return Ok(FleetResponse { machines });
         }
+        params.continue_token = page.continue_token;
     }
 }
 
-fn summary(machine: &Value) -> FleetMachine {
-    let text = |path: &[&str]| str_at(machine, path).to_owned();
-    let activities = activities(&machine["status"]);
+fn summary(machine: &metal_api::Machine) -> FleetMachine {
+    let fleet = &machine.status.fleet;
+    let activities = activities(&machine.status);
     let operations: Vec<&str> = activities.iter().map(|activity| activity.description.as_str()).collect();
-    let url = text(&["spec", "bmc", "url"]);
+    let url = machine.spec.bmc.as_ref().map_or("", |bmc| &bmc.url);
     // In these phases the machine is not expected to be ready, so its Ready condition is ignored.
-    let should_run =
-        !matches!(text(&["status", "phase"]).as_str(), "Asleep" | "Available" | "Discovered" | "Installing");
-    let conditions =
-        items(machine, &["status", "conditions"]).iter().filter(|condition| should_run || condition["type"] != "Ready");
+    let should_run = !matches!(fleet.phase.as_str(), "Asleep" | "Available" | "Discovered" | "Installing");
+    let conditions = fleet.conditions.iter().filter(|condition| should_run || condition.kind != "Ready");
     let mut problems: Vec<String> = conditions.filter_map(problem).collect();
     let mut failures: Vec<String> = activities.iter().filter_map(|activity| activity.failure.clone()).collect();
     failures.retain(|failure| !problems.contains(failure));
     problems.extend(failures);
-    if machine["spec"]["accepted"] == true && is_unattended(&machine["status"]) {
+    if machine.spec.accepted && is_unattended(&machine.status) {
         problems.push("no control plane serves network boot; see cluster.machines.netboot and their health".to_owned());
     }
+    if let Some(error) = &machine.decode_error {
+        problems.push(format!("this release cannot read the Machine: {error}"));
+    }
     FleetMachine {
-        name: text(&["metadata", "name"]),
-        phase: text(&["status", "phase"]),
-        power: text(&["status", "power", "state"]),
-        pool: text(&["status", "pool"]),
+        name: machine.metadata.name.clone(),
+        phase: fleet.phase.clone(),
+        power: fleet.power.as_ref().map(|power| power.state.clone()).unwrap_or_default(),
+        pool: fleet.pool.clone().unwrap_or_default(),
         // A URL with credentials or a query is never used, but may contain a real password.
-        bmc: if url.contains(['@', '?']) { "(invalid)".to_owned() } else { url },
+        bmc: if url.contains(['@', '?']) { "(invalid)" } else { url }.to_owned(),
         last_operation: operations.join("; "),
         problems,
         is_sleeping: Lifecycle::of(machine) == Lifecycle::Sleeping,
@@ -70,10 +74,8 @@ fn summary(machine: &Value) -> FleetMachine {
 
 /// Returns true for a Machine that has never had a Node, and that provisioning has not looked at. The CPU count comes
 /// from the Node, so it is empty if there never was one.
-fn is_unattended(status: &Value) -> bool {
-    status["phase"] == "Available"
-        && status["provisioning"].is_null()
-        && str_at(status, &["hardware", "cpu"]).is_empty()
+fn is_unattended(status: &MachineStatus) -> bool {
+    status.fleet.phase == "Available" && status.provisioning.is_none() && status.fleet.hardware.cpu.is_empty()
 }
 
 /// Something that a controller is doing with a Machine.
@@ -83,39 +85,46 @@ struct Activity {
     failure: Option<String>,
 }
 
-/// Describes what power control, provisioning and the autoscaler are doing with a Machine.
-fn activities(status: &Value) -> Vec<Activity> {
-    let mut activities = Vec::new();
-    let cause = str_at(status, &["lastOperation", "cause"]);
-    if !cause.is_empty() {
-        let step = str_at(status, &["lastOperation", "step"]);
-        activities.push(Activity { description: format!("{cause}: {step}"), failure: None });
-    }
-    for (title, field) in [("Provisioning", "provisioning"), ("Autoscaler", "autoscaler")] {
-        let part = &status[field];
-        let reason = str_at(part, &["reason"]);
-        let message = str_at(part, &["message"]);
+impl Activity {
+    /// Describes the reason and the message that a controller has reported. Returns `None` if it is doing nothing.
+    fn reported(controller: &str, reason: &str, message: &str, has_failed_step: bool) -> Option<Activity> {
         if matches!(reason, "" | "Joined") {
-            continue;
+            return None;
         }
-        let has_failed = str_at(part, &["step"]) == "Failed" || FAILURE_REASONS.contains(&reason);
+        let has_failed = has_failed_step || FAILURE_REASONS.contains(&reason);
         let detail = if has_failed || message.is_empty() { String::new() } else { format!(" ({message})") };
         let failure = has_failed.then(|| message.to_owned());
-        activities.push(Activity { description: format!("{title}: {reason}{detail}"), failure });
+        Some(Activity { description: format!("{controller}: {reason}{detail}"), failure })
     }
-    activities
+}
+
+/// Describes what power control, provisioning and the autoscaler are doing with a Machine.
+fn activities(status: &MachineStatus) -> Vec<Activity> {
+    let power = status.fleet.last_operation.as_ref().map(|operation| Activity {
+        description: format!("{:?}: {:?}", operation.cause, operation.step),
+        failure: None,
+    });
+    let provisioning = status.provisioning.as_ref().and_then(|provisioning| {
+        let has_failed_step = provisioning.step == ProvisioningStep::Failed;
+        Activity::reported("Provisioning", &provisioning.reason, &provisioning.message, has_failed_step)
+    });
+    let autoscaler = status.autoscaler.as_ref().and_then(|autoscaler| {
+        // The autoscaler has no steps.
+        Activity::reported("Autoscaler", &autoscaler.reason, &autoscaler.message, false)
+    });
+    [power, provisioning, autoscaler].into_iter().flatten().collect()
 }
 
 /// Returns the message of a condition that reports a problem, or its reason if it has no message.
-fn problem(condition: &Value) -> Option<String> {
-    let kind = str_at(condition, &["type"]);
-    let status = str_at(condition, &["status"]);
-    let reason = str_at(condition, &["reason"]);
-    let message = str_at(condition, &["message"]);
+fn problem(condition: &Condition) -> Option<String> {
+    let Condition { kind, status, reason, message, .. } = condition;
     // Blocked is the only condition for which True is the bad status.
-    let is_bad =
-        if kind == "Blocked" { status == "True" } else { status == "False" && !EXPECTED_REASONS.contains(&reason) };
-    is_bad.then(|| if message.is_empty() { reason } else { message }.to_owned())
+    let is_bad = if kind == "Blocked" {
+        status == "True"
+    } else {
+        status == "False" && !EXPECTED_REASONS.contains(&reason.as_str())
+    };
+    is_bad.then(|| if message.is_empty() { reason } else { message }.clone())
 }
 
 #[cfg(test)]
@@ -123,6 +132,16 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    fn summary_of(machine: &serde_json::Value) -> FleetMachine {
+        summary(&nulls::from_value(machine).unwrap())
+    }
+
+    #[test]
+    fn a_machine_from_a_later_release_is_a_problem() {
+        let found = summary_of(&json!({"spec": {"power": "Hibernate"}}));
+        assert!(found.problems.concat().contains("Hibernate"), "{found:?}");
+    }
 
     #[test]
     fn only_unexpected_conditions_are_problems() {
@@ -134,7 +153,8 @@ mod tests {
             ("Blocked", "True", "Quorum", true),
             ("Blocked", "True", "NoBMC", true),
         ] {
-            let found = problem(&json!({"type": kind, "status": status, "reason": reason}));
+            let found =
+                problem(&serde_json::from_value(json!({"type": kind, "status": status, "reason": reason})).unwrap());
             assert_eq!(found.as_deref(), is_problem.then_some(reason), "{kind} {reason}");
         }
     }
@@ -143,7 +163,7 @@ mod tests {
     fn a_sleeping_machine_need_not_be_ready() {
         for (phase, problem_count) in [("Asleep", 0), ("Fenced", 1)] {
             let status = json!({"phase": phase, "conditions": [{"type": "Ready", "status": "False"}]});
-            assert_eq!(summary(&json!({"status": status})).problems.len(), problem_count);
+            assert_eq!(summary_of(&json!({"status": status})).problems.len(), problem_count);
         }
     }
 
@@ -156,7 +176,7 @@ mod tests {
             ("autoscaler", "", "MinOn", "Autoscaler: MinOn (why)", ""),
             ("autoscaler", "", "WakeTimedOut", "Autoscaler: WakeTimedOut", "why"),
         ] {
-            let found = summary(&json!({"status": {part: {"step": step, "reason": reason, "message": "why"}}}));
+            let found = summary_of(&json!({"status": {part: {"step": step, "reason": reason, "message": "why"}}}));
             assert_eq!((found.last_operation.as_str(), found.problems.concat().as_str()), (operation, problems));
         }
     }
@@ -166,7 +186,7 @@ mod tests {
         for (accepted, cpu, problem_count) in [(true, "", 1), (false, "", 0), (true, "8", 0)] {
             let status = json!({"phase": "Available", "hardware": {"cpu": cpu}});
             assert_eq!(
-                summary(&json!({"spec": {"accepted": accepted}, "status": status})).problems.len(),
+                summary_of(&json!({"spec": {"accepted": accepted}, "status": status})).problems.len(),
                 problem_count
             );
         }
@@ -174,7 +194,7 @@ mod tests {
 
     #[test]
     fn a_new_machine_is_blank_and_shows_no_password() {
-        let found = summary(&json!({"spec": {"bmc": {"url": "ipmi://admin:secret@bmc"}}}));
+        let found = summary_of(&json!({"spec": {"bmc": {"url": "ipmi://admin:secret@bmc"}}}));
         assert_eq!(found, FleetMachine { bmc: "(invalid)".into(), ..FleetMachine::default() });
     }
 }

@@ -1,11 +1,10 @@
 //! Reads from a Machine object why its name has no Node: the worker may have been powered off by the autoscaler, or
 //! newly installed by provisioning. The Join RPC uses this to decide who may take the name.
 
-use apimachinery::tree::{bool_at, str_at};
 use client::Client;
+use controller::Api;
 use jiff::Timestamp;
-use metal_api::MACHINES;
-use serde_json::Value;
+use metal_api::{Cause, Machine, OperationStep, ProvisioningStep};
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Lifecycle {
@@ -20,30 +19,28 @@ pub(crate) enum Lifecycle {
 
 impl Lifecycle {
     pub(crate) async fn get(api: &Client, name: &str) -> Result<Self, client::Error> {
-        match api.get(MACHINES, None, name).await {
-            Err(error) if error.is_not_found() => Ok(Self::Ordinary),
-            found => Ok(Self::of(&found?)),
-        }
+        let machine = Api::<Machine>::new(api).get("", name).await?;
+        Ok(machine.as_ref().map_or(Self::Ordinary, Self::of))
     }
 
-    pub(crate) fn of(machine: &Value) -> Self {
-        let text = |path: &[&str]| str_at(&machine["status"], path);
-        if apimachinery::meta::deletion_timestamp(machine).is_some() {
+    pub(crate) fn of(machine: &Machine) -> Self {
+        let status = &machine.status;
+        if machine.metadata.is_terminating() {
             return Self::Ordinary;
         }
-        if text(&["provisioning", "step"]) == "Joining" {
-            return text(&["provisioning", "since"]).parse().map_or(Self::Ordinary, Self::Installed);
+        if let Some(provisioning) = &status.provisioning
+            && provisioning.step == ProvisioningStep::Joining
+        {
+            return provisioning.since.parse().map_or(Self::Ordinary, Self::Installed);
         }
         // Two fields show that a waking worker is still expected back, and both are checked because either can be lost.
         // Setting `spec.power` replaces `lastOperation`, and leaving the pool clears `autoscaler`.
-        let is_awaited = matches!(text(&["autoscaler", "reason"]), "Waking" | "WakeTimedOut")
-            || (text(&["lastOperation", "cause"]) == "Sleep"
-                && !matches!(text(&["lastOperation", "step"]), "Succeeded" | "Cancelled"));
-        if bool_at(machine, &["status", "autoscaler", "sleep"]) || (is_awaited && text(&["nodeName"]).is_empty()) {
-            Self::Sleeping
-        } else {
-            Self::Ordinary
-        }
+        let autoscaler_reason = status.autoscaler.as_ref().map(|autoscaler| autoscaler.reason.as_str());
+        let is_awaited = matches!(autoscaler_reason, Some("Waking" | "WakeTimedOut"))
+            || (machine.operation_cause() == Some(Cause::Sleep)
+                && !matches!(machine.operation_step(), Some(OperationStep::Succeeded | OperationStep::Cancelled)));
+        let has_node = status.fleet.node_name.as_ref().is_some_and(|name| !name.is_empty());
+        if machine.should_sleep() || (is_awaited && !has_node) { Self::Sleeping } else { Self::Ordinary }
     }
 }
 
@@ -56,7 +53,7 @@ mod tests {
 
     #[test]
     fn only_a_worker_that_the_autoscaler_powered_off_is_sleeping() {
-        let operation = |cause: &str, step: &str| json!({"lastOperation": {"cause": cause, "step": step}});
+        let operation = |cause: &str, step: &str| json!({"lastOperation": {"cause": cause, "step": step, "since": "", "attempts": 0}});
         let joining = json!({"step": "Joining", "since": "1970-01-01T00:00:00Z"});
         for (status, expected) in [
             (json!(null), Ordinary),
@@ -69,9 +66,9 @@ mod tests {
             (operation("Request", "Fenced"), Ordinary),
             (json!({"autoscaler": {"sleep": true}, "provisioning": joining}), Installed(Timestamp::UNIX_EPOCH)),
         ] {
-            let mut machine = json!({"status": status});
+            let mut machine: Machine = serde_json::from_value(json!({"status": status})).unwrap();
             assert_eq!(Lifecycle::of(&machine), expected, "{status}");
-            machine["metadata"] = json!({"deletionTimestamp": "2026-01-01T00:00:00Z"});
+            machine.metadata.deletion_timestamp = Some(Timestamp::UNIX_EPOCH);
             assert_eq!(Lifecycle::of(&machine), Ordinary, "deleted: {status}");
         }
     }
