@@ -15,6 +15,7 @@ use client::resource::NODES;
 use client::{Client, Patch};
 use controller::{Action, Controller, Error, Informer, ObjectRef, ignore_not_found};
 use daemon::backoff::Backoff;
+use serde_json::Value;
 use tracing::info;
 
 use self::node::Node;
@@ -35,11 +36,14 @@ async fn initialize(client: &Client, nodes: &Informer<Node>, key: ObjectRef) -> 
     if let Some(body) = runtimes::label_patch(&node) {
         patches.push(NodePatch { subresource: None, body });
     }
-    for NodePatch { subresource, body } in patches {
+    let mut version = Value::from(node.metadata.resource_version.as_str());
+    for NodePatch { subresource, mut body } in patches {
+        // Each patch applies to the result of the previous one, and fails if anyone else has changed the Node.
+        body["metadata"]["resourceVersion"] = version;
         let response = client.patch(NODES, None, &key.name, subresource, &Patch::Strategic(body)).await;
-        if ignore_not_found(response)?.is_some() {
-            info!(node = key.name, "initialized node");
-        }
+        let Some(mut patched) = ignore_not_found(response)? else { break };
+        version = patched["metadata"]["resourceVersion"].take();
+        info!(node = key.name, "initialized node");
     }
     Ok(Action::AwaitChange)
 }

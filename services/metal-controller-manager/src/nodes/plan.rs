@@ -22,7 +22,8 @@ pub(super) struct NodePatch {
 pub(super) fn plan(node: &Node) -> Vec<NodePatch> {
     let mut patches = Vec::new();
     // The UID makes a patch fail if the Node has been replaced by another of the same name.
-    let mut metadata = json!({"uid": node.metadata.uid});
+    // The resource version guards against concurrent changes of the taints.
+    let metadata = json!({"uid": node.metadata.uid, "resourceVersion": node.metadata.resource_version});
     let is_uninitialized = node.spec.taints.iter().any(|taint| taint.key == UNINITIALIZED);
     if is_uninitialized && let Some(ips) = node.metadata.annotation(NODE_IP) {
         let addresses = addresses(ips, &node.metadata.name);
@@ -46,11 +47,6 @@ pub(super) fn plan(node: &Node) -> Vec<NodePatch> {
         spec.insert("taints".to_owned(), json!(remaining));
     }
     if !spec.is_empty() {
-        // The resource version guards against concurrent changes of the taints. It is omitted if the status is patched
-        // first, because that patch makes the version stale.
-        if patches.is_empty() {
-            metadata["resourceVersion"] = node.metadata.resource_version.as_str().into();
-        }
         patches.push(NodePatch { subresource: None, body: json!({"metadata": metadata, "spec": spec}) });
     }
     patches
@@ -102,12 +98,13 @@ mod tests {
     fn addresses_are_set_before_taint_removal() {
         // An unrelated taint must survive, even with a field that this version does not know.
         let other = json!({"key": "k", "effect": "NoExecute", "futureField": [1]});
-        let node = json!({"metadata": {"name": "n1", "uid": "u", "annotations": {NODE_IP: "192.0.2.5"}},
+        let node = json!({"metadata": {"name": "n1", "resourceVersion": "7", "annotations": {NODE_IP: "192.0.2.5"}},
             "spec": {"providerID": "x", "taints": [{"key": UNINITIALIZED, "effect": "NoSchedule"}, other]}});
         let patches = plan_for(&node);
         assert_eq!(patches[0].subresource, Some("status"));
         // Element 0 is the `$patch` directive.
         assert_eq!(patches[0].body["status"]["addresses"][1], json!({"type": "InternalIP", "address": "192.0.2.5"}));
         assert_eq!(patches[1].body["spec"], json!({"taints": [other]}));
+        assert!(patches.iter().all(|patch| patch.body["metadata"]["resourceVersion"] == "7"));
     }
 }
