@@ -218,18 +218,9 @@ fn long_functions(text: &str) -> Vec<(String, usize)> {
     for (start, line) in lines.iter().enumerate() {
         let trimmed = line.trim_start();
         let indent = line.len() - trimmed.len();
-        let is_function = [
-            "fn ",
-            "pub fn ",
-            "async fn ",
-            "pub async fn ",
-            "pub(crate) fn ",
-            "pub(super) fn ",
-            "const fn ",
-            "pub const fn ",
-        ]
-        .iter()
-        .any(|prefix| trimmed.starts_with(prefix));
+        // Only a visibility and qualifiers may come before the keyword.
+        let is_qualifier = |word: &str| matches!(word, "pub" | "pub(crate)" | "pub(super)" | "const" | "async");
+        let is_function = trimmed.split(' ').find(|word| !is_qualifier(word)) == Some("fn");
         if !is_function || trimmed.ends_with(';') {
             continue;
         }
