@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use client::Client;
 use controller::{Action, All, Controller, Error, WorkQueue};
-use daemon::backoff::Backoff;
+use daemon::backoff::{Backoff, cooldown_after};
 use daemon::clock::thread_time;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -19,9 +19,9 @@ use super::plan::Planner;
 use super::pod_events::PodEventQueue;
 use super::watches::Watches;
 
-/// The pause after each pass, in which the watches can deliver the effects of its writes.
+/// The shortest pause after a pass, in which the watches can deliver the effects of its writes.
 const MIN_PASS_INTERVAL: Duration = Duration::from_millis(50);
-/// A routine change starts a pass only if the previous pass began at least this long ago.
+/// The shortest time from one pass to the next that a routine change starts. It is longer after a costly pass.
 const ROUTINE_PASS_INTERVAL: Duration = Duration::from_secs(1);
 /// Limits the rate of Events about pending pods.
 const POD_EVENT_INTERVAL: Duration = Duration::from_millis(20);
@@ -41,7 +41,8 @@ struct State {
     planner: Planner,
     drains: Drains,
     pod_events: PodEventQueue,
-    last_pass: Instant,
+    /// The earliest time at which routine changes start a pass.
+    next_routine_pass: Instant,
 }
 
 /// Runs until no pool autoscales and the autoscaler has removed its status from every Machine.
@@ -53,7 +54,7 @@ pub async fn run(client: &Client, api: &AutoscalerApi) {
         planner: Planner::default(),
         drains: Drains::new(client, &api.events),
         pod_events: PodEventQueue::default(),
-        last_pass: Instant::now(),
+        next_routine_pass: Instant::now(),
     };
     let scaler = Scaler {
         api,
@@ -63,7 +64,10 @@ pub async fn run(client: &Client, api: &AutoscalerApi) {
         is_finished: Notify::new(),
     };
     scaler.queue.add(All);
-    let controller = Controller::with_queue("autoscaler", scaler.queue.clone()).backoff(RETRY).triggered_by(&api.pools);
+    // With the usual cooldown, one tenant's costly pods would delay the wake-up for another's. It is therefore applied
+    // only to routine changes, through `next_routine_pass`.
+    let controller = Controller::with_queue("autoscaler", scaler.queue.clone()).without_cooldown();
+    let controller = controller.backoff(RETRY).triggered_by(&api.pools);
     tokio::select! {
         biased;
         () = scaler.is_finished.notified() => {}
@@ -80,12 +84,14 @@ impl Scaler<'_> {
             self.is_finished.notify_one();
             return Ok(Action::AwaitChange);
         }
+        let cpu_time_before = thread_time();
         let plan = {
             let mut state = self.state.lock();
-            let State { cluster, planner, last_pass, .. } = &mut *state;
-            *last_pass = Instant::now();
+            let State { cluster, planner, .. } = &mut *state;
             planner.plan(&snapshot, cluster, &thread_time)
         };
+        let cpu_time = thread_time().saturating_sub(cpu_time_before);
+        self.state.lock().next_routine_pass = Instant::now() + ROUTINE_PASS_INTERVAL.max(cooldown_after(cpu_time));
         self.state.lock().pod_events.replace(plan.pending_pods, snapshot.now);
         self.has_pod_events.notify_one();
         // Planning can take seconds. Yielding lets the caller drop this future before it writes, if the leadership has
@@ -93,7 +99,8 @@ impl Scaler<'_> {
         tokio::task::yield_now().await;
         self.state.lock().drains.update(plan.evictions);
         let all_succeeded = self.api.write_all(plan.writes).await;
-        sleep(MIN_PASS_INTERVAL).await;
+        // Even a stream of urgent changes must leave this thread idle half of the time.
+        sleep(MIN_PASS_INTERVAL.max(cpu_time)).await;
         let next_pass = Instant::from_std(plan.next_pass).saturating_duration_since(Instant::now());
         if all_succeeded {
             return Ok(Action::Requeue(next_pass));
@@ -112,12 +119,14 @@ impl Scaler<'_> {
         let mut machines = self.api.machines.subscribe_from_now();
         let mut has_routine_changes = false;
         loop {
-            let routine_pass = self.state.lock().last_pass + ROUTINE_PASS_INTERVAL;
+            let routine_pass = self.state.lock().next_routine_pass;
             let urgency = tokio::select! {
                 change = watches.next() => change.apply_to(&mut self.state.lock().cluster),
                 _ = machines.recv() => Urgency::Routine,
-                // The batched routine changes have waited long enough.
-                () = sleep_until(routine_pass), if has_routine_changes => Urgency::Urgent,
+                () = sleep_until(routine_pass), if has_routine_changes => {
+                    // The batched changes have waited long enough, unless another pass has moved the time meanwhile.
+                    if self.state.lock().next_routine_pass > routine_pass { Urgency::Routine } else { Urgency::Urgent }
+                }
             };
             has_routine_changes = urgency == Urgency::Routine;
             if urgency == Urgency::Urgent {
