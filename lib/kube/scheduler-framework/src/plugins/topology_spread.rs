@@ -67,6 +67,9 @@ impl PodTopologySpread {
 
 fn read_default_constraint(constraint: &Value) -> Result<DefaultConstraint, FieldError> {
     deny_unknown_fields(constraint, &["maxSkew", "topologyKey", "whenUnsatisfiable"])?;
+    if constraint["maxSkew"].is_null() {
+        return Err(FieldError::new("maxSkew: Required value"));
+    }
     Ok(DefaultConstraint {
         max_skew: number(constraint, "maxSkew", 0, 1..=i64::MAX)?,
         topology_key: tree::str_at(constraint, &["topologyKey"]).to_owned(),
@@ -223,4 +226,15 @@ fn score_node(constraints: &[WeightedConstraint<'_>], info: &NodeInfo) -> i64 {
         }
     }
     score.round() as i64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_default_constraint_needs_a_maximum_skew() {
+        let constraint = serde_json::json!({"topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule"});
+        assert!(read_default_constraint(&constraint).is_err_and(|error| error.to_string().contains("maxSkew")));
+    }
 }
