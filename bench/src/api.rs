@@ -19,7 +19,7 @@ const BINDINGS: Resource =
     Resource::new("rbac.authorization.k8s.io", "v1", "clusterrolebindings", "ClusterRoleBinding", false);
 
 /// Runs `apibench` with `arguments`. If `peer` names the directory of upstream's API server, the two servers alternate
-/// for `rounds` rounds, and the median ratios are printed.
+/// for `rounds` rounds, and the median ratios are printed. Otherwise Corten's server is measured once.
 pub async fn run(corten: &Path, peer: Option<&Path>, rounds: usize, arguments: &[String]) -> Result<()> {
     // For each row of `apibench`: its name, and per round the ratios (Corten to upstream) of rate and of CPU cost.
     let mut ratios: Vec<(String, Vec<[f64; 2]>)> = Vec::new();
@@ -36,6 +36,7 @@ pub async fn run(corten: &Path, peer: Option<&Path>, rounds: usize, arguments: &
             }
         }
     }
+    // Column 0 of the ratios is the rate, and column 1 is the CPU cost.
     println!("{:<28}{:>12}{:>12}", "ours to theirs", "rate", "cpu");
     for (name, seen) in ratios {
         println!("{name:<28}{:>12.2}{:>12.2}", median(&seen, 0), median(&seen, 1));

@@ -18,8 +18,8 @@ use crate::api::median;
 
 const CLUSTER: &str = "bootbench";
 
-/// In each round, boots once with the kernel loaded directly by QEMU and once through UEFI. If `peer` names the `qemu`
-/// program of another checkout, its boot time is measured too, and the results are fractions of that time.
+/// In each round, boots once with the kernel loaded directly by QEMU and once through UEFI. `peer` is an optional
+/// baseline: the `qemu` tool of another checkout. If it is given, results are fractions of the baseline's boot time.
 pub fn run(peer: Option<&Path>, rounds: usize) -> Result<()> {
     let uefi = Hardware { boot: Boot::Disk, ..Hardware::default() };
     let artifacts = crate::program::image(&uefi)?;
@@ -33,6 +33,7 @@ pub fn run(peer: Option<&Path>, rounds: usize) -> Result<()> {
         results.push([direct, from_kernel].map(|seconds| seconds / theirs.unwrap_or(1.0)));
     }
     let unit = if peer.is_some() { "of the peer's time (target 0.50)" } else { "s" };
+    // The second argument of `median` selects a column of `results`.
     println!("direct, from power-on:          {:6.2} {unit}", median(&results, 0));
     println!("UEFI, from the kernel's start:  {:6.2} {unit}", median(&results, 1));
     Ok(())

@@ -25,10 +25,16 @@ use crate::scheduling;
 use crate::sizes::Sizes;
 
 const CLUSTER: &str = "compare";
+/// The arguments of `apibench`, the load generator of the workload `requests`.
 const APIBENCH: [&str; 3] = ["--objects=3000", "--reads=10000", "--lists=20"];
+/// The size of the workload `scheduling`.
 const SCHEDULED: Sizes = Sizes { nodes: Some(500), before: Some(100), pods: Some(3000) };
 /// Pairs of the number of pods that start concurrently and the number of repetitions.
 const WAVES: [(usize, usize); 2] = [(1, 15), (10, 3)];
+
+// The two sides of the comparison, as indexes into arrays with one element per build.
+const BASELINE: usize = 0;
+const CANDIDATE: usize = 1;
 
 /// Measured values, each with a name that includes its unit.
 type Figures = Vec<(String, f64)>;
@@ -60,14 +66,15 @@ struct Build {
 
 pub fn run(runtime: &Runtime, options: &Options) -> Result<()> {
     let builds = builds(options)?;
-    // The values of each figure: first those of the baseline (side 0), then those of the candidate (side 1).
+    // For each figure and side, the values of all rounds.
     let mut summary: BTreeMap<String, [Vec<f64>; 2]> = BTreeMap::new();
     for (name, workload) in
         WORKLOADS.into_iter().filter(|(name, _)| options.only.as_ref().is_none_or(|only| only == name))
     {
         for round in 1..=usize::from(options.rounds) {
             // Alternate which build runs first, so that the order favors neither.
-            for side in [(round + 1) % 2, round % 2] {
+            let order = if round % 2 == 1 { [BASELINE, CANDIDATE] } else { [CANDIDATE, BASELINE] };
+            for side in order {
                 let build = &builds[side];
                 let title = format!("{name}, round {round}, {}", build.corten.display());
                 println!("== {title}");
@@ -114,7 +121,7 @@ fn requests(runtime: &Runtime, build: &Build) -> Result<Figures> {
     let stack = runtime.block_on(Stack::start_api(&build.corten, &[], &[]))?;
     let meter = Meter::of_stack(&stack)?;
     let rows = runtime.block_on(api::measured(&stack, &APIBENCH.map(str::to_owned)))?;
-    let costs = rows.into_iter().map(|(name, [_, cost])| (format!("processor µs for {name}"), cost));
+    let costs = rows.into_iter().map(|(name, [_rate, cost])| (format!("processor µs for {name}"), cost));
     Ok(meter.read()?.into_iter().chain(costs).collect())
 }
 
@@ -122,6 +129,7 @@ fn requests(runtime: &Runtime, build: &Build) -> Result<Figures> {
 fn schedule(runtime: &Runtime, build: &Build) -> Result<Figures> {
     let stack = runtime.block_on(Stack::start(&build.corten))?;
     let meter = Meter::of_stack(&stack)?;
+    // The first shape is SchedulingBasic, whose pods have no constraints.
     runtime.block_on(scheduling::run_on(&SHAPES[0], &SCHEDULED, None, Some(&stack)))?;
     meter.read()
 }
@@ -129,7 +137,8 @@ fn schedule(runtime: &Runtime, build: &Build) -> Result<Figures> {
 /// Starts and removes real pods on a node that runs in Linux namespaces.
 fn pods(runtime: &Runtime, build: &Build) -> Result<Figures> {
     down::down(CLUSTER)?;
-    let cluster = up::configure(CLUSTER, DriverName::Namespace, 1, &build.artifacts)?;
+    let node_count = 1;
+    let cluster = up::configure(CLUSTER, DriverName::Namespace, node_count, &build.artifacts)?;
     let mut figures = Figures::new();
     Context { cluster, artifacts: build.artifacts.clone() }.run_and_remove(|context| {
         up::boot(&context.cluster, &context.artifacts, Instant::now())?;
@@ -138,7 +147,7 @@ fn pods(runtime: &Runtime, build: &Build) -> Result<Figures> {
         output(import.args(["image", "import"]).arg(&context.artifacts.image.test_web))?;
         context.eventually("the ServiceAccount of pods", || context.kubectl("get serviceaccount default").map(drop))?;
         let mut stage = runtime.block_on(Stage::new(&context.cluster.kubeconfig()))?;
-        // Warm up with one pod, whose start includes one-time initialization.
+        // `cycle(n)` starts and removes n pods, and returns the startup time. The first cycle is only a warm-up.
         runtime.block_on(stage.cycle(1))?;
         let meter = Meter::of_node(context)?;
         let first_revision = revision(context)?;
@@ -159,7 +168,8 @@ fn revision(context: &Context) -> Result<f64> {
     Ok(list["metadata"]["resourceVersion"].as_str().unwrap_or_default().parse()?)
 }
 
-/// Processes by name, with their directory in /proc and the CPU seconds that they had used at the beginning.
+/// Measures the CPU time and memory of processes. Each entry has a process's name, its directory in /proc, and the CPU
+/// seconds that the process had used when the meter was created.
 struct Meter(Vec<(String, PathBuf, f64)>);
 
 impl Meter {

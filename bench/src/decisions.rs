@@ -11,6 +11,7 @@ use crate::sizes::Sizes;
 
 /// Schedules all pods of a shape and prints one table row with the throughput, latency and memory.
 pub fn run(shape: &Shape, sizes: &Sizes) -> Result<()> {
+    // `before` pods are scheduled first to fill the cluster, and only the `measured` pods after them are timed.
     let (nodes, before, measured) = sizes.of(shape);
     let mut simulator = Simulator::default();
     let failed = |error: SimulationError| anyhow!("{}: {error}", shape.name);
@@ -27,6 +28,8 @@ pub fn run(shape: &Shape, sizes: &Sizes) -> Result<()> {
     let micros = |d: Option<Duration>| d.unwrap_or_default().as_micros();
     #[expect(clippy::cast_precision_loss, reason = "a rate for people")]
     let rate = measured as f64 / total.as_secs_f64();
+    // The columns are the shape, the three sizes, pods per second, the median and 99th percentile in microseconds, the
+    // unschedulable pods, the rate as a multiple of the floor, and resident and anonymous memory in MiB.
     println!(
         "{:<38} {nodes:>6} {before:>6} {measured:>7} {rate:>10.0} {:>8} {:>8} {:>8} {:>8.0}x {:>6} {:>9}",
         shape.name,

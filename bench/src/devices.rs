@@ -1,5 +1,7 @@
-//! Benchmarks device support: the time to scan the sysfs of a large machine, and device-manager's memory, its delay
-//! after a hot plug and the time that it adds to a pod's startup. The devices are simulated by a fake sysfs tree.
+//! Benchmarks device support. It measures the time to scan the sysfs of a large machine, and three costs of
+//! device-manager: its memory, its delay after a hot plug, and the time that it adds to a pod's startup.
+//!
+//! The devices are simulated by a fake sysfs tree.
 
 use std::cell::OnceCell;
 use std::path::Path;
@@ -28,7 +30,8 @@ const TARGET_ALLOCATION_MS: f64 = 5.0;
 const NICS: u32 = 8;
 const FUNCTIONS_PER_NIC: usize = 124;
 const SCANS: usize = 21;
-/// Wait before idle memory is measured. By then a daemon has unmapped the code that it needed only for its startup.
+/// The time to wait before idle memory is measured. By then a daemon has unmapped the code that it needed only for
+/// its startup.
 const SETTLING_TIME: Duration = Duration::from_secs(35);
 const GPUS: u32 = 8;
 const CLASS: &str = "amd-gpu";
@@ -128,6 +131,7 @@ fn time_until(
 fn hot_plug(lab: &Lab<'_>, rounds: usize) -> Result<()> {
     let nodes = watch(lab, NODES);
     let mut times = Vec::new();
+    // Each round plugs in one more GPU, waits until the Node offers it, and removes it again.
     let more = (GPUS + 1).to_string();
     for _ in 0..rounds {
         add_gpu(&lab.tree, GPUS)?;
@@ -152,6 +156,7 @@ fn pod_starts(lab: &Lab<'_>, rounds: usize) -> Result<()> {
     // Round 0 is a warm-up whose times are discarded.
     for round in 0..=rounds {
         for (request, times) in requests.iter().zip(&mut times) {
+            // The time at which the pod is first seen bound to a node.
             let bound = OnceCell::new();
             let before = time_in_runtime(lab)?;
             let is_running = |pod: &Value| {
@@ -164,17 +169,19 @@ fn pod_starts(lab: &Lab<'_>, rounds: usize) -> Result<()> {
             let on_node = milliseconds(*bound.get().context("the pod runs on no node")?);
             let after = time_in_runtime(lab)?;
             let [sandbox, create, start] = [0, 1, 2].map(|operation| after[operation] - before[operation]);
-            let own = on_node - sandbox - create - start;
-            times.extend((round > 0).then_some([on_node, whole - on_node, own, sandbox, create, start]));
+            let outside_runtime = on_node - sandbox - create - start;
+            let scheduling = whole - on_node;
+            times.extend((round > 0).then_some([on_node, scheduling, outside_runtime, sandbox, create, start]));
             lab.delete_pods()?;
             lab.expect_offer(CLASS, RESOURCE, GPUS as usize)?;
         }
     }
     let [plain, by_resource, by_claim] = times;
     for (what, times) in [("an extended resource", by_resource), ("a claim", by_claim)] {
-        // `part` is an index into the times of a round: 0 on the node, 1 scheduling, 2 on the node but outside the
-        // container runtime, and 3 to 5 the runtime operations of `STARTING`.
-        let added = |part: usize| middle_mean(times.iter().zip(&plain).map(|(a, b)| a[part] - b[part]).collect());
+        // `added` returns the extra time compared with a pod without a device, and the standard error. `part` is an
+        // index into the times of a round: 0 is `on_node`, 1 is `scheduling`, 2 is `outside_runtime`, and 3 to 5 are
+        // the container runtime's operations in `STARTING`.
+        let added = |part: usize| trimmed_mean(times.iter().zip(&plain).map(|(a, b)| a[part] - b[part]).collect());
         let [(on_node, error), (scheduling, _), (own, own_error)] = [0, 1, 2].map(added);
         line(&format!("{what} adds to a start, ms"), on_node, TARGET_ALLOCATION_MS);
         println!("    give or take {error:.1}; before that, its scheduling takes {scheduling:.1} longer");
@@ -197,7 +204,7 @@ fn time_in_runtime(lab: &Lab<'_>) -> Result<[f64; 3]> {
 
 /// Returns the trimmed mean (without the lowest and highest 10 %) and its standard error. The container runtime's
 /// latency varies by far more than an allocation takes, so the mean says little without its error.
-fn middle_mean(mut values: Vec<f64>) -> (f64, f64) {
+fn trimmed_mean(mut values: Vec<f64>) -> (f64, f64) {
     values.sort_by(f64::total_cmp);
     let cut = values.len() / 10;
     let middle = &values[cut..values.len() - cut];

@@ -109,15 +109,16 @@ fn compare(ours: &Server, theirs: &Server, options: &Options) -> Result<()> {
             their.push(theirs.measure(workload, options.queries, burst)?);
         }
         println!("{}, {burst} at a time", workload.0);
+        // Columns 0 and 1 are the two results of `Server::measure`.
         row("  answers per second of processor time", median(&our, 0), median(&their, 0), "at least 5");
         row("  p99, µs", median(&our, 1), median(&their, 1), "at most 0.5");
     }
     std::thread::sleep(SETTLING.saturating_sub(start.elapsed()));
-    let our = ours.memory()?;
-    let their = theirs.memory()?;
-    row("resident memory (PSS), MB", our[0], their[0], "ours at most 12");
-    row("  of which anonymous", our[1], their[1], "");
-    row("  with all shared pages", our[2], their[2], "");
+    let [our_pss, our_anonymous, our_rss] = ours.memory()?;
+    let [their_pss, their_anonymous, their_rss] = theirs.memory()?;
+    row("resident memory (PSS), MB", our_pss, their_pss, "ours at most 12");
+    row("  of which anonymous", our_anonymous, their_anonymous, "");
+    row("  with all shared pages", our_rss, their_rss, "");
     Ok(())
 }
 
@@ -183,14 +184,16 @@ impl Server {
 fn queries(pattern: &str) -> Result<Vec<Vec<u8>>> {
     let encode = |number: usize| {
         let mut message = Message::query();
-        (message.metadata.id, message.metadata.recursion_desired) = (number.try_into()?, true);
+        message.metadata.id = number.try_into()?;
+        message.metadata.recursion_desired = true;
         message.add_query(Query::query(Name::from_ascii(pattern.replace('#', &number.to_string()))?, RecordType::A));
         Ok(message.to_vec()?)
     };
     (0..NAMES).map(encode).collect()
 }
 
-/// Sends at least `count` queries in bursts, checks each response, and returns their latencies.
+/// Sends at least `count` queries in bursts, checks each response, and returns their latencies. A response must have
+/// the response code `code`, with one answer for NOERROR (0) and none otherwise.
 fn load(port: u16, queries: &[Vec<u8>], code: u8, count: usize, burst: usize) -> Result<Vec<Duration>> {
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
     socket.connect((Ipv4Addr::LOCALHOST, port))?;

@@ -33,6 +33,7 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(1800);
 /// Resident and anonymous memory per process, in MiB.
 type Memory = Vec<(&'static str, [u64; 2])>;
 
+/// Starts a control plane, registers the hollow nodes, and creates the namespace for the pods.
 async fn start(corten: &Path, nodes: usize) -> Result<(Stack, Client)> {
     let mut stack = Stack::start_api(corten, &[], &[]).await?;
     stack.start_component(Component::Scheduler)?;
@@ -55,8 +56,10 @@ async fn start(corten: &Path, nodes: usize) -> Result<(Stack, Client)> {
 pub async fn churn(corten: &Path, nodes: usize, rate: u32, length: Duration, lifetime: Duration) -> Result<()> {
     let (stack, client) = start(corten, nodes).await?;
     let mut tasks = JoinSet::new();
+    // `START` is the time that a hollow node takes to report a pod as running.
     tasks.spawn(hollow::live(stack.client()?, nodes, START));
     let (sender, mut deltas) = mpsc::channel(256);
+    // Watch the pods that are bound to a node.
     tasks.spawn(follow(stack.client()?, PODS, "spec.nodeName!=", sender, |delta: Delta<Bound>| delta));
     println!("{nodes} nodes, {rate} pods in a second for {} s, each lives {} s", length.as_secs(), lifetime.as_secs());
     println!(
@@ -69,10 +72,11 @@ pub async fn churn(corten: &Path, nodes: usize, rate: u32, length: Duration, lif
     let mut latencies = Vec::new();
     let mut number = 0_usize;
     let mut create_ticks = tokio::time::interval(Duration::from_secs(1) / rate.max(1));
-    let mut lines = tokio::time::interval(PROGRESS_INTERVAL);
+    let mut progress_ticks = tokio::time::interval(PROGRESS_INTERVAL);
     // Skip the first tick, which completes immediately.
-    lines.tick().await;
+    progress_ticks.tick().await;
     let begun = Instant::now();
+    // Each sample has the minutes since the start, and the memory at that time.
     let mut samples: Vec<(f64, Memory)> = Vec::new();
     while begun.elapsed() < length {
         tokio::select! {
@@ -81,6 +85,7 @@ pub async fn churn(corten: &Path, nodes: usize, rate: u32, length: Duration, lif
                 number += 1;
                 created.insert(name.clone(), Instant::now());
                 tasks.spawn(create_and_delete(client.clone(), name, lifetime, Arc::clone(&failed)));
+                // Free the tasks that have finished.
                 while tasks.try_join_next().is_some() {}
             }
             delta = deltas.recv() => if let Some(Delta::Applied(pod)) = delta
@@ -89,9 +94,9 @@ pub async fn churn(corten: &Path, nodes: usize, rate: u32, length: Duration, lif
             {
                 latencies.push(since.elapsed());
             },
-            _ = lines.tick() => {
+            _ = progress_ticks.tick() => {
                 let memory = stack.memory_in_detail();
-                line(begun.elapsed(), number, created.len(), &mut latencies, &memory);
+                print_progress(begun.elapsed(), number, created.len(), &mut latencies, &memory);
                 samples.push((begun.elapsed().as_secs_f64() / 60.0, memory));
             }
         }
@@ -118,7 +123,7 @@ async fn create_and_delete(client: Client, name: String, lifetime: Duration, fai
 }
 
 /// Prints a progress line, and clears the startup latencies in `latencies` for the next interval.
-fn line(
+fn print_progress(
     at: Duration,
     created: usize,
     waiting: usize,
@@ -126,14 +131,14 @@ fn line(
     memory: &[(&'static str, [u64; 2])],
 ) {
     latencies.sort();
-    let part = |percent: usize| latencies.get(latencies.len() * percent / 100).map_or(0, Duration::as_millis);
+    let percentile = |percent: usize| latencies.get(latencies.len() * percent / 100).map_or(0, Duration::as_millis);
     let memory: Vec<String> = memory.iter().map(|(name, [resident, own])| format!("{name} {resident}/{own}")).collect();
     println!(
         "  {:>4} s: {created} made, {waiting} not yet Running; {} ran: p50 {} ms, p99 {} ms; MiB resident/own: {}",
         at.as_secs(),
         latencies.len(),
-        part(50),
-        part(99),
+        percentile(50),
+        percentile(99),
         memory.join(", ")
     );
     latencies.clear();
@@ -165,6 +170,7 @@ fn check_memory_is_flat(samples: &[(f64, Memory)]) -> Result<()> {
 fn slope(points: &[(f64, f64)]) -> f64 {
     let count = points.len() as f64;
     let sum = |of: fn(&(f64, f64)) -> f64| points.iter().map(of).sum::<f64>();
+    // The sums of x, y, xy and x² in the standard formula. The divisor is zero if all points have the same x.
     let x = sum(|p| p.0);
     let y = sum(|p| p.1);
     let xy = sum(|p| p.0 * p.1);
@@ -179,6 +185,7 @@ pub async fn loss(corten: &Path, nodes: usize, pods: usize, percent: usize) -> R
     // The number of nodes that the simulation treats as failed.
     let lost = Arc::new(AtomicUsize::new(0));
     let hollow_nodes = tokio::spawn(hollow::simulate_with_failures(stack.client()?, nodes, START, Arc::clone(&lost)));
+    // This is the Deployment `web-0`. Its short tolerations replace the default of five minutes before eviction.
     let mut desired = deployment(0, pods);
     let tolerations = ["not-ready", "unreachable"].map(|condition| {
         json!({"key": format!("node.kubernetes.io/{condition}"), "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": TOLERATION_SECONDS})
@@ -241,7 +248,8 @@ mod tests {
         assert!((slope(&[(0.0, 1.0), (1.0, 3.0), (2.0, 5.0)]) - 2.0).abs() < 1e-9);
         assert!(slope(&[(0.0, 4.0), (1.0, 4.0)]).abs() < 1e-9);
         assert!(slope(&[(1.0, 4.0)]).abs() < 1e-9);
-        // The anonymous memory grows from 1 to 21 MiB in the last minute, which exceeds the limit.
+        // A sample is (minute, [(process, [resident MiB, anonymous MiB])]). The anonymous memory grows from 1 to 21 MiB
+        // in the last minute, which exceeds the limit.
         assert!(
             check_memory_is_flat(&[
                 (0.0, vec![("p", [9, 1])]),

@@ -55,8 +55,11 @@ struct Figures {
     built_in: [f64; 3],
     memory_mib: f64,
     anonymous_mib: f64,
+    /// The time from creating a CustomResourceDefinition until the server accepts an object of its kind.
     first_instance_ms: f64,
+    /// The latency that an admission policy adds to a request.
     policy_us: f64,
+    /// The latency that an admission webhook adds to a request.
     webhook_us: f64,
 }
 
@@ -68,6 +71,7 @@ pub fn run(options: &Options) -> Result<()> {
         println!("{name:<40}{ours:>10.1}{other:>10.1}{:>8.2}   {target}", ours / other);
     };
     println!("{:<40}{:>10}{:>10}{:>8}   target", "", "ours", "upstream", "ratio");
+    // The verbs are in the order of `Figures::custom`. Each factor is the target ratio to upstream's rate.
     for (at, (verb, factor)) in [("creates", 4), ("gets", 6), ("lists", 10)].into_iter().enumerate() {
         row(&format!("{verb} per second"), ours.custom[at], theirs.custom[at], &format!("at least {factor}"));
         row("  beside our own ConfigMaps", ours.custom[at], ours.built_in[at], "at least 0.9");
@@ -108,6 +112,7 @@ fn widget(group: &str) -> Value {
     json!({"apiVersion": format!("{group}/v1"), "kind": "Widget", "spec": {"value": "x".repeat(200)}})
 }
 
+/// Returns a ValidatingAdmissionPolicy for Widgets and its binding, each with the name of its resource.
 fn policy() -> [(&'static str, Value); 2] {
     let rule = json!({"operations": ["*"], "apiGroups": [GROUP], "apiVersions": ["*"], "resources": ["widgets"]});
     let validation = json!({"expression": "size(object.spec.value) < 300"});
@@ -117,6 +122,7 @@ fn policy() -> [(&'static str, Value); 2] {
         .map(|(resource, spec)| (resource, json!({"metadata": {"name": "size"}, "spec": spec})))
 }
 
+/// Returns a copy of `object` with the name `oNUMBER`.
 fn named(object: &Value, number: usize) -> Value {
     templates::overlay(object.clone(), &json!({"metadata": {"name": format!("o{number}")}}))
 }
@@ -139,6 +145,7 @@ async fn memory(programs: &Path, instances: usize, crds: Option<&Path>) -> Resul
         let Some(version) = Version::served(definition).pop() else { continue };
         // The seed is arbitrary but fixed, so that both servers get the same objects.
         let instance = version.valid_instance(&mut server, &mut Random(25)).await?;
+        // The instances are dealt out to the definitions in turn.
         for number in (first..instances).step_by(definitions.len()) {
             server.expect(Method::POST, &version.collection(), "application/json", &named(&instance, number)).await?;
         }
@@ -177,16 +184,19 @@ async fn rates(server: &Server, path: &str, object: &Value, round: usize, reques
     let listed = collection("listed").await?;
     let created = collection("created").await?;
     let bodies = |count: usize| (0..count).map(|number| Some(named(object, number).to_string().into())).collect();
+    // This only creates the objects to list. Lists are expensive, so there are 100 times fewer lists than creates.
     rate(server, &listed, bodies(LISTED.min(requests))).await?;
     let lists = rate(server, &format!("{listed}?resourceVersion=0"), vec![None; requests.div_ceil(100)]).await?;
     let creates = rate(server, &created, bodies(requests)).await?;
-    Ok([creates, rate(server, &format!("{created}/o0"), vec![None; requests]).await?, lists])
+    let gets = rate(server, &format!("{created}/o0"), vec![None; requests]).await?;
+    Ok([creates, gets, lists])
 }
 
 /// Sends one request per entry of `bodies` over several connections, and returns the requests per second. An entry with
 /// a body is a POST, and `None` is a GET.
 async fn rate(server: &Server, path: &str, bodies: Vec<Option<Bytes>>) -> Result<f64> {
     let sessions = try_join_all((0..CONNECTIONS).map(|_| server.open())).await?;
+    // Each connection sends every `CONNECTIONS`-th request, starting at its own index.
     let share = async |(first, mut session): (usize, Session)| {
         for body in bodies.iter().skip(first).step_by(CONNECTIONS) {
             let reply = match body {
@@ -210,6 +220,7 @@ async fn admission_latencies(programs: &Path, server: &Server, requests: usize) 
     first_instance(&control).await?;
     let webhook = Webhook::start().await?;
     let hook = templates::configuration("hook", json!({}), GROUP, &webhook.url(), &webhook.ca);
+    // The difference between the two servers without any admission objects is the baseline.
     let plain = delay_with([server, &control], &[], requests).await?;
     let policy = delay_with([server, &control], &policy(), requests).await?;
     let webhook = delay_with([server, &control], &[("validatingwebhookconfigurations", hook)], requests).await?;
@@ -225,6 +236,7 @@ async fn delay_with([server, control]: [&Server; 2], objects: &[(&str, Value)], 
     }
     tokio::time::sleep(SETTLING).await;
     let path = format!("{WIDGETS}?dryRun=All");
+    // No existing object has this number in its name.
     let body = named(&widget(GROUP), usize::MAX);
     let mut delays = Vec::new();
     for _ in 0..requests {

@@ -20,7 +20,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
 const INGRESSES: Resource = Resource::new("networking.k8s.io", "v1", "ingresses", "Ingress", true);
-/// The minimum ratio of the gateway's throughput to nginx's that is aimed for.
+/// The gateway should reach at least this multiple of nginx's throughput.
 const TARGET: f64 = 1.3;
 const CONNECTIONS: usize = 64;
 const BODY_SIZE: usize = 1024;
@@ -38,14 +38,15 @@ async fn compare(lab: &Lab, corten: &Path, rounds: usize, requests: usize) -> Re
     let ip = NODE_ADDRESS.address(Family::IPv4);
     let listener = TcpListener::bind((ip, TARGET_PORT)).await?;
     let backend = listener.local_addr()?;
-    let ours = SocketAddr::from((ip, 61080));
-    let theirs = SocketAddr::from((ip, 61081));
+    let gateway_address = SocketAddr::from((ip, 61080));
+    let nginx_address = SocketAddr::from((ip, 61081));
     tokio::spawn(serve(listener));
-    let gateway = gateway(lab, corten, ours).await?;
-    let nginx = nginx(theirs, backend)?;
+    let gateway = gateway(lab, corten, gateway_address).await?;
+    let nginx = nginx(nginx_address, backend)?;
+    // Each proxy's name, its address, and the /proc directory from which its CPU time is read.
     let proxies = [
-        ("gateway", ours, thread(gateway.0.id(), "gateway-proxy")?),
-        ("nginx", theirs, format!("/proc/{}", nginx.process.id()).into()),
+        ("gateway", gateway_address, thread(gateway.0.id(), "gateway-proxy")?),
+        ("nginx", nginx_address, format!("/proc/{}", nginx.process.id()).into()),
     ];
     let mut ratios = Vec::new();
     for round in 1..=rounds {
@@ -55,8 +56,11 @@ async fn compare(lab: &Lab, corten: &Path, rounds: usize, requests: usize) -> Re
             println!("round {round}  {name:<8} {rate:8.0} requests per second of processor time");
             rates.push(rate);
         }
-        ratios.extend(rates.get(1).map(|peer| rates[0] / peer));
+        if let [gateway_rate, nginx_rate] = rates[..] {
+            ratios.push(gateway_rate / nginx_rate);
+        }
     }
+    // Report the median of all rounds.
     ratios.sort_by(f64::total_cmp);
     if let Some(ratio) = ratios.get(ratios.len() / 2) {
         println!("gateway / nginx: {ratio:.2}   target {TARGET}");
@@ -91,6 +95,7 @@ fn thread(pid: u32, name: &str) -> Result<PathBuf> {
     tasks.find(is_named).with_context(|| format!("no thread {name}"))
 }
 
+/// Starts nginx as a reverse proxy that keeps its connections open and sets the usual forwarding headers.
 fn nginx(listen: SocketAddr, backend: SocketAddr) -> Result<Nginx> {
     let config = format!(
         "keepalive_requests 100000000;

@@ -65,8 +65,8 @@ pub fn run(options: &Options) -> Result<()> {
         let rsyslog = start_rsyslog(&root, &network)?;
         let is_ours =
             |pid: &String| fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name == "telemetry\n");
-        let ours = plugin::children(&plugin::init_process(context)?)?.into_iter().find(is_ours);
-        let pids = [ours.context("telemetry does not run")?.parse()?, rsyslog.0.id()];
+        let our_pid = plugin::children(&plugin::init_process(context)?)?.into_iter().find(is_ours);
+        let pids = [our_pid.context("telemetry does not run")?.parse()?, rsyslog.0.id()];
         let mut written = 0;
         // Writes logs for `seconds`, waits until they arrive, and returns the CPU time of Corten and of rsyslog.
         let mut ship = |seconds| {
@@ -79,10 +79,14 @@ pub fn run(options: &Options) -> Result<()> {
             anyhow::Ok([processor_time(pids[0])?, processor_time(pids[1])?])
         };
         // The first two seconds are a warm-up.
-        let (before, after) = (ship(2)?, ship(options.seconds)?);
-        let [ours, theirs] = [0, 1].map(|at| (after[at] - before[at]).as_secs_f64() * 1e3 / options.seconds as f64);
+        let [our_before, their_before] = ship(2)?;
+        let [our_after, their_after] = ship(options.seconds)?;
+        let millis_per_second = |used: Duration| used.as_secs_f64() * 1e3 / options.seconds as f64;
+        let ours = millis_per_second(our_after - our_before);
+        let theirs = millis_per_second(their_after - their_before);
         println!("{:<30}{:>10}{:>10}{:>8}   target", "", "ours", "rsyslog", "ratio");
         println!("{:<30}{ours:>10.1}{theirs:>10.1}{:>8.2}   at most 1", "processor time, ms a second", ours / theirs);
+        // Element 1 of `memory_mb` is the anonymous memory.
         println!("{:<30}{:>10.1}{:>10.1}", "anonymous memory, MB", memory_mb(pids[0])?[1], memory_mb(pids[1])?[1]);
         println!("Ours is the whole service, with its history and alerts.");
         Ok(())

@@ -255,6 +255,7 @@ fn main() -> Result<()> {
         Bench::Scheduling { sizes, kubeconfig, peer, shape } => {
             let corten = program::corten()?;
             for shape in named(&shape)? {
+                // Measure Corten, and then the peer if there is one.
                 for programs in [Some(&corten), peer.as_ref()].into_iter().flatten() {
                     runtime.block_on(scheduling::run(shape, &sizes, kubeconfig.as_deref(), programs))?;
                 }
@@ -277,8 +278,9 @@ fn main() -> Result<()> {
             runtime.block_on(controllers::run(&program::corten()?, nodes, pods, deployments))
         }
         Bench::Churn { nodes, rate, seconds, life_seconds } => {
-            let [seconds, lifetime] = [seconds, life_seconds].map(Duration::from_secs);
-            runtime.block_on(endurance::churn(&program::corten()?, nodes, rate, seconds, lifetime))
+            let duration = Duration::from_secs(seconds);
+            let lifetime = Duration::from_secs(life_seconds);
+            runtime.block_on(endurance::churn(&program::corten()?, nodes, rate, duration, lifetime))
         }
         Bench::Loss { nodes, pods, percent } => {
             runtime.block_on(endurance::loss(&program::corten()?, nodes, pods, percent))

@@ -43,7 +43,8 @@ pub struct Stage {
     alive: HashSet<String>,
 }
 
-/// Runs the benchmark on the cluster that the kubeconfig points to.
+/// Runs the benchmark on the cluster that the kubeconfig points to. It starts `sequential` pods one at a time, then
+/// `parallel` pods at once, and then measures the idle kubelet with each number of pods in `counts`.
 pub async fn run(kubeconfig: &Path, sequential: usize, parallel: usize, counts: &[usize]) -> Result<()> {
     let mut stage = Stage::new(kubeconfig).await?;
     stage.measure_idle(0).await?;
@@ -117,6 +118,7 @@ impl Stage {
         // By pod UID: when the pod was first seen bound, and when it was first seen running.
         let mut seen: HashMap<String, (Option<Instant>, Option<Instant>)> = HashMap::new();
         tokio::pin!(creations);
+        // `None` until all creation requests have been answered.
         let mut times: Option<HashMap<String, Times>> = None;
         let deadline = tokio::time::Instant::now() + TIMEOUT;
         loop {
@@ -182,6 +184,7 @@ impl Stage {
         let cpu = |text: &str| figure(text, "process_cpu_seconds_total");
         let percent = (cpu(&after) - cpu(&before)) / IDLE_DURATION.as_secs_f64() * 100.0;
         let resident = figure(&after, "process_resident_memory_bytes") / 1e6;
+        // The targets for resident memory, in MB, on a nearly full node and on any other.
         let target = if pods >= 100 { 45.0 } else { 20.0 };
         println!(
             "kubelet at {pods:>3} pods: {resident:.1} MB resident (target {target}), {percent:.2} % of a core (target 1)"
@@ -204,7 +207,8 @@ fn record_progress(seen: &mut HashMap<String, (Option<Instant>, Option<Instant>)
 
 /// Prints one row. `before` and `after` are the results of [`operations`] around the pod starts. The kubelet's share is
 /// the time on the node minus the runtime's work, and includes waiting for status queries. The shares are approximate
-/// when pods start concurrently, because their CRI calls overlap.
+/// when pods start concurrently, because their CRI calls overlap. The column "of it" is the part of the kubelet's share
+/// that status queries take, and "own" is everything except the runtime.
 fn report(title: &str, rows: &[Times], before: &HashMap<String, f64>, after: &HashMap<String, f64>) {
     #[expect(clippy::cast_precision_loss, reason = "some hundreds of pods")]
     let pods = rows.len().max(1) as f64;
@@ -212,7 +216,7 @@ fn report(title: &str, rows: &[Times], before: &HashMap<String, f64>, after: &Ha
         rows.iter().filter_map(part).map(|d| d.as_secs_f64() * 1000.0).sum::<f64>() / pods
     };
     let starting: HashSet<&str> = STARTING.into();
-    // Returns the milliseconds per pod in the `STARTING` operations (true) or in status queries (false).
+    // Returns the milliseconds per pod in the `STARTING` operations, or else in status queries.
     let spent = |is_starting: bool| {
         let selected = after.iter().filter(|(operation, _)| starting.contains(operation.as_str()) == is_starting);
         // Teardown calls are not part of startup.
@@ -223,12 +227,14 @@ fn report(title: &str, rows: &[Times], before: &HashMap<String, f64>, after: &Ha
     let mut totals: Vec<f64> =
         rows.iter().filter_map(|t| Some((t.running? - t.requested).as_secs_f64() * 1000.0)).collect();
     totals.sort_by(f64::total_cmp);
+    // The 99th percentile by the nearest-rank method.
     let p99 = totals.get((totals.len() * 99).div_ceil(100).saturating_sub(1)).copied().unwrap_or(f64::NAN);
     let api = mean(&|t| Some(t.answered - t.requested));
     let scheduler = mean(&|t| Some(t.bound?.saturating_duration_since(t.answered)));
     let node = mean(&|t| Some(t.running? - t.bound?));
-    let runtime = spent(true);
-    let status_queries = spent(false);
+    let is_starting = true;
+    let runtime = spent(is_starting);
+    let status_queries = spent(!is_starting);
     let kubelet = node - runtime;
     println!(
         "{title:<20} {:>8.1} {p99:>8.1} {runtime:>8.1} {api:>8.1} {scheduler:>10.1} {kubelet:>8.1} {status_queries:>8.1} {:>8.1}",

@@ -53,6 +53,7 @@ pub fn run(runtime: &Runtime, pods: usize, policies: usize, changes: u16) -> Res
     outcome
 }
 
+/// Builds the measured pod, which answers UDP datagrams on both [`PORTS`].
 fn server() -> Value {
     let ports = PORTS.map(|port| json!({"containerPort": port, "hostPort": port, "protocol": "UDP"}));
     let args = ["listen".to_owned(), format!("udp:{}", PORTS[0]), format!("udp:{}", PORTS[1])];
@@ -90,6 +91,7 @@ async fn change_policy(context: &Context, client: &Client, others: usize, change
         let peers = json!([{"podSelector": {"matchLabels": {"app": format!("app-{index}")}}}]);
         client.create(POLICIES, DEFAULT, &policy(&format!("other-{index}"), &peers, 80)).await?;
     }
+    // At first, the measured policy allows only port 80, so both measured ports are blocked.
     client.create(POLICIES, DEFAULT, &policy("measured", &json!([]), 80)).await?;
     let address = |change: u16| SocketAddr::from((context.node().address, PORTS[usize::from(change % 2)]));
     let mut times = Vec::new();
@@ -102,6 +104,7 @@ async fn change_policy(context: &Context, client: &Client, others: usize, change
         timeout(TIMEOUT, closed).await.context("the port stays open")??;
         // Use a new selector that matches every pod, so that the node has to fill a new set with all pod addresses.
         let everybody = json!({"matchExpressions": [{"key": format!("absent-{change}"), "operator": "DoesNotExist"}]});
+        // The `ipBlock` admits the probes, which come from the LAN and not from a pod.
         let peers = json!([{"podSelector": everybody}, {"ipBlock": {"cidr": "10.5.0.0/24"}}]);
         let changed = policy("measured", &peers, address(change).port());
         let socket = socket(context, address(change))?;

@@ -27,6 +27,7 @@ pub fn run(driver: DriverName, rounds: u8) -> Result<()> {
             (0..rounds).try_for_each(|_| measure(context))
         })
     };
+    // First measure the baseline, in a cluster with one control plane machine.
     let mut boots = Vec::new();
     // The worker stays off. It is configured only so that, on a small host, the control plane machine gets as few CPUs
     // as it does in the cluster of four machines.
@@ -37,6 +38,7 @@ pub fn run(driver: DriverName, rounds: u8) -> Result<()> {
     boots.sort_by(f64::total_cmp);
     let alone = boots[boots.len() / 2];
     println!("a lone control plane is Ready after {alone:.1} s, the median of {boots:.1?}");
+    // Then measure the rejoin, in a cluster with three control plane machines.
     on_cluster(3, &mut |context| {
         let [member, worker] = cut_and_return(context)?;
         line("a member is later by, seconds", member - alone, TARGET_LATER_SECONDS);
@@ -50,6 +52,7 @@ pub fn run(driver: DriverName, rounds: u8) -> Result<()> {
 fn cut_and_return(context: &Context) -> Result<[f64; 2]> {
     let [member, other, _, worker] = &context.cluster.nodes[..] else { return Err(anyhow!("not four nodes")) };
     context.cortenctl(&["health", "--wait", "3m"])?;
+    // Watch the Nodes through a machine that stays on.
     context.use_api_server_of(other)?;
     [member, worker].iter().try_for_each(|node| context.driver().power_off(&context.cluster, node))?;
     for node in [member, worker] {

@@ -59,6 +59,7 @@ pub async fn run_on(shape: &Shape, sizes: &Sizes, kubeconfig: Option<&Path>, sta
         (None, path) => Ok(Client::from_kubeconfig(path.context("a kubeconfig")?)?),
     };
     let clients: Vec<Client> = (0..CONNECTIONS).map(|_| client()).collect::<Result<_>>()?;
+    // The numbers of nodes, of pods that are created before the measurement, and of measured pods.
     let (nodes, before, measured) = sizes.of(shape);
     register(&clients, nodes).await?;
     create_all(&clients, 1, |_| {
@@ -88,7 +89,7 @@ pub async fn run_on(shape: &Shape, sizes: &Sizes, kubeconfig: Option<&Path>, sta
         create_all(&clients, before, move |n| (PODS, Some("bench"), without_uid(pod("before", n, before_pod))));
     tokio::try_join!(creating, until_bound(&mut deltas, "before-", bound_before))?;
 
-    let used = stack.map(Stack::cpu_usage);
+    let cpu_before = stack.map(Stack::cpu_usage);
     let start = Instant::now();
     let creating = async {
         let done = create_all(&clients, measured, move |n| {
@@ -100,8 +101,8 @@ pub async fn run_on(shape: &Shape, sizes: &Sizes, kubeconfig: Option<&Path>, sta
     let elapsed = start.elapsed();
     watching.abort();
     report(shape, (nodes, before, measured), (created, elapsed), &bound);
-    if let (Some(stack), Some(used)) = (stack, used) {
-        report_stack(stack, &used).await?;
+    if let (Some(stack), Some(cpu_before)) = (stack, cpu_before) {
+        report_stack(stack, &cpu_before).await?;
     }
     Ok(())
 }
@@ -135,6 +136,8 @@ async fn until_bound(deltas: &mut mpsc::Receiver<Delta<Placed>>, kind: &str, cou
     Ok(times)
 }
 
+/// Prints the throughput. `created` is the time until all pods were created, `elapsed` is the time until all were
+/// bound, and `bound` has the time of each binding.
 #[expect(clippy::cast_precision_loss, reason = "rates for people")]
 fn report(
     shape: &Shape,
@@ -159,6 +162,7 @@ fn report(
     println!("  bound in each second: {seconds:?}");
 }
 
+/// Prints each process's memory, its CPU time since the readings in `before`, and the scheduler's p99 latency.
 async fn report_stack(stack: &Stack, before: &[(&'static str, f64)]) -> Result<()> {
     let memory = stack.memory_in_detail();
     for ((name, [resident, anonymous]), ((_, now), (_, then))) in

@@ -29,16 +29,19 @@ const PACKETS: u32 = 5000;
 const FOREIGN_ADDRESSES: u32 = 100_000;
 /// Process age at which memory is measured. By then the allocator has released the memory of the initial sync.
 const SETTLED: Duration = Duration::from_secs(33);
+const CONCURRENT_CREATES: usize = 16;
 const TIMEOUT: Duration = Duration::from_secs(600);
 /// Timeout of one connection attempt. Attempts get no response until the proxy has installed its first rules.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(20);
 /// The Service whose endpoints change.
 const PROBE: Host = Host(CLUSTER_IPS, 2);
 
-pub fn run(counts: &[u32], changes: usize, peer: Option<&Path>) -> Result<()> {
+/// Measures at each number of Services in `counts`, with `changes` endpoint changes each time. `upstream` is the
+/// directory with upstream's kube-proxy, if it is to be measured too.
+pub fn run(counts: &[u32], changes: usize, upstream: Option<&Path>) -> Result<()> {
     ensure!(changes > 0 && counts.is_sorted() && counts.first() > Some(&0), "counts must ascend from at least one");
     let corten = crate::program::corten()?;
-    let proxies = [Some(("corten", corten.as_path())), peer.map(|peer| ("upstream", peer))];
+    let proxies = [Some(("corten", corten.as_path())), upstream.map(|upstream| ("upstream", upstream))];
     Lab::run(|lab| {
         // The label multiplies the namespace's resource limits (see `docs/budgets.md`) by 100.
         let raised = client::Patch::Merge(json!({"metadata": {"labels": {(node_services::budget::LABEL): "100"}}}));
@@ -58,7 +61,7 @@ pub fn run(counts: &[u32], changes: usize, peer: Option<&Path>) -> Result<()> {
         let mut created = 0;
         for &count in counts {
             let services = stream::iter(created..count).map(|number| create(lab, number));
-            lab.runtime.block_on(services.buffer_unordered(16).try_collect::<()>())?;
+            lab.runtime.block_on(services.buffer_unordered(CONCURRENT_CREATES).try_collect::<()>())?;
             created = count;
             for (name, programs) in proxies.into_iter().flatten() {
                 print!("{name:<9} ");
@@ -85,12 +88,12 @@ async fn create(lab: &Lab, number: u32) -> Result<()> {
     lab.create_service(&format!("service-{number}"), spec, &["TCP"], &[(IPv4, endpoints)]).await.map(drop)
 }
 
-/// Starts a proxy on an empty table and prints its row.
+/// Removes the previous proxy's nftables rules, starts a proxy, and prints one row of results for `count` Services.
 fn measure(lab: &Lab, programs: &Path, count: u32, changes: usize) -> Result<()> {
     lab.start_proxy(&crate::program::corten()?, json!({}), &["--cleanup"])?.0.wait()?;
     lab.runtime.block_on(lab.set_endpoints("probe", IPv4, endpoints(&LOCAL_ENDPOINTS[..1], IPv4)))?;
-    // A directory means upstream's kube-proxy. By default it waits a second between syncs. Its syncs are slow, so fewer
-    // changes are measured.
+    // `programs` is a directory for upstream's kube-proxy, and a file for Corten's. Upstream waits a second between
+    // syncs by default, so that wait is shortened. Its syncs are slow too, so fewer changes are measured.
     let (config, changes) = if programs.is_dir() {
         (json!({"nftables": {"minSyncPeriod": "1ms"}}), changes.min(20))
     } else {
@@ -98,7 +101,7 @@ fn measure(lab: &Lab, programs: &Path, count: u32, changes: usize) -> Result<()>
     };
     let start = Instant::now();
     let proxy = lab.start_proxy(programs, config, &[])?;
-    let started = lab.at(CLIENT_POD, || answer_of_any(&LOCAL_ENDPOINTS[..1]))? - start;
+    let startup_time = lab.at(CLIENT_POD, || answer_of_any(&LOCAL_ENDPOINTS[..1]))? - start;
     let first_packet = lab.at(CLIENT_POD, || first_packet(count))?;
     let alone = change_times(lab, changes)?;
     foreign_set(lab, FOREIGN_ADDRESSES)?;
@@ -107,9 +110,9 @@ fn measure(lab: &Lab, programs: &Path, count: u32, changes: usize) -> Result<()>
     std::thread::sleep(SETTLED.saturating_sub(start.elapsed()));
     let [pss, anonymous, rss] = memory_mb(proxy.0.id())?;
     let memory = format!("{pss:.1} {anonymous:>6.1} {rss:>6.1}");
-    let started = started.as_secs_f64();
+    let startup_time = startup_time.as_secs_f64();
     let first_packet = first_packet.as_secs_f64() * 1e6;
-    println!("{count:>8} {started:>8.2} {first_packet:>15.1} {alone:>21} {beside:>21} {memory:>24}");
+    println!("{count:>8} {startup_time:>8.2} {first_packet:>15.1} {alone:>21} {beside:>21} {memory:>24}");
     Ok(())
 }
 

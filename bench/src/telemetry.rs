@@ -29,6 +29,8 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const WARM_UP: Duration = Duration::from_secs(65);
 /// Number of memory samples that are averaged, because the memory of a Go program varies with garbage collection.
 const READINGS: u32 = 60;
+/// The index of the anonymous memory in the result of `memory_mb`.
+const ANONYMOUS_MEMORY: usize = 1;
 /// The node's endpoints that `telemetry` scrapes: port, path, and a regular expression for the metrics that it keeps.
 const PAGES: &[(u16, &str, &str)] = &[
     (10250, "/metrics/cadvisor", "container_.*"),
@@ -115,6 +117,7 @@ fn start_pods(context: &Context, options: &Options) -> Result<Vec<Value>> {
     context.get("pods")?["items"].as_array().cloned().context("no pods")
 }
 
+/// Unpacks Prometheus into `root`, and starts it in the node's network namespace, to scrape [`PAGES`] and `pods`.
 fn start_prometheus(context: &Context, root: &Path, pods: &[Value]) -> Result<Prometheus> {
     fs::create_dir_all(root)?;
     image::unpack_packages(&["prometheus"], root)?;
@@ -123,7 +126,7 @@ fn start_prometheus(context: &Context, root: &Path, pods: &[Value]) -> Result<Pr
         .kubectl("create clusterrolebinding scraper --clusterrole=cluster-admin --serviceaccount=default:default")?;
     let token = context.kubectl("create token default --duration=48h")?;
     let node = &context.node().name;
-    let machine = PAGES.iter().map(|(port, path, kept)| {
+    let node_jobs = PAGES.iter().map(|(port, path, kept)| {
         json!({
             "job_name": format!("{port}{path}"), "scrape_interval": "30s", "scheme": "https", "metrics_path": path,
             "tls_config": {"insecure_skip_verify": true}, "authorization": {"credentials": token.trim()},
@@ -136,8 +139,11 @@ fn start_prometheus(context: &Context, root: &Path, pods: &[Value]) -> Result<Pr
         json!({"targets": [format!("{}:8080", pod["status"]["podIP"].as_str().unwrap_or_default())], "labels": labels})
     };
     let targets: Vec<_> = pods.iter().map(target).collect();
-    let pods = json!({"job_name": "pods", "scrape_interval": "10s", "metrics_path": "/", "static_configs": targets});
-    fs::write(root.join("config"), json!({"scrape_configs": machine.chain([pods]).collect::<Vec<_>>()}).to_string())?;
+    let pod_job = json!({"job_name": "pods", "scrape_interval": "10s", "metrics_path": "/", "static_configs": targets});
+    fs::write(
+        root.join("config"),
+        json!({"scrape_configs": node_jobs.chain([pod_job]).collect::<Vec<_>>()}).to_string(),
+    )?;
     let log = File::create(root.join("log"))?;
     let mut command = Command::new("nsenter");
     command.arg(format!("--net={}", node_namespace(&context.cluster, context.node()).display()));
@@ -150,23 +156,24 @@ fn start_prometheus(context: &Context, root: &Path, pods: &[Value]) -> Result<Pr
 /// Prometheus second.
 fn compare(subjects: [Subject; 2], minutes: u16) -> Result<()> {
     let both = |measure: &dyn Fn(&Subject) -> Result<f64>| anyhow::Ok([measure(&subjects[0])?, measure(&subjects[1])?]);
-    let processor = |subject: &Subject| {
+    let cpu_ms = |subject: &Subject| {
         let clock = nix::time::clock_getcpuclockid(Pid::from_raw(subject.pid.try_into()?))?;
         Ok(Duration::from(clock.now()?).as_secs_f64() * 1e3)
     };
-    let disk = |subject: &Subject| Ok(size(&subject.data)? as f64 / 1e3);
-    let (cpu_before, disk_before) = (both(&processor)?, both(&disk)?);
+    let disk_kb = |subject: &Subject| Ok(size(&subject.data)? as f64 / 1e3);
+    let cpu_before = both(&cpu_ms)?;
+    let disk_before = both(&disk_kb)?;
     let mut memory = [0.0; 2];
     for _ in 0..READINGS {
         std::thread::sleep(Duration::from_secs(60) * minutes.into() / READINGS);
-        let now = both(&|subject| Ok(memory_mb(subject.pid)?[1]))?;
+        let now = both(&|subject| Ok(memory_mb(subject.pid)?[ANONYMOUS_MEMORY]))?;
         memory = [0, 1].map(|at| memory[at] + now[at] / f64::from(READINGS));
     }
     let rate = |now: [f64; 2], before: [f64; 2]| [0, 1].map(|at| (now[at] - before[at]) / f64::from(minutes));
     println!("{:<36}{:>10}{:>12}{:>8}   target", "", "ours", "Prometheus", "ratio");
     row("anonymous memory, MB", memory, "at most 0.1");
-    row("processor time, ms a minute", rate(both(&processor)?, cpu_before), "at most 0.33");
-    row("growth on disk, kB a minute", rate(both(&disk)?, disk_before), "at most 0.5");
+    row("processor time, ms a minute", rate(both(&cpu_ms)?, cpu_before), "at most 0.33");
+    row("growth on disk, kB a minute", rate(both(&disk_kb)?, disk_before), "at most 0.5");
     Ok(())
 }
 

@@ -61,6 +61,7 @@ const INCIDENTS: [(&str, Outage, Load); 7] = [
 ];
 
 pub async fn run(test: &mut Test, report: &mut Report) -> Result<()> {
+    // Allow the agents to list and watch nodes and pods.
     let metadata = json!({"name": "agents"});
     let binding = json!({"metadata": metadata, "roleRef": {"kind": "ClusterRole", "name": "agents"},
         "subjects": [{"kind": "Group", "name": "system:serviceaccounts"}]});
@@ -69,10 +70,12 @@ pub async fn run(test: &mut Test, report: &mut Report) -> Result<()> {
     let bindings = Resource { plural: "clusterrolebindings", kind: "ClusterRoleBinding", ..CLUSTERROLES };
     test.admin.create(bindings, None, &binding).await?;
     let mut harmful = Vec::new();
+    // The numbers of nodes marked NotReady and of evicted pods, before the current incident.
     let mut earlier_harm = (0, 0);
     for (name, outage, load) in INCIDENTS {
         outage(test, report).await.context(name)?;
-        let (admin, is_over) = (test.stack.client()?, Cell::new(false));
+        let admin = test.stack.client()?;
+        let is_over = Cell::new(false);
         let load = load(test).inspect(|_| is_over.set(true));
         let probe = probe(&admin, &is_over).map(|outcome| outcome.context("the administrator"));
         let ((), mut latencies) = tokio::try_join!(load, probe).context(name)?;
@@ -137,15 +140,20 @@ async fn restart_manager(test: &mut Test, report: &mut Report) -> Result<()> {
 }
 
 /// Runs one agent per node, all with the same ServiceAccount. Each agent repeats its list request until `duration` has
-/// elapsed, or until the incident ends. Like client-go, an agent retries after a response with Retry-After.
+/// elapsed, or until the incident ends, so a `duration` of zero means one successful request. Like client-go, an agent
+/// retries after a response with Retry-After.
 async fn agents(test: &mut Test, plural: &'static str, duration: Duration) -> Result<()> {
     let user = format!("system:serviceaccount:{FIRST_NAMESPACE}:{DAEMON_SET}");
     let tls = test.stack.tls_of(&user, &["system:serviceaccounts"])?;
-    let (server, nodes, length) = (Server { address: test.stack.api_address(), tls }, test.nodes, length(test));
+    let server = Server { address: test.stack.api_address(), tls };
+    let nodes = test.nodes;
+    let length = length(test);
     let run = async move || {
-        let (started, served) = (Instant::now(), Cell::new(0));
+        let started = Instant::now();
+        let served = Cell::new(0);
         let agent = async |(query, accept, encoding)| {
-            let (mut session, path) = (server.open().await?, format!("/api/v1/{plural}?resourceVersion=0&{query}"));
+            let mut session = server.open().await?;
+            let path = format!("/api/v1/{plural}?resourceVersion=0&{query}");
             loop {
                 let reply = session.discard(&path, &[("accept", accept), ("accept-encoding", encoding)]).await?;
                 if let Some(seconds) = reply.headers.get("retry-after") {

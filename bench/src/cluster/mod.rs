@@ -1,4 +1,4 @@
-//! The load test of a large cluster, after upstream's (`clusterloader2/testing/load` in perf-tests): it creates,
+//! The load test of a large cluster, modelled on upstream's (`clusterloader2/testing/load` in perf-tests). It creates,
 //! rescales, updates and deletes upstream's mix of [`workloads`] on hollow [`node`]s, and restarts the control plane.
 //!
 //! Hollow nodes are simulated in this process and run no containers. The control plane consists of real local
@@ -38,14 +38,15 @@ const API_FLAGS: [&str; 3] = [
 ];
 const CONTROLLER_FLAGS: [&str; 2] = ["--allocate-node-cidrs=true", "--cluster-cidr=10.128.0.0/9"];
 /// Flags that lift the client-side rate limits of upstream's components, since Corten's have none.
-const PEER_FLAGS: [&str; 2] = ["--kube-api-qps=5000", "--kube-api-burst=5000"];
+const UPSTREAM_FLAGS: [&str; 2] = ["--kube-api-qps=5000", "--kube-api-burst=5000"];
 /// The rate at which nodes join.
 const NODES_PER_SECOND: f64 = 50.0;
 /// The maximum number of nodes that may be waiting for their pod CIDR.
-const JOINING: usize = 25;
+const MAX_JOINING: usize = 25;
 /// The maximum number of workloads that are written concurrently.
 const CONCURRENCY: usize = 16;
-/// With `--late-watches`, the number of watches that may receive their initial objects at the same time.
+/// `--late-watches` postpones most of the nodes' watches until all pods run. This many of those watches may then
+/// receive their initial objects at the same time.
 const LATE_WATCHES: u16 = 64;
 const LATE_WATCHES_TIMEOUT: Duration = Duration::from_secs(3600);
 /// How often the test tries to write a workload.
@@ -91,13 +92,17 @@ pub struct Options {
 }
 
 struct Test {
+    /// The processes of the control plane.
     stack: Stack,
     admin: Client,
+    /// The settings and counters that all hollow nodes share.
     fleet: Arc<Fleet>,
     nodes: usize,
     /// The tasks of each running node.
     running_nodes: Vec<JoinSet<()>>,
+    /// The number of pods to create or delete per second.
     rate: f64,
+    /// The controller manager's `--node-monitor-grace-period`.
     grace: Duration,
     workloads: Vec<Workload>,
 }
@@ -106,7 +111,7 @@ struct Test {
 pub async fn run(options: Options) -> Result<()> {
     let programs = options.peer.map_or_else(program::corten, Ok)?;
     let nodes = usize::from(options.nodes);
-    // Reserve 25 % more for the incidents, which add nodes and open a further connection for a DaemonSet pod on each.
+    // The incidents need 25 % more file descriptors, for added nodes and for the connections of DaemonSet pods.
     node::reserve_descriptors(if options.incidents { nodes * 5 / 4 } else { nodes })?;
     let stack = Stack::start_api_on(Store::of(&programs), &programs, &API_FLAGS.map(str::to_owned), &[]).await?;
     let admin = stack.client()?;
@@ -137,11 +142,13 @@ pub async fn run(options: Options) -> Result<()> {
     report.latencies(&test.admin).await?;
     if let Some(turns) = &test.fleet.late_watches {
         turns.add_permits(LATE_WATCHES.into());
+        // The semaphore is fair, so this gets all permits only after every queued watch has returned its permit.
         let all_have_begun = tokio::time::timeout(LATE_WATCHES_TIMEOUT, turns.acquire_many(LATE_WATCHES.into()));
         drop(all_have_begun.await.context("the late watches")??);
         report.phase("late watches", &test.stack);
     }
     test.stop_control_plane()?;
+    // The CPU time of the processes whose names begin with `kube-` starts at zero again.
     report.restart("kube-");
     test.resume().await?;
     report.phase("restart", &test.stack);
@@ -173,7 +180,8 @@ impl Test {
 
     fn start_component(&mut self, component: Component) -> Result<()> {
         let grace = format!("--node-monitor-grace-period={}s", self.grace.as_secs());
-        let mut flags = if self.stack.components.is_dir() { PEER_FLAGS.to_vec() } else { Vec::new() };
+        // Only upstream's programs are in a directory.
+        let mut flags = if self.stack.components.is_dir() { UPSTREAM_FLAGS.to_vec() } else { Vec::new() };
         if component == Component::ControllerManager {
             flags.extend(CONTROLLER_FLAGS);
             flags.push(&grace);
@@ -186,7 +194,7 @@ impl Test {
         let mut turns = tokio::time::interval(Duration::from_secs_f64(1.0 / NODES_PER_SECOND));
         for number in self.running_nodes.len()..self.nodes {
             turns.tick().await;
-            self.until("a pod range", async || Ok(number < self.fleet.joined.load(Ordering::Relaxed) + JOINING))
+            self.until("a pod range", async || Ok(number < self.fleet.joined.load(Ordering::Relaxed) + MAX_JOINING))
                 .await?;
             self.running_nodes.push(node::start(&self.stack, number, &self.fleet)?);
         }
@@ -201,7 +209,9 @@ impl Test {
         for namespace in workloads::namespaces(self.nodes) {
             self.admin.create(NAMESPACES, None, &namespace).await?;
         }
-        self.admin.create(DAEMONSETS, Some(workloads::FIRST_NAMESPACE), &workloads::daemon_set(self.nodes, 1)).await?;
+        let version = 1;
+        let daemon_set = workloads::daemon_set(self.nodes, version);
+        self.admin.create(DAEMONSETS, Some(workloads::FIRST_NAMESPACE), &daemon_set).await?;
         // Wait for the DaemonSet's pods, or `paced` would count their starts as the progress of the workloads.
         self.until("the DaemonSet's pods", async || Ok(self.running() == self.nodes)).await?;
         let create = async |workload: &Workload| {
@@ -230,12 +240,14 @@ impl Test {
 
     /// Rolls out a new version of the DaemonSet.
     async fn update(&self) -> Result<()> {
-        let patch = Patch::Merge(workloads::daemon_set(self.nodes, 2));
+        let version = 2;
+        let patch = Patch::Merge(workloads::daemon_set(self.nodes, version));
         let namespace = Some(workloads::FIRST_NAMESPACE);
         self.admin.patch(DAEMONSETS, namespace, workloads::DAEMON_SET, None, &patch).await?;
         self.until("the updated DaemonSet", async || {
             let status = self.admin.get(DAEMONSETS, namespace, workloads::DAEMON_SET).await?["status"].take();
             let counts = ["updatedNumberScheduled", "numberAvailable"];
+            // This is the first change since the DaemonSet was created, so its generation is 2.
             Ok(status["observedGeneration"] == 2 && counts.iter().all(|field| status[field] == self.nodes))
         })
         .await
@@ -261,6 +273,7 @@ impl Test {
         let bound = ListParams {
             label_selector: "name=late".to_owned(),
             field_selector: "spec.nodeName!=".to_owned(),
+            // Version 0 lets the API server answer from its cache.
             resource_version: "0".to_owned(),
             ..ListParams::default()
         };
@@ -298,13 +311,16 @@ impl Test {
         let turns = self.workloads.iter().map(|workload| {
             // After a delay, do not catch up, because that would exceed the rate.
             due = due.max(tokio::time::Instant::now());
-            let (at, earlier_changes) = (due, requested_changes);
+            let start_at = due;
+            let earlier_changes = requested_changes;
             requested_changes += pods(workload);
             due += Duration::from_secs_f64(pods(workload) as f64 / self.rate);
             let act = &act;
             async move {
-                tokio::time::sleep_until(at).await;
+                tokio::time::sleep_until(start_at).await;
+                // Wait until at most `BACKLOG` of the pod changes for earlier workloads are still pending.
                 self.until("earlier pods", async || Ok(earlier_changes <= self.changed_pods() + BACKLOG)).await?;
+                // The last attempt follows the loop, so that its error is returned.
                 for _ in 1..ATTEMPTS {
                     let Err(error) = act(workload).await else { return Ok(()) };
                     println!("trying {}/{} again: {error:#}", workload.namespace, workload.name);
@@ -316,7 +332,8 @@ impl Test {
         stream::iter(turns).buffer_unordered(CONCURRENCY).try_collect().await
     }
 
-    /// Returns the number of pod starts and terminations so far. A pod that has ended counts for one of each.
+    /// Returns the number of pod starts and terminations so far. A pod that has ended has also started, so it counts
+    /// twice.
     fn changed_pods(&self) -> usize {
         self.running() + 2 * self.fleet.ended.load(Ordering::Relaxed)
     }
@@ -329,6 +346,7 @@ impl Test {
     /// is checked last because listing the workloads is expensive.
     async fn until_available(&self) -> Result<()> {
         let pods = self.workloads.iter().map(|workload| workload.pods).sum::<usize>();
+        // Each node also runs one pod of the DaemonSet.
         self.until("running pods", async || Ok(self.running() == pods + self.nodes)).await?;
         self.until("the status of the workloads", async || {
             let mut ready = 0;
@@ -347,7 +365,8 @@ impl Test {
         // Keep polling after an error too, because an overloaded server may fail to respond.
         while let outcome @ (Ok(false) | Err(_)) = holds().await {
             if self.running() != last_running {
-                (last_running, last_change) = (self.running(), Instant::now());
+                last_running = self.running();
+                last_change = Instant::now();
             } else if last_change.elapsed() > TIMEOUT {
                 outcome.context(what.to_owned())?;
                 let log = self.stack.log_tail(Component::ControllerManager);

@@ -149,6 +149,7 @@ async fn run_kubelet(client: Client, proxy: Client, node: Value, fleet: Arc<Flee
 
 async fn renew_lease(client: &Client, name: &str, fleet: &Fleet) {
     let namespace = Some("kube-node-lease");
+    // The duration of 40 seconds and the jitter of 4 % below are those of a real kubelet.
     let mut lease = json!({"metadata": {"name": name}, "spec": {"holderIdentity": name, "leaseDurationSeconds": 40}});
     loop {
         lease["spec"]["renewTime"] = now_rfc3339_micro().into();

@@ -1,6 +1,6 @@
-//! Simulates the pod lifecycle on a hollow node of the load test. No containers run, but the API server gets the same
-//! requests as from a real kubelet: watches of mounted ConfigMaps and Secrets, a token request, Events, status updates
-//! and the final deletion.
+//! Simulates the pod lifecycle on a hollow (simulated) node of the load test. No containers run, but the API server
+//! gets the same requests as from a real kubelet: watches of mounted ConfigMaps and Secrets, a token request, Events,
+//! status updates and the final deletion.
 
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
@@ -23,6 +23,7 @@ use super::watches::{self, OWN_PODS};
 /// The simulated kubelet of one node.
 pub struct Kubelet {
     pub client: Client,
+    /// The settings and statistics that all hollow nodes share. Its method `insist` retries a request.
     pub fleet: Arc<Fleet>,
     pub node: String,
     pub address: Value,
@@ -97,6 +98,7 @@ impl Kubelet {
         // The host parts of pod addresses in the /24, without the network, gateway and broadcast addresses.
         let mut hosts = (2..255).cycle();
         let mut observe = |kind: &str, pod: Pod| {
+            // Free the tasks that have finished.
             while tasks.try_join_next().is_some() {}
             // An event without a UID is a bookmark and describes no pod.
             if kind == "DELETED" || pod.metadata.uid.is_empty() {
@@ -107,6 +109,7 @@ impl Kubelet {
             let is_new = !known.contains_key(&pod.metadata.uid);
             let entry = known.entry(pod.metadata.uid.clone()).or_insert_with(fresh);
             entry.is_deleted.send_replace(pod.metadata.deletion_timestamp.is_some());
+            // Record the pod's startup latency when it is first seen running.
             if pod.status.phase == "Running" && !entry.was_running {
                 entry.was_running = true;
                 let created = pod.metadata.creation_timestamp.as_ref().and_then(|text| text.parse().ok());
@@ -126,7 +129,7 @@ impl Kubelet {
     }
 
     async fn run_pod(self: Arc<Self>, pod: Pod, address: Ipv4Addr, mut is_deleted: watch::Receiver<bool>) {
-        // A force-deleted pod drops the sender, so an error from `wait_for` also means that the pod was deleted.
+        // The sender is dropped when a pod is force-deleted, so an error from `wait_for` also means a deletion.
         let mut deleted = std::pin::pin!(async { drop(is_deleted.wait_for(|is_set| *is_set).await) });
         let mounts = self.mount(&pod);
         tokio::select! {
@@ -208,6 +211,7 @@ impl Kubelet {
             ("Ready", ready),
         ]
         .map(|(kind, status)| json!({"type": kind, "status": status, "lastTransitionTime": now}));
+        // The IDs are made up, but have the real length of 64 hexadecimal digits.
         let container = |Container { name, image }: &Container| {
             json!({"name": name, "image": image, "imageID": format!("{image}@sha256:{:064}", 0), "state": state,
                 "containerID": format!("containerd://{0}{0}", uid.replace('-', "")), "restartCount": 0,

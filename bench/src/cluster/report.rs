@@ -28,11 +28,14 @@ struct Costs {
     processor_seconds: f64,
     /// The CPU seconds that the running process had used at the end of the previous phase.
     seen_seconds: f64,
+    /// The most anonymous memory at the end of any phase, in MiB.
     most_mib: u64,
 }
 
 pub struct Report {
+    /// The simulated nodes.
     fleet: Arc<Fleet>,
+    /// The start of the current phase.
     since: Instant,
     processes: BTreeMap<&'static str, Costs>,
     /// The CPU seconds that this process, which simulates the nodes, had used at the end of the previous phase.
@@ -56,15 +59,17 @@ impl Report {
         let lists = self.fleet.lists.swap(0, Ordering::Relaxed);
         let pods = self.fleet.running.load(Ordering::Relaxed);
         println!("{name}: {seconds:.1} s, {pods} pods; the nodes got {megabytes} MB and made {lists} lists");
-        for ((name, used), (_, [_, mib])) in stack.cpu_usage().into_iter().zip(stack.memory_in_detail()) {
+        for ((name, used), (_, [_resident, mib])) in stack.cpu_usage().into_iter().zip(stack.memory_in_detail()) {
             let costs = self.processes.entry(name).or_default();
-            let seconds = used - std::mem::replace(&mut costs.seen_seconds, used);
+            let seconds = used - costs.seen_seconds;
+            costs.seen_seconds = used;
             costs.processor_seconds += seconds;
             costs.most_mib = costs.most_mib.max(mib);
             println!("  {name:<24} {seconds:>8.1} s of processor {mib:>6} MiB anonymous");
         }
         let own = cpu_seconds("/proc/self");
-        println!("  {:<24} {:>8.1} s of processor", "(the nodes)", own - std::mem::replace(&mut self.own_seconds, own));
+        println!("  {:<24} {:>8.1} s of processor", "(the nodes)", own - self.own_seconds);
+        self.own_seconds = own;
         for (code, (count, message)) in std::mem::take(&mut *self.fleet.failures.lock()) {
             println!("  {count} requests of nodes failed with status {code}, such as: {message}");
         }
@@ -145,13 +150,15 @@ fn percentiles<'a>(metrics: &'a str, baseline: &str, histogram: &str) -> Vec<(&'
         by_series.entry(series).or_default().extend(bound.parse().map(|bound| (bound, count)));
     }
     let percentile = |(series, buckets): (_, Vec<(f64, f64)>)| {
+        // The counts are cumulative, so the last bucket counts all requests.
         let (_, all) = buckets.last()?;
         buckets.iter().find(|(_, count)| *count >= 0.99 * all).map(|(bound, _)| (series, *bound))
     };
     by_series.into_iter().filter_map(percentile).collect()
 }
 
-/// Returns the series and bound of each bucket, and its count.
+/// Returns `((series, upper bound), count)` for each bucket of a histogram. A series is identified by its labels.
+/// Watches and requests without a resource are left out.
 fn buckets<'a>(metrics: &'a str, histogram: &str) -> impl Iterator<Item = ((&'a str, &'a str), f64)> {
     let lines =
         metrics.lines().filter(|line| !line.contains("verb=\"WATCH\"") && !line.contains("resource=\"\",scope"));

@@ -71,6 +71,7 @@ pub async fn reflect(client: Client, path: String, fleet: &Fleet, mut receive: i
     loop {
         let before = version.clone();
         let outcome = watch(&client, &path, &mut version, fleet, &mut receive).await;
+        // A watch that has made progress resets the backoff.
         if !version.is_empty() && version != before {
             retry.reset();
         }
@@ -90,6 +91,7 @@ pub async fn reflect_in_turn(client: Client, path: String, fleet: &Fleet) {
         Some(turns) => turns.acquire().await.ok(),
         None => None,
     };
+    // The first bookmark marks the end of the initial objects.
     reflect(client, path, fleet, |events| drop(turn.take_if(|_| memmem::find(events, BOOKMARK).is_some()))).await;
 }
 
@@ -115,7 +117,8 @@ async fn watch(
         fleet.received_bytes.fetch_add(chunk.len() as u64, Ordering::Relaxed);
         unfinished.extend_from_slice(&chunk);
         let Some(end) = memchr::memrchr(b'\n', &unfinished) else { continue };
-        let last_event = &unfinished[memchr::memrchr(b'\n', &unfinished[..end]).map_or(0, |before| before + 1)..end];
+        let last_start = memchr::memrchr(b'\n', &unfinished[..end]).map_or(0, |newline| newline + 1);
+        let last_event = &unfinished[last_start..end];
         receive(&unfinished[..end]);
         // Only an ERROR event has no resource version.
         let Some(newest) = value_of(last_event, VERSION) else {
@@ -139,6 +142,7 @@ fn value_of<'a>(json: &'a [u8], field: &[u8]) -> Option<&'a str> {
 
 /// Creates minimal CustomResourceDefinitions for the kinds of local-storage, so that nodes can watch them.
 pub async fn define_storage(admin: &Client) -> Result<()> {
+    // The last argument says that the resource is not namespaced.
     let definitions =
         Resource::new("apiextensions.k8s.io", "v1", "customresourcedefinitions", "CustomResourceDefinition", false);
     let spec = json!({"type": "object", "properties": {"nodeName": {"type": "string"}}});

@@ -57,14 +57,17 @@ pub fn mix(nodes: usize) -> Vec<Workload> {
     let mut all = Vec::new();
     for (kind, pods, count) in MIX {
         for number in 0..count {
-            let has_enough_nodes =
-                |space: &usize| (number + 1) * NODES_PER_NAMESPACE <= count * (nodes - space * NODES_PER_NAMESPACE);
-            for space in (0..namespace_count).filter(has_enough_nodes) {
+            // A namespace gets this workload if `(number + 1) / count` is at most `remaining nodes / 100`. The
+            // comparison is cross-multiplied to avoid fractions, and is always true for a full namespace.
+            let has_enough_nodes = |namespace_index: &usize| {
+                (number + 1) * NODES_PER_NAMESPACE <= count * (nodes - namespace_index * NODES_PER_NAMESPACE)
+            };
+            for namespace_index in (0..namespace_count).filter(has_enough_nodes) {
                 // Stepping by 37 modulo the prime 101 yields every percentage from 50 to 150 in a scattered order.
                 let percent = 50 + all.len() * 37 % 101;
                 let workload = Workload {
                     kind,
-                    namespace: format!("load-{space}"),
+                    namespace: format!("load-{namespace_index}"),
                     name: format!("{}-of-{pods}-{number}", kind.resource.kind.to_lowercase()),
                     pods,
                     // Adding 50 rounds to the nearest integer.
@@ -72,7 +75,8 @@ pub fn mix(nodes: usize) -> Vec<Workload> {
                     has_service: kind == STATEFUL_SET || (kind == DEPLOYMENT && number % 2 == 0),
                 };
                 // The point in the run, from 0 to 1, at which the workload is created.
-                let position = ((number * namespace_count + space) as f64 + 0.5) / (count * namespace_count) as f64;
+                let position =
+                    ((number * namespace_count + namespace_index) as f64 + 0.5) / (count * namespace_count) as f64;
                 all.push((position, workload));
             }
         }
@@ -86,6 +90,7 @@ pub fn namespaces(nodes: usize) -> impl Iterator<Item = Value> {
 }
 
 pub fn daemon_set(nodes: usize, version: usize) -> Value {
+    // Update 5 % of the nodes at a time, but at least ten.
     let strategy = json!({"rollingUpdate": {"maxUnavailable": (nodes / 20).max(10)}});
     let spec = json!({"selector": {"matchLabels": {"name": DAEMON_SET}}, "updateStrategy": strategy,
         "template": template(DAEMON_SET, version)});
@@ -162,6 +167,7 @@ mod tests {
         let count = |resource| all.iter().filter(|workload| workload.kind.resource == resource).count();
         // The 50 namespaces each have 323 Deployments, 2 StatefulSets and 3 Jobs.
         assert_eq!(KINDS.map(|kind| count(kind.resource)), [16_150, 100, 150]);
+        // Each namespace has Services for 162 of its Deployments and for both StatefulSets.
         assert_eq!(all.iter().filter(|workload| workload.has_service).count(), 8200);
         assert_eq!(all.iter().map(|workload| workload.pods).sum::<usize>(), 150_000);
         assert!(

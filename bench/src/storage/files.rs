@@ -55,7 +55,7 @@ pub fn stall(context: &Context, gibibytes: usize) -> Result<()> {
     Ok(())
 }
 
-/// Overwrites and syncs pages while `work` runs, and returns the milliseconds of the slowest.
+/// Overwrites and syncs pages while `work` runs, and returns the duration of the slowest write in milliseconds.
 fn longest_write(file: &File, pages: usize, random: &mut Random, work: impl FnOnce() -> Result<()>) -> Result<f64> {
     let is_done = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -89,23 +89,23 @@ pub fn backup(context: &Context) -> Result<()> {
     let mut random = Random(2);
     let (path, file) = filled_volume(context, &name, "1Gi", BACKUP_MIB, &mut random)?;
     // Makes a backup with each tool, and returns the megabytes that Corten and restic sent.
-    let both = || -> Result<[f64; 2]> {
+    let back_up_with_both = || -> Result<[f64; 2]> {
         volumes::cortenctl(context, &format!("backup default/{name}"))?;
         let status = &volumes::local_volume(context, &name)?["status"];
         let ours = status["backup"]["sentBytes"].as_f64().with_context(|| format!("no bytes in {status}"))?;
-        let said = restic().args(["backup", "--json", "--stdin"]).stdin(File::open(&path)?).output()?;
-        let failure = || format!("restic says: {}", String::from_utf8_lossy(&said.stderr));
-        let summary: Value = serde_json::from_slice(&said.stdout).with_context(failure)?;
+        let output = restic().args(["backup", "--json", "--stdin"]).stdin(File::open(&path)?).output()?;
+        let failure = || format!("restic says: {}", String::from_utf8_lossy(&output.stderr));
+        let summary: Value = serde_json::from_slice(&output.stdout).with_context(failure)?;
         Ok([ours / 1e6, summary["data_added_packed"].as_f64().with_context(failure)? / 1e6])
     };
-    let [ours_first, theirs_first] = both()?;
+    let [ours_first, theirs_first] = back_up_with_both()?;
     let pages = BACKUP_MIB * MIB / PAGE;
     // Change 1 % of the file: one random page in every hundred.
     for hundred in 0..pages / 100 {
         overwrite(&file, hundred * 100 + random.below(100), &mut random)?;
     }
     file.sync_all()?;
-    let [ours, theirs] = both()?;
+    let [ours, theirs] = back_up_with_both()?;
     println!("backups of a file of {BACKUP_MIB} MiB send {ours_first:.1} MB, and with restic {theirs_first:.1} MB");
     println!("  after 1 % of its pages have changed: {ours:.1} MB, and with restic {theirs:.1} MB");
     line("second backup, % of restic's", 100.0 * ours / theirs, TARGET_PERCENT_OF_RESTIC);
@@ -113,7 +113,7 @@ pub fn backup(context: &Context) -> Result<()> {
 }
 
 /// Starts a pod with a new claim of the default StorageClass, and writes a file of `mebibytes` random data to its
-/// volume.
+/// volume. `size` is the size of the claim.
 fn filled_volume(
     context: &Context,
     name: &str,
@@ -134,7 +134,8 @@ fn filled_volume(
     Ok((path, file))
 }
 
-/// Returns the directory in /proc of a pod's container.
+/// Returns the directory in /proc of a pod's container. The process is recognized by `HOSTNAME`, which the container
+/// runtime sets to the pod's name.
 fn process_of(pod: &str) -> Result<PathBuf> {
     let variable = format!("HOSTNAME={pod}");
     let has_variable = |process: &Path| {

@@ -54,7 +54,8 @@ pub fn run(runtime: &Runtime, options: &Options) -> Result<()> {
     let seaweedfs = seaweedfs.transpose()?;
     let artifacts = crate::program::image(&Hardware::default())?;
     down::down(CLUSTER)?;
-    let mut cluster = up::configure(CLUSTER, DriverName::Namespace, 2, &artifacts)?;
+    let node_count = 2;
+    let mut cluster = up::configure(CLUSTER, DriverName::Namespace, node_count, &artifacts)?;
     cluster.xfs_data = Some(DATA_GIB);
     cluster.save()?;
     let mut failed = Vec::new();

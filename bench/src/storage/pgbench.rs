@@ -28,6 +28,7 @@ pub fn run(context: &Context) -> Result<()> {
         postgres::fill(context, name, SCALE)?;
         postgres::query(context, name, "checkpoint")?;
     }
+    // Each round holds one rate per server, in the order of `SERVERS`. Index 0 is therefore the baseline.
     let mut rounds = Vec::new();
     for _ in 0..ROUNDS {
         rounds.push(SERVERS.iter().map(|(name, _)| rate(context, name)).collect::<Result<Vec<f64>>>()?);

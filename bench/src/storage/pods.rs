@@ -15,6 +15,7 @@ use tokio::runtime::Runtime;
 
 use super::{IDLE, median, wait_for_pods};
 
+/// The target for the extra startup time of a pod with a new claim, compared to a pod with an emptyDir.
 const TARGET_LATER_MILLISECONDS: f64 = 250.0;
 const TARGET_ANONYMOUS_MB: f64 = 5.0;
 const ROUNDS: usize = 15;
@@ -23,7 +24,7 @@ const VOLUMES_PER_POD: usize = 10;
 const START_LIMIT: Duration = Duration::from_secs(60);
 /// The wait before memory is measured, in which the service finishes its status updates.
 const SETTLING_TIME: Duration = Duration::from_secs(10);
-const DEFAULT: Option<&str> = Some("default");
+const DEFAULT_NAMESPACE: Option<&str> = Some("default");
 
 pub fn start(runtime: &Runtime, context: &Context) -> Result<()> {
     let [plain, claimed] = runtime.block_on(start_in_turn(context))?.map(median);
@@ -38,7 +39,9 @@ async fn start_in_turn(context: &Context) -> Result<[Vec<f64>; 2]> {
     let informer = Informer::start(client.clone(), PODS, InformerParams::default());
     tokio::time::timeout(START_LIMIT, informer.synced()).await.context("the list of pods")?;
     let mut changes = informer.subscribe();
-    let mut times = [Vec::new(), Vec::new()];
+    let mut with_empty_dir = Vec::new();
+    let mut with_claim = Vec::new();
+    // Each round starts two pods, and there is one extra round for the warm-up.
     for number in 0..2 * (ROUNDS + 1) {
         let name = format!("start-{number}");
         let has_claim = number % 2 == 1;
@@ -47,21 +50,23 @@ async fn start_in_turn(context: &Context) -> Result<[Vec<f64>; 2]> {
             tokio::time::timeout(START_LIMIT, started).await.with_context(|| format!("{name} does not run"))??;
         // The first pod of each kind is a warm-up, because its start includes one-time initialization.
         if number >= 2 {
-            times[usize::from(has_claim)].push(time.as_secs_f64() * 1e3);
+            let times = if has_claim { &mut with_claim } else { &mut with_empty_dir };
+            times.push(time.as_secs_f64() * 1e3);
         }
     }
-    Ok(times)
+    Ok([with_empty_dir, with_claim])
 }
 
 async fn time_to_running(client: &Client, changes: &mut Changes, name: &str, has_claim: bool) -> Result<Duration> {
+    // The pod only sleeps. By default it mounts the claim that has the pod's own name.
     let mut pod = postgres::pod(name, IDLE);
     let start = Instant::now();
     if has_claim {
-        client.create(PERSISTENTVOLUMECLAIMS, DEFAULT, &volumes::claim(name, None, "1Gi")).await?;
+        client.create(PERSISTENTVOLUMECLAIMS, DEFAULT_NAMESPACE, &volumes::claim(name, None, "1Gi")).await?;
     } else {
         pod["spec"]["volumes"] = json!([{"name": "data", "emptyDir": {}}]);
     }
-    client.create(PODS, DEFAULT, &pod).await?;
+    client.create(PODS, DEFAULT_NAMESPACE, &pod).await?;
     loop {
         let change = changes.recv().await.context("the watch ended")?;
         if change.object()["metadata"]["name"] == name && change.object()["status"]["phase"] == "Running" {
