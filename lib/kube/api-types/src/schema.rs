@@ -42,6 +42,7 @@ fn convert(schema: &mut Value) {
     if schema.get("additionalProperties") == Some(&Value::Bool(true)) {
         schema.insert(PRESERVE_UNKNOWN_FIELDS.to_owned(), true.into());
     }
+    // A boolean value is dropped: `true` has just been replaced by the mark, and pruning takes the place of `false`.
     if schema.get("additionalProperties").is_some_and(Value::is_boolean) {
         schema.remove("additionalProperties");
     }
@@ -118,7 +119,8 @@ fn merge_variants(schema: &mut Map) {
 /// Adjusts the keywords that mean something else to the API server than to `schemars`.
 fn tidy_keywords(schema: &mut Map) {
     schema.remove("title");
-    // `schemars` derives `default` from `#[serde(default)]`. Only an explicit `x-default` should reach the API server.
+    // `schemars` derives `default` from `#[serde(default)]`. Only a default that is declared explicitly, with the
+    // custom keyword `x-default`, should reach the API server.
     schema.remove("default");
     if let Some(default) = schema.remove("x-default") {
         schema.insert("default".to_owned(), default);

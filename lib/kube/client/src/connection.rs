@@ -40,7 +40,7 @@ const STREAM_WINDOW: u32 = 512 << 10;
 /// block the others. hyper's adaptive window would give a single stream the whole connection's window.
 const CONNECTION_WINDOW: u32 = 2 * STREAMS_MAX as u32 * STREAM_WINDOW;
 
-/// A server and the credentials for it.
+/// A server and the credentials for it. Despite the name, this may use several TCP connections (see [`Pool`]).
 #[derive(Debug)]
 pub(crate) struct Connection {
     access: Access,
@@ -72,6 +72,7 @@ impl Pool {
 
     fn reserve_stream(&self) -> Result<Arc<Http>, Error> {
         let mut connections = self.connections.lock();
+        // The pool itself holds one reference, so `<=` means that fewer than `STREAMS_MAX` streams are open.
         if let Some(free) = connections.iter().find(|connection| Arc::strong_count(connection) <= STREAMS_MAX) {
             return Ok(Arc::clone(free));
         }
@@ -105,6 +106,7 @@ impl Connection {
     fn pool(&self) -> Arc<Pool> {
         if let Some((file, used_generation)) = &self.file {
             let generation = file.generation();
+            // `fetch_max` returns the previous value, so only one caller builds the pool for each generation.
             if used_generation.fetch_max(generation, Ordering::Relaxed) < generation {
                 match Pool::new(&file.current()) {
                     Ok(fresh) => *self.http.write() = fresh,
@@ -195,6 +197,7 @@ fn http(access: &Access) -> Result<Http, Error> {
     // Another part of the process may have chosen the provider already.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let mut connector = HttpConnector::new();
+    // Allow `https` URLs, which the TLS connector below handles.
     connector.enforce_http(false);
     connector.set_nodelay(true);
     connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
@@ -279,6 +282,7 @@ mod tests {
         let ca = pki::Ca::generate("ca").unwrap().cert_pem().into();
         let connection = Connection::new(&Access { server, ca, certificate: None, token: None }).unwrap();
         let mut requests: FuturesUnordered<_> = (0..20).map(|_| connection.send(Method::GET, "/", "", None)).collect();
+        // Drive the requests until the first TCP connection arrives, and then check that no second one follows.
         let _open = tokio::select! { dial = silent.accept() => dial, _ = requests.next() => panic!("too early") };
         assert!(tokio::time::timeout(Duration::from_millis(100), silent.accept()).await.is_err(), "a second dial");
         // A paused clock jumps ahead to the connect timeout.
@@ -309,6 +313,7 @@ mod tests {
             Connection::new(&Access { server, ca: ca.cert_pem().into(), certificate: None, token: None }).unwrap();
         let first = connection.send(Method::GET, "/", "", None).await.unwrap();
         tokio::time::pause();
+        // Ten minutes is far longer than hyper's default idle timeout of 90 seconds.
         tokio::time::advance(Duration::from_secs(600)).await;
         tokio::time::resume();
         let second = connection.send(Method::GET, "/", "", None).await.unwrap();

@@ -143,7 +143,8 @@ async fn list_then_watch<S: Sink>(
         let ended = match open_watch.take() {
             Some(events) => watch(events, sink, &mut version).await,
             None => {
-                let (params, send_initial_events) = (selection.watch_from(&version), false);
+                let params = selection.watch_from(&version);
+                let send_initial_events = false;
                 match client.watch_as(resource, namespace, &params, send_initial_events, sink.decoder()).await {
                     Ok(events) => watch(events, sink, &mut version).await,
                     Err(error) => Err(error),
@@ -212,6 +213,7 @@ async fn watch_list<S: Sink>(
                 return Ok(Some((version, events)));
             }
             Ok(Some(Err(error))) => return fail_or_fall_back(error),
+            // The watch has timed out, ended or sent an unexpected event, so fall back to a plain list.
             _ => return Ok(None),
         }
     }
@@ -243,6 +245,7 @@ async fn list<S: Sink>(
     }
 }
 
+/// Passes the events of one watch to the sink, and keeps `version` at the last resource version that was seen.
 async fn watch<S: Sink>(mut events: impl Events<S::Object>, sink: &mut S, version: &mut String) -> Result<(), Error> {
     while let Some(event) = events.next().await {
         let WatchEvent { kind, object } = event?;

@@ -37,6 +37,7 @@ struct Nulls<T>(T);
 /// The value that replaces null.
 #[derive(Clone, Copy)]
 enum ZeroValue {
+    /// Null is passed on unchanged.
     None,
     False,
     Zero,

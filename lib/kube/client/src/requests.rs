@@ -36,10 +36,11 @@ const NODE_VIEW: &str = "application/json;g=network.corten.dev;v=v1;as=NodeView,
 pub struct Client {
     backend: Backend,
     /// The `Accept` header of requests for JSON: [`JSON`] or [`NODE_VIEW`].
-    json: &'static str,
+    accept_json: &'static str,
     uses_watch_proxy: bool,
     /// The fields of a response that are decoded.
     mask: &'static FieldMask,
+    /// Set by [`Client::with_serial_resumption`].
     resumptions: Option<Arc<Resumptions>>,
 }
 
@@ -55,7 +56,7 @@ impl Client {
     }
 
     fn with_backend(backend: Backend) -> Client {
-        Client { backend, json: JSON, uses_watch_proxy: false, mask: &FieldMask::Keep, resumptions: None }
+        Client { backend, accept_json: JSON, uses_watch_proxy: false, mask: &FieldMask::Keep, resumptions: None }
     }
 
     /// Creates a client that hands all its requests to `transport`.
@@ -91,13 +92,14 @@ impl Client {
     }
 
     /// Derives a client whose lists and watches of Nodes, Services and EndpointSlices ask for only the fields that are
-    /// needed to route traffic. Such a watch may skip intermediate states. Upstream's API server and earlier versions
-    /// of Corten's ignore this and send whole objects.
+    /// needed to route traffic. Such a watch may skip intermediate states. The upstream API server and older Corten API
+    /// servers ignore the request and send whole objects.
     pub fn with_node_view(&self) -> Client {
-        Client { json: NODE_VIEW, ..self.clone() }
+        Client { accept_json: NODE_VIEW, ..self.clone() }
     }
 
-    /// Derives a client that shares its watches with the node's other services, if it runs on a node of Corten.
+    /// Derives a client that shares its watches with the node's other services, through the node's watch proxy. Where
+    /// no such proxy runs, watches go directly to the API server.
     pub fn with_watch_proxy(&self) -> Client {
         Client { uses_watch_proxy: matches!(self.backend, Backend::Https(_)), ..self.clone() }
     }
@@ -321,6 +323,7 @@ impl Client {
         send_initial_events: bool,
         decode: Decode<T>,
     ) -> Result<impl Stream<Item = Result<WatchEvent<T>, Error>> + Send + Unpin + use<T>, Error> {
+        // `query_string` omits parameters whose value is empty.
         let initial = |value| if send_initial_events { value } else { "" };
         let query = query_string(&[
             ("watch", "true"),
@@ -332,9 +335,11 @@ impl Client {
             ("resourceVersionMatch", initial("NotOlderThan")),
         ]);
         let path = resource.path(namespace, None, None) + &query;
-        let proxied = if self.uses_watch_proxy { Box::pin(watch_proxy::send(&path, self.json)).await } else { None };
+        let proxied =
+            if self.uses_watch_proxy { Box::pin(watch_proxy::send(&path, self.accept_json)).await } else { None };
         let response = match proxied.map(transport::boxed) {
             Some(response) => successful(response, &Method::GET, &path).await.map_err(|error| match error {
+                // The proxy cannot reach the API server. Report that as a direct watch would, as a connection error.
                 Error::Api(status) if status.code == watch_proxy::UNREACHABLE => {
                     Error::Connection { server: watch_proxy::SOCKET.to_owned(), reason: status.message }
                 }
@@ -382,7 +387,8 @@ impl Client {
         let request = format!("GET {path}");
         let failed =
             move |error: daemon::Failure| Error::Response { request: request.clone(), reason: error.to_string() };
-        // The response is kept whole, because its extensions count the HTTP/2 stream as in use.
+        // Stream from the response instead of taking its body out. The response's extensions keep the HTTP/2 stream
+        // counted as in use, so they must not be dropped early.
         Ok(self.send(Method::GET, path, JSON, None).await?.into_data_stream().map_err(failed).boxed())
     }
 
@@ -419,7 +425,7 @@ impl Client {
         accept: &str,
         body: Option<(&str, Bytes)>,
     ) -> Result<Response<Body>, Error> {
-        let accept = if accept == JSON { self.json } else { accept };
+        let accept = if accept == JSON { self.accept_json } else { accept };
         let request =
             async { successful(self.backend.send(method.clone(), path, accept, body).await?, &method, path).await };
         match &self.resumptions {

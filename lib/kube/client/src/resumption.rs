@@ -47,8 +47,9 @@ impl Resumptions {
         let is_busy =
             outcome.as_ref().is_err_and(|error| error.status().is_none_or(|status| matches!(status.code, 429 | 503)));
         let previous_was_busy = std::mem::replace(&mut *was_busy, is_busy);
+        // The pause below holds the resource's lock. It holds the lock for all resources only if the previous request
+        // also found the server busy.
         if !previous_was_busy {
-            // Let other resources proceed during the pause.
             drop(was_busy);
         }
         if is_busy {
@@ -76,6 +77,7 @@ mod tests {
             (resumed, 403, 10),
             (resumed, 429, 11),
             (resumed, 503, 11),
+            // A new watch and a list do not wait.
             ("/pods?watch=true&resourceVersionMatch=NotOlderThan", 503, 0),
             ("/pods?resourceVersion=7", 503, 0),
         ];
@@ -92,7 +94,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_busy_resource_holds_up_no_other_but_two_do() {
+    async fn other_resources_are_delayed_only_if_two_resources_are_busy() {
         // Columns: the resources that answer 429, and whether the watches of other resources are delayed.
         for (busy, is_held_up) in [(&["secrets"][..], false), (&["secrets", "pods"], true)] {
             let (resumptions, begun) = (Resumptions::default(), Instant::now());
@@ -106,6 +108,7 @@ mod tests {
                 let outcome = resumptions.send(&format!("/{plural}?watch=true&resourceVersion=7"), request).await;
                 outcome.ok().map(|()| begun.elapsed())
             };
+            // Resume 50 watches of each resource, and check whether the last successful watch waited for a pause.
             let served = join_all(["secrets", "pods", "configmaps"].repeat(50).into_iter().map(&resume)).await;
             assert_eq!(served.into_iter().flatten().max().unwrap() >= PAUSE, is_held_up, "{busy:?}");
         }

@@ -31,7 +31,8 @@ struct Line<'a> {
 struct State<T> {
     path: String,
     decode: Decode<T>,
-    /// The whole response is kept, because its extensions count the HTTP/2 stream as in use.
+    /// The whole response is kept, not only its body, because a value in its extensions marks the HTTP/2 stream as in
+    /// use until it is dropped.
     response: Response<Body>,
     buffer: BytesMut,
     ended: bool,

@@ -115,6 +115,7 @@ mod tests {
 
     #[test]
     fn an_object_is_sent_only_to_a_client_that_names_its_kind() {
+        // Columns: the Accept header of a request for `/flagz`, and the media type of the response (`None` for 406).
         for (accept, want) in [
             ("", Some(TEXT)),
             ("application/json, */*", Some(TEXT)),

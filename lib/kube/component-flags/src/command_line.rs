@@ -32,8 +32,8 @@ struct Occurrences {
 }
 
 impl CommandLine {
-    /// Reads the arguments, of which the first names the program, and logs a warning for each flag that the table marks
-    /// `NotFollowed`.
+    /// Parses `args`, which start with the program's name, and logs a warning for each flag that the table marks
+    /// `NotFollowed` (ignored with a warning).
     ///
     /// # Errors
     /// A flag is refused, or its value is missing or malformed.
@@ -52,6 +52,7 @@ impl CommandLine {
                 unknown_args.push(arg);
                 continue;
             };
+            // As in Go, a Boolean flag without `=` means true, and any other flag takes the next argument as its value.
             let value = match inline_value {
                 Some(value) => Some(value.to_owned()),
                 None if setting.kind == Kind::Bool => Some("true".to_owned()),
@@ -74,6 +75,7 @@ impl CommandLine {
     /// Validates one flag, given the values of all its occurrences, and keeps it if the component follows it.
     fn add(&mut self, name: &str, support: Support, setting: &Setting, texts: &[String]) -> Result<(), Error> {
         let value = setting.kind.parse(texts)?;
+        // The verdict says whether the flag is followed or ignored. A rejected flag is an error.
         let verdict = setting.judge(support, &value)?;
         verdict.log_warning(name);
         if !verdict.is_followed() {

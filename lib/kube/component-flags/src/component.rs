@@ -53,11 +53,12 @@ impl Component {
     /// # Errors
     /// The field is unknown or refused, or has the wrong type.
     pub fn judge_field(self, path: &str, value: &Value) -> Result<Option<Verdict>, Error> {
-        // As in Go, a null field is the same as an absent field.
+        // As in Go, a null field is the same as an absent field, so it is dropped without a warning.
         if value.is_null() {
             return Ok(Some(Verdict::Needless));
         }
         let known = || self.settings().filter_map(|(_, setting)| setting.field);
+        // A section is a mapping that contains known fields, such as `authorization`.
         let is_section = || known().any(|field| field.strip_prefix(path).is_some_and(|rest| rest.starts_with('.')));
         match self.settings().find(|(_, setting)| setting.field == Some(path)) {
             Some((support, setting)) => {

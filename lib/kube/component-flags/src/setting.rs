@@ -37,7 +37,7 @@ pub struct Setting {
     built_in: &'static [&'static str],
 }
 
-/// The result of validating a value that does not prevent the component from starting.
+/// The result of validating an acceptable value. A value that prevents the component from starting is an [`Error`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
     Followed,
@@ -102,6 +102,7 @@ impl Setting {
             Support::Managed(_) if is_built_in => Ok(Verdict::Followed),
             Support::Managed(advice) => Ok(Verdict::Managed(advice)),
             Support::NoMeaning(_) => Ok(Verdict::Needless),
+            // An unsupported setting is harmless if it is empty, or asks for what Corten does anyway.
             _ if is_built_in || text.is_empty() => Ok(Verdict::Needless),
             Support::NotFollowed(reason) => Ok(Verdict::NotFollowed(reason)),
             Support::Refused(advice) => Err(Error::Refused(advice)),

@@ -4,6 +4,7 @@ use serde_json::json;
 
 use crate::*;
 
+/// Parses the space-separated `args` as the command line of `component`.
 fn read(component: Component, args: &str) -> Result<CommandLine, SettingError> {
     CommandLine::new(component, ["program"].into_iter().chain(args.split(' ')))
 }
@@ -21,12 +22,15 @@ fn no_flag_or_field_has_two_rows() {
 
 #[test]
 fn command_lines_are_read_as_in_go() {
-    // Columns: the component, its command line, and the normalized arguments. Ignored flags are dropped.
+    // Columns: the component, its command line, and the normalized arguments. Flags that Corten ignores, such as
+    // `--profiling`, are dropped. `STORE` is Corten's etcd.
     for (component, given, expected) in [
         (API_SERVER, "--anonymous-auth=False --profiling -v 2", "--anonymous-auth=false"),
         (API_SERVER, "--help --anonymous_auth", "--anonymous-auth=true --help"),
+        // The last value wins. Numbers use Go's syntax: `0x1_0` is hexadecimal, and `010` in the next row is octal.
         (API_SERVER, "--secure-port 1 --secure-port=0x1_0", "--secure-port=16"),
         (API_SERVER, "--audit-log-maxage=010 --audit-log-maxsize=0", "--audit-log-maxage=8 --audit-log-maxsize=0"),
+        // The values of a repeated list flag are joined, and an empty list is dropped.
         (API_SERVER, "--api-audiences=a,b --api-audiences c --disable-admission-plugins=", "--api-audiences=a,b,c"),
         (
             API_SERVER,
@@ -45,7 +49,8 @@ fn command_lines_are_read_as_in_go() {
 #[test]
 fn verdicts_depend_on_the_value() {
     // The last column is the start of the error message, or the verdict: `Followed` (passed on), `Needless` (dropped
-    // silently), `NotFollowed` (dropped with a warning) or `Managed` (only Corten may set it).
+    // silently), `NotFollowed` (dropped with a warning) or `Managed` (only Corten may set it). A value that asks for
+    // what Corten does anyway causes neither a warning nor an error.
     for (component, name, value, expected) in [
         (API_SERVER, "profiling", "false", "Needless"),
         (API_SERVER, "profiling", "nein", "expected true or false"),
@@ -85,7 +90,7 @@ fn verdicts_depend_on_the_value() {
 }
 
 #[test]
-fn flags_replace_the_fields_that_are_followed() {
+fn flags_override_the_fields_of_the_configuration_file() {
     let file = json!({"kubeReserved": {"pid": "1"}, "port": 1, "syncFrequency": "1m", "logging": {"verbosity": 4}});
     let mut fields = KUBELET.followed_fields(&file).unwrap();
     let flags = "--kube-reserved=cpu=1 --kube-reserved=memory=1Gi --eviction-hard= --eviction-soft=pid.available<5% \

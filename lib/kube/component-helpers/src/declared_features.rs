@@ -55,6 +55,7 @@ mod tests {
 
     #[test]
     fn only_a_rule_that_restarts_all_containers_limits_the_nodes() {
+        // Each row has the PodSpec's list of containers, the action of a restart rule in it, and the required features.
         for (list, action, want) in [
             ("containers", "Restart", &[][..]),
             ("containers", "RestartAllContainers", &[RESTART_ALL_CONTAINERS]),

@@ -70,12 +70,19 @@ mod tests {
 
     #[test]
     fn a_volume_is_pinned_only_by_labels() {
-        let is = |key: &str, value: &str| json!([{"key": key, "operator": "In", "values": [value]}]);
+        let requires = |key: &str, value: &str| json!([{"key": key, "operator": "In", "values": [value]}]);
         let labels = Map::from_iter([("zone".to_owned(), json!("a"))]);
+        // Each row has a node selector term, and whether the node named "node" with these labels can use the volume.
         for (term, expected) in [
-            (json!({"matchFields": is("metadata.name", "other")}), true),
-            (json!({"matchFields": is("metadata.name", "other"), "matchExpressions": is("zone", "a")}), true),
-            (json!({"matchFields": is("metadata.name", "node"), "matchExpressions": is("zone", "b")}), false),
+            (json!({"matchFields": requires("metadata.name", "other")}), true),
+            (
+                json!({"matchFields": requires("metadata.name", "other"), "matchExpressions": requires("zone", "a")}),
+                true,
+            ),
+            (
+                json!({"matchFields": requires("metadata.name", "node"), "matchExpressions": requires("zone", "b")}),
+                false,
+            ),
             (json!({}), false),
         ] {
             let selector = node_affinity(&json!({"required": {"nodeSelectorTerms": [term]}}));

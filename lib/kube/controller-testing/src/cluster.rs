@@ -93,10 +93,12 @@ impl Cluster {
     pub fn add_actor(&self, max_delay: Duration, mut step: impl FnMut(&Cluster) + Send + 'static) {
         let cluster = self.clone();
         let mut changes = self.server.changes.subscribe();
+        // The step also runs once at the start.
         changes.mark_changed();
         tokio::spawn(task::isolated(async move {
             while changes.changed().await.is_ok() {
                 cluster.sleep_up_to(max_delay).await;
+                // This step covers the changes that happened during the sleep.
                 changes.mark_unchanged();
                 step(&cluster);
             }

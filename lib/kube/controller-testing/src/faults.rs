@@ -4,18 +4,19 @@ use std::time::Duration;
 
 use fuzzing::Random;
 
-/// The faults that a simulated cluster injects into the requests and watches of its replicas.
+/// The faults that a simulated cluster injects into the requests and watches of the controller's replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Faults {
     /// The longest delay of a watch event, and thus the longest time by which a cache lags. Most delays are shorter.
     pub max_watch_lag: Duration,
     /// The longest delay of a request, and of its reply. A delayed write takes effect even if its sender has crashed.
     pub max_latency: Duration,
-    /// The percentage of watch events before which the watch expires, so that its informer must list again.
+    /// The chance, in percent, that a watch expires before an event is delivered, so that its informer must list again.
     pub expired_watches: usize,
     /// The percentage of requests that fail with status 500 and have no effect.
     pub failed_requests: usize,
-    /// The percentage of writes just before which someone else touches the object, so that a precondition fails.
+    /// The chance, in percent, that another client changes the object just before a write, so that a precondition
+    /// fails.
     pub conflicts: usize,
     /// The percentage of writes that take effect, but whose sender gets a connection error.
     pub lost_replies: usize,

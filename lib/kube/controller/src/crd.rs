@@ -73,9 +73,9 @@ impl CrdInstaller {
         self
     }
 
-    /// Installs the definitions, and again whenever one of them is changed or deleted. Runs until it is dropped.
+    /// Installs the definitions, and reinstalls any that is changed or deleted. Runs until it is dropped.
     ///
-    /// An informer for one of the resources is synced as soon as that resource is served.
+    /// To wait until a custom resource is served, wait for an informer of that resource to sync.
     pub async fn run(&self, definitions: &[Value]) {
         let queue = WorkQueue::new();
         let mut controller = Controller::with_queue("crd-installer", queue.clone()).backoff(Backoff::default());
@@ -102,7 +102,8 @@ impl CrdInstaller {
         // Earlier builds set only one of these two marks.
         let is_marked = crd.label(MANAGED_BY) == Some(self.manager) || self.annotation(crd, RELEASE).is_some();
         let is_in_own_group = crd.name.split_once('.').is_some_and(|(_, group)| group == self.group);
-        // `kubectl apply` of another definition keeps our marks, but begins a new generation.
+        // `kubectl apply` of another definition keeps our marks, but raises the generation. That ends our management,
+        // except for a CRD of our own group.
         is_marked && (is_in_own_group || crd.generation <= self.recorded_generation(crd))
     }
 

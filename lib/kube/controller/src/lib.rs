@@ -51,6 +51,7 @@
 //!     message: String,
 //! }
 //!
+//! // The last argument says that the resource is namespaced.
 //! impl_object!(Greeting, Resource::new("example.com", "v1", "greetings", "Greeting", true));
 //!
 //! impl CustomResource for Greeting {
@@ -86,6 +87,7 @@
 //! }
 //!
 //! // A test: two replicas on a simulated cluster, with lagging caches, failing writes and changes of the leader.
+//! // It runs once for each of the random seeds 0 to 2.
 //! controller_testing::simulate(0..3, async |cluster| {
 //!     use api_types::Object as _;
 //!     cluster.start_replicas(2, lead);

@@ -160,7 +160,8 @@ impl<K: Clone + Eq + Hash + fmt::Display + Send + 'static> WorkQueue<K> {
     /// Adds a key unless it is already queued. A key that is being processed is requeued afterwards.
     pub fn add(&self, key: K) {
         let mut state = self.0.state.lock();
-        // A key that waits in the low-priority lane is promoted to its namespace's lane.
+        // A key is queued in its namespace's lane in two cases: it waits in the low-priority lane and is now promoted,
+        // or it is neither queued nor being processed.
         if state.low_priority.remove(&key) || state.mark_dirty(&key) {
             state.ready.push_back(key);
             drop(state);
@@ -221,6 +222,7 @@ impl<K: Clone + Eq + Hash + fmt::Display + Send + 'static> WorkQueue<K> {
                         state.waited.observe((now - added).as_secs_f64());
                     }
                     state.running.insert(key.clone(), now);
+                    // `Notify` stores only one wake-up, so wake another worker if keys remain.
                     if !state.ready.rotation.is_empty() {
                         self.0.wake.notify_one();
                     }
@@ -282,6 +284,7 @@ mod tests {
         queue.add("b");
         assert_eq!(queue.next().await, Some("a"));
         queue.add("a");
+        // `a` was added again while it is being processed, so it is held back until `done`.
         assert_eq!(queue.next().await, Some("b"));
         queue.done(&"a");
         assert_eq!(queue.next().await, Some("a"));
@@ -293,6 +296,7 @@ mod tests {
     #[tokio::test]
     async fn namespaces_take_turns() {
         let queue = WorkQueue::new();
+        // Keys are `NAMESPACE/NAME`. `node` is cluster-scoped, and such keys have a lane of their own.
         for key in ["a/1", "a/2", "a/3", "b/1", "node", "b/2"] {
             queue.add(key);
         }
@@ -302,15 +306,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn keys_of_low_priority_share_one_turn_until_they_are_promoted() {
+    async fn low_priority_keys_share_one_lane_until_they_are_promoted() {
         let queue = WorkQueue::new();
         for key in ["a/1", "a/2", "b/1", "b/2"] {
             queue.add_with_low_priority(key);
         }
         queue.add("a/new");
+        // Adding `b/2` normally promotes it, whereas adding `a/new` with low priority does not demote it.
         queue.add("b/2");
         queue.add_with_low_priority("a/new");
         queue.close();
+        // The low-priority lane takes turns with the lanes `a` and `b`, which have one key each.
         for expected in ["a/1", "a/new", "b/2", "a/2", "b/1"] {
             assert_eq!(queue.next().await, Some(expected));
             queue.done(&expected);

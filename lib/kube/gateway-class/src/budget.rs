@@ -69,15 +69,16 @@ pub fn weigh(object: &Value) -> usize {
     let entries = crate::claims::names(object).len() + meta::annotations(object).map_or(0, |all| all.len());
     let listeners = tree::items(object, &["spec", "listeners"]).len();
     let parts: usize = ["metadata", "spec", "data"].iter().map(|field| size(&object[field])).sum();
-    // Managed fields are decoded but not kept, so only a quarter of their size counts.
+    // Managed fields are decoded but not kept, so three quarters of their size are subtracted again.
     let discount = size(&object["metadata"]["managedFields"]) / 4 * 3;
     parts - discount + entries * ENTRY_BYTES + listeners * LISTENER_BYTES
 }
 
 /// Estimates the bytes of a decoded JSON value.
 fn size(value: &Value) -> usize {
-    // Even the smallest map allocates a whole B-tree node, and a string is parsed and copied several times.
+    // Even the smallest map allocates a whole B-tree node of this size.
     const NODE: usize = 640;
+    // A string value is parsed and copied several times. A key is counted only twice.
     const COPIES: usize = 8;
     let content = match value {
         Value::Object(fields) => NODE + fields.iter().map(|(key, value)| key.len() * 2 + size(value)).sum::<usize>(),

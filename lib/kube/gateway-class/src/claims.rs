@@ -23,6 +23,7 @@ const NEVER: &str = "never";
 pub fn names(ingress: &Value) -> BTreeSet<String> {
     let annotation = |name| meta::annotation(ingress, &format!("{NGINX_PREFIX}{name}")).unwrap_or_default().trim();
     let rules = tree::items(ingress, &["spec", "rules"]).iter().map(|rule| tree::str_at(rule, &["host"]));
+    // These are the spellings of true that Go's `strconv.ParseBool` accepts.
     let redirects = matches!(annotation("from-to-www-redirect"), "1" | "t" | "T" | "true" | "True" | "TRUE");
     let named = rules.clone().chain(list_items(annotation("server-alias")));
     let mut names: BTreeSet<String> = named.map(str::to_ascii_lowercase).collect();
@@ -57,9 +58,10 @@ pub(crate) fn list_items(text: &str) -> impl Iterator<Item = &str> {
 
 /// Returns the claim time of each name, without the final `Z`, so that times of any precision compare as strings.
 pub(crate) fn times(ingress: &Value) -> BTreeMap<String, &str> {
-    let mut list_items = list_items(meta::annotation(ingress, ANNOTATION).unwrap_or(meta::creation_timestamp(ingress)));
-    let default_time = list_items.next().unwrap_or(NEVER);
-    let listed: BTreeMap<&str, &str> = list_items.filter_map(|word| word.split_once('=')).collect();
+    // Without the annotation, the creation time serves as the default time.
+    let mut words = list_items(meta::annotation(ingress, ANNOTATION).unwrap_or(meta::creation_timestamp(ingress)));
+    let default_time = words.next().unwrap_or(NEVER);
+    let listed: BTreeMap<&str, &str> = words.filter_map(|word| word.split_once('=')).collect();
     let timed = |name: String| {
         let time = listed.get(name.as_str()).copied().unwrap_or(default_time);
         (name, time.trim_end_matches('Z'))
@@ -103,13 +105,14 @@ mod tests {
 
     use super::*;
 
+    /// Builds an Ingress with the space-separated `hosts`. `recorded` is the value of its claim annotation.
     fn ingress(hosts: &str, recorded: Option<&str>) -> Value {
         let rules: Value = list_items(hosts).map(|host| json!({"host": host})).collect();
         json!({"metadata": {"creationTimestamp": "1Z", "annotations": {ANNOTATION: recorded}}, "spec": {"rules": rules}})
     }
 
     #[test]
-    fn a_claim_is_as_old_as_the_namespaces_use_of_the_name() {
+    fn a_name_keeps_its_earliest_claim_time_in_the_namespace() {
         // Times are single digits: Ingresses are created at `1Z`, and it is now `9Z`. Columns: the new Ingress's hosts,
         // its old version, another Ingress in the namespace, and the resulting annotation.
         for (hosts, old, other, expected) in [

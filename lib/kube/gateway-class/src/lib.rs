@@ -38,6 +38,7 @@ pub fn our_class<'a>(ingress: &Value, classes: impl IntoIterator<Item = &'a Valu
     let found = classes.into_iter().find(|class| is_selected(class) && class["spec"]["controller"] == CONTROLLER);
     match found {
         Some(class) => Some(meta::name(class)),
+        // The built-in class is served even without an IngressClass object.
         None if name == Some(CLASS) => Some(CLASS),
         None => None,
     }

@@ -50,6 +50,7 @@ impl Owners {
         let mut owners = Owners::default();
         for namespace in namespaces {
             for name in list(namespace, OWNED) {
+                // The empty time sorts before the time of every claim by an Ingress.
                 owners.claim(name, "", meta::name(namespace));
             }
             owners.allowed.insert(meta::name(namespace).to_owned(), list(namespace, ALLOWED).map(to_key).collect());
@@ -68,6 +69,7 @@ impl Owners {
         owners
     }
 
+    /// Records a claim, unless the name has an older claim. A tie goes to the namespace that sorts first.
     fn claim(&mut self, name: &str, since: &str, namespace: &str) {
         let claim = Claim { since: since.to_owned(), namespace: namespace.to_owned() };
         let name = to_key(name);
@@ -76,6 +78,7 @@ impl Owners {
         }
     }
 
+    /// Returns the namespace with the oldest claim to the name or to its wildcard.
     fn owner(&self, host: &str) -> Option<&str> {
         let claims = keys(host).filter_map(|key| self.first.get(key));
         claims.min_by_key(|claim| claim.since.as_str()).map(|claim| claim.namespace.as_str())

@@ -63,7 +63,7 @@ const NGINX: [(Support, &str); 4] = [
 ];
 
 /// The annotation domains of other controllers (subdomains included), each with the annotations that are safe to
-/// ignore. The first matching row applies.
+/// ignore. Any other annotation of these domains fails closed. The first matching row applies.
 const OTHERS: [(&str, &str); 14] = [
     (
         "traefik.ingress.kubernetes.io traefik.io",
@@ -148,9 +148,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_annotations_that_are_known_to_be_harmless_stay_open() {
+    fn unsupported_annotations_fail_closed_unless_known_to_be_harmless() {
+        // Columns: the annotation's key and value, and its treatment. `None` means that it has no effect.
         for (key, value, expected) in [
             ("nginx.ingress.kubernetes.io/auth-type", "basic", Some(Strict)),
+            // This name is misspelled.
             ("nginx.ingress.kubernetes.io/whitelist-source-ranges", "10.0.0.0/8", Some(FailsClosed)),
             ("nginx.ingress.kubernetes.io/proxy-buffer-size", "8k", Some(Ignored)),
             ("nginx.ingress.kubernetes.io/enable-websocket", "true", Some(Ignored)),
@@ -174,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn the_guide_names_every_annotation_that_is_followed() {
+    fn the_guide_names_every_annotation_that_is_supported() {
         let guide = include_str!("../../../../docs/ingress-nginx.md");
         // The first two rows, `Strict` and `Lenient`, are the supported annotations.
         for name in NGINX[..2].iter().flat_map(|(_, names)| names.split_ascii_whitespace()) {

@@ -7,7 +7,7 @@ const MAX_PARTS: usize = 32;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Template(pub Vec<Part>);
 
-/// Literal text, or the variable that nginx has under this name.
+/// Literal text, or an nginx variable. For example, `RequestUri` is `$request_uri`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Part {
     Text(String),

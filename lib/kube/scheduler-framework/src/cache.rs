@@ -17,19 +17,21 @@ use crate::pod::Pod;
 use crate::topology::CountQuery;
 use crate::volumes::Volumes;
 
-/// State of the cluster that decisions read. One task owns it, so it needs no lock.
+/// State of the cluster that scheduling decisions read. One task owns the cache, so it needs no lock.
 #[derive(Debug, Default)]
 pub struct Cache {
     /// All nodes. The index of a node is called its *slot*, and stays the same while the node exists or has pods.
     nodes: Vec<NodeInfo>,
+    /// Slots by node name.
     slots: HashMap<Arc<str>, usize>,
     free_slots: Vec<usize>,
     /// Result of [`Cache::order`]; empty if it has to be computed again.
     order: Vec<usize>,
-    /// Slots of the nodes of assigned pods, by uid.
+    /// For each pod that is bound or assumed (together: *assigned*), the slot of its node, by the pod's uid.
     assigned: HashMap<Arc<str>, usize>,
-    /// Numbers of assigned pods that use a PersistentVolumeClaim, by its namespace and name.
+    /// For each PersistentVolumeClaim, by namespace and name, the number of assigned pods that use it.
     claim_users: HashMap<(String, String), usize>,
+    /// The uids of assumed pods.
     assumed: HashSet<Arc<str>>,
     /// Nominated pods by node name.
     nominated_pods: HashMap<Arc<str>, Vec<Arc<Pod>>>,
@@ -37,7 +39,7 @@ pub struct Cache {
     nominated_nodes: HashMap<Arc<str>, Arc<str>>,
     namespaces: HashMap<Box<str>, Arc<Labels>>,
     index: TopologyIndex,
-    /// Numbers of nodes that have an image, by its name.
+    /// For each image name, the number of nodes that have the image.
     image_nodes: HashMap<Box<str>, usize>,
     pub volumes: Volumes,
     pub devices: Devices,
@@ -58,8 +60,10 @@ impl Cache {
             for (slot, info) in self.nodes.iter().enumerate().filter(|(_, info)| info.exists) {
                 zones.entry(info.node.zone()).or_default().push_back((&info.node.name, slot));
             }
+            // Sort each zone by node name, so that the order does not depend on when the nodes were added.
             zones.values_mut().for_each(|zone| zone.make_contiguous().sort_unstable());
             let mut order = Vec::new();
+            // Each round takes one node from every zone, and drops the zones that have run out.
             while !zones.is_empty() {
                 zones.retain(|_, zone| {
                     order.extend(zone.pop_front().map(|(_, slot)| slot));
@@ -86,6 +90,7 @@ impl Cache {
         outcome
     }
 
+    /// Marks a node as changed, which invalidates the results that are cached for it.
     fn bump_generation(&mut self, slot: usize) {
         self.generation += 1;
         self.nodes[slot].generation = self.generation;
@@ -149,7 +154,7 @@ impl Cache {
         &self.index
     }
 
-    /// Prepares the index for the queries of a decision.
+    /// Makes the topology index count the pods that match these queries, before a decision reads the counts.
     pub fn ensure_counts(&mut self, queries: &[Arc<CountQuery>]) {
         let namespaces = &self.namespaces;
         self.index.ensure(queries, &self.nodes, &|name| namespaces.get(name).cloned());
@@ -196,6 +201,7 @@ impl Cache {
         self.free_if_unused(slot);
     }
 
+    /// Updates `image_nodes` for a node that changes from `old` to `new`. `None` means that the node does not exist.
     fn count_images(&mut self, old: Option<&Node>, new: Option<&Node>) {
         for image in new.into_iter().flat_map(|node| node.images.keys()) {
             *self.image_nodes.entry(image.clone()).or_default() += 1;
@@ -382,6 +388,7 @@ mod tests {
         assert_eq!(cache.nodes().count(), 1, "b is only a name");
         cache.forget_pod("p");
         cache.remove_node("a");
+        // The slots of both a and b are free again.
         assert!(cache.slots.is_empty() && cache.free_slots.len() == 2);
     }
 

@@ -5,6 +5,7 @@
 //!
 //! A node is *feasible* if it passes all filters. Nodes are identified by their *slot*, which is their index in the
 //! [`Cache`]. A pod is *nominated* to a node while it waits for the pods that were preempted there to terminate.
+//! The *equivalence cache* remembers each node's filter result, so that the next pod with the same spec can reuse it.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -121,7 +122,7 @@ impl<'t> Attempt<'t> {
         self.profile.filter_plugins().filter_map(|plugin| Some((plugin.name(), plugin.filter(cycle)?))).collect()
     }
 
-    /// Prepares the topology index and the equivalence cache for this pod.
+    /// Prepares the cache for this pod: the counts of matching pods that the plugins query, and the equivalence cache.
     pub fn prepare(&self, cache: &mut Cache) {
         cache.ensure_counts(&self.profile.count_queries(self.pod, self.default_constraints));
         // Results can be cached per node only if every filter that applies to this pod looks at that node alone.
@@ -134,7 +135,8 @@ impl<'t> Attempt<'t> {
     }
 
     /// Runs all filters on one node. If pods of equal or higher priority are nominated to the node, the pod must fit
-    /// both with and without those pods. They may still go elsewhere, so they cannot satisfy the pod's affinity.
+    /// both with and without those pods. The run with them reserves their resources. The run without them is needed
+    /// because they may still go elsewhere, so the pod's affinity must not depend on them.
     ///
     /// # Errors
     /// The first plugin that rejects the node, with its verdict.
@@ -224,7 +226,8 @@ pub fn find_nodes_that_fit(
 struct Search<'s, 't> {
     attempt: &'s Attempt<'t>,
     results: &'s mut EquivalenceCache,
-    /// The number of nodes per rejection, indexed like [`EquivalenceCache::status`].
+    /// The number of nodes for each distinct rejection (a plugin and its status). [`EquivalenceCache::status`] returns
+    /// the rejection that belongs to an index.
     rejected: Vec<usize>,
     /// Slots of rejected nodes where preemption may help.
     resolvable: Vec<usize>,
@@ -232,12 +235,14 @@ struct Search<'s, 't> {
 }
 
 impl Search<'_, '_> {
-    /// Returns the number of evaluated nodes.
+    /// Evaluates `slots` from the index `start` on, wrapping around, until `enough` nodes are feasible. Returns the
+    /// number of evaluated nodes.
     fn run(&mut self, cache: &mut Cache, slots: &[usize], start: usize, enough: usize) -> usize {
         let attempt = self.attempt;
         let mut evaluated = 0;
         // Nodes with nominated pods need a simulation that changes the cache. The filters borrow the cache, so these
-        // nodes are collected first and evaluated after the filters are dropped.
+        // nodes are collected first and evaluated after the filters are dropped. If some of them turn out not to fit,
+        // the outer loop resumes the search.
         while evaluated < slots.len() && self.feasible.len() < enough {
             let mut with_nominated_pods = Vec::new();
             {
@@ -282,7 +287,8 @@ impl Search<'_, '_> {
                     self.rejected.resize(index + 1, 0);
                 }
                 self.rejected[index] += 1;
-                if self.results.status(index).1.is_resolvable() {
+                let (_plugin, status) = self.results.status(index);
+                if status.is_resolvable() {
                     self.resolvable.push(slot);
                 }
             }
@@ -290,7 +296,8 @@ impl Search<'_, '_> {
     }
 }
 
-/// Returns the slots of all nodes or, if pre-filters name the possible nodes, of the nodes that all of them name.
+/// Returns the slots of the nodes to search. A pre-filter plugin may restrict the pod to a set of node names. The
+/// result is the intersection of these sets, or all nodes if there is no set. Excluded nodes are added to `fit_error`.
 fn nodes_to_evaluate(attempt: &Attempt<'_>, cache: &mut Cache, fit_error: &mut FitError) -> Vec<usize> {
     let plugins = attempt.profile.filter_plugins();
     let named: Vec<_> = plugins.filter_map(|p| Some((p.name(), p.pre_filter_nodes(attempt.pod)?))).collect();

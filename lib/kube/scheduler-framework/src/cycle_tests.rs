@@ -1,4 +1,8 @@
 //! Tests which node the scheduling cycle selects for a pod, and the messages when no node fits.
+//!
+//! `node(name, cpus, change)` and `pod(name, change)` build an object, and `change` edits its JSON. Every node has
+//! 4 GiB of memory, and every pod has the label `app=web`. The last argument of `schedule` lists the selectors of the
+//! pod's workload, from which the default topology spread constraints are derived.
 
 use std::collections::BTreeMap;
 
@@ -10,6 +14,7 @@ use serde_json::{Value, json};
 use crate::cache::Cache;
 use crate::testing::{assign, cluster, node, pod, request_cpu, schedule};
 
+/// Builds a topology spread constraint that selects all test pods.
 fn spread(max_skew: i64, key: &str, when: &str) -> Value {
     json!([{"maxSkew": max_skew, "topologyKey": key, "whenUnsatisfiable": when,
             "labelSelector": {"matchLabels": {"app": "web"}}}])
@@ -86,6 +91,7 @@ fn host_ports_and_anti_affinity_conflict() {
         assign(&mut cache, &pod("assigned", assigned), "a");
         let error = schedule(&mut cache, &pod("p", incoming), &[]).unwrap_err();
         assert_eq!(error.message(), format!("0/1 nodes are available: {reason}."));
+        // A second, empty node has no conflict.
         cache.set_node(node("b", "2", |_| {}));
         assert_eq!(schedule(&mut cache, &pod("p", incoming), &[]).as_deref(), Ok("b"));
     }
@@ -101,6 +107,7 @@ fn affinity_to_itself_does_not_block_the_first_pod() {
     let mut cache = cluster(&[node("a", "2", |_| {}), node("b", "2", |_| {})]);
     let first = schedule(&mut cache, &pod("first", near), &[]).unwrap();
     assign(&mut cache, &pod("first", near), &first);
+    // All later pods must follow the first pod to its node.
     for number in 0..4 {
         let name = format!("p{number}");
         assert_eq!(schedule(&mut cache, &pod(&name, near), &[]).unwrap(), first);
@@ -136,6 +143,7 @@ fn hard_constraints_respect_max_skew() {
         .map(|(n, zone)| node(&format!("n{n}"), "64", |node| node["metadata"]["labels"]["zone"] = (*zone).into()))
         .collect();
     let mut cache = cluster(&nodes);
+    // The number of pods in each zone. Zone "a" has two nodes, but must not get more pods than the others.
     let mut counts = BTreeMap::from([("a", 0), ("b", 0), ("c", 0)]);
     for number in 0..12 {
         let replica =
@@ -192,6 +200,7 @@ fn images_of_volumes_attract_a_pod() {
 
 #[test]
 fn a_pod_goes_only_to_nodes_that_declare_its_features() {
+    // This restart rule needs the node feature RestartAllContainersOnContainerExits.
     let pod =
         pod("p", |p| p["spec"]["containers"][0]["restartPolicyRules"] = json!([{"action": "RestartAllContainers"}]));
     let mut cache = cluster(&[node("old", "4", |_| {})]);
@@ -208,21 +217,22 @@ fn a_pod_goes_only_to_nodes_that_declare_its_features() {
 fn agrees_with_a_direct_check() {
     let mut random = SmallRng::seed_from_u64(7);
     for _ in 0..20 {
-        let sizes: Vec<i64> = (0..random.random_range(1..8)).map(|_| random.random_range(1..9) * 500).collect();
-        let tainted: Vec<bool> = sizes.iter().map(|_| random.random_bool(0.3)).collect();
-        let fast: Vec<bool> = sizes.iter().map(|_| random.random_bool(0.5)).collect();
-        let nodes: Vec<_> = (0..sizes.len())
+        // These lists and `used` are indexed by the number in a node's name. All CPU amounts are in millicores.
+        let cpus: Vec<i64> = (0..random.random_range(1..8)).map(|_| random.random_range(1..9) * 500).collect();
+        let tainted: Vec<bool> = cpus.iter().map(|_| random.random_bool(0.3)).collect();
+        let has_ssd: Vec<bool> = cpus.iter().map(|_| random.random_bool(0.5)).collect();
+        let nodes: Vec<_> = (0..cpus.len())
             .map(|n| {
-                node(&format!("n{n}"), &format!("{}m", sizes[n]), |node| {
+                node(&format!("n{n}"), &format!("{}m", cpus[n]), |node| {
                     if tainted[n] {
                         node["spec"]["taints"] = json!([{"key": "k", "effect": "NoSchedule"}]);
                     }
-                    node["metadata"]["labels"]["disk"] = if fast[n] { "ssd" } else { "hdd" }.into();
+                    node["metadata"]["labels"]["disk"] = if has_ssd[n] { "ssd" } else { "hdd" }.into();
                 })
             })
             .collect();
         let mut cache = cluster(&nodes);
-        let mut used = vec![0_i64; sizes.len()];
+        let mut used = vec![0_i64; cpus.len()];
         for number in 0..40 {
             let request = random.random_range(1..10) * 100;
             let tolerates = random.random_bool(0.5);
@@ -237,7 +247,7 @@ fn agrees_with_a_direct_check() {
                 }
             });
             let fits =
-                |n: usize| used[n] + request <= sizes[n] && (tolerates || !tainted[n]) && (!wants_ssd || fast[n]);
+                |n: usize| used[n] + request <= cpus[n] && (tolerates || !tainted[n]) && (!wants_ssd || has_ssd[n]);
             match schedule(&mut cache, &incoming, &[]) {
                 Ok(name) => {
                     let chosen: usize = name[1..].parse().unwrap();
@@ -245,7 +255,7 @@ fn agrees_with_a_direct_check() {
                     used[chosen] += request;
                     assign(&mut cache, &incoming, &name);
                 }
-                Err(_) => assert!(!(0..sizes.len()).any(fits), "{request}m would have fitted"),
+                Err(_) => assert!(!(0..cpus.len()).any(fits), "{request}m would have fitted"),
             }
         }
     }

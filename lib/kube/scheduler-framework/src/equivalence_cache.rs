@@ -5,7 +5,8 @@
 //! ([`Plugin::is_node_local`](crate::framework::Plugin::is_node_local)). An entry is valid for one
 //! [`NodeInfo::generation`](crate::node::NodeInfo::generation).
 //!
-//! Trial changes that are reverted go through `Cache::simulate`, which preserves the generation.
+//! Preemption removes pods from a node temporarily. It does so in `Cache::simulate`, which preserves the generation,
+//! so that the node's entries stay valid.
 //!
 //! Entries are indexed by *slot*, the index of a node in the scheduler cache. A *dry run* is the result of simulating
 //! preemption on one node.
@@ -33,7 +34,8 @@ type Versioned<T> = (u64, T);
 pub struct EquivalenceCache {
     /// The spec that the entries belong to; nothing is cached without one.
     spec_id: Option<u64>,
-    /// The node that the current pod is nominated to. Its result differs from what other replicas get there.
+    /// The node that the current pod is nominated to. That node is not cached, since other replicas get a different
+    /// result there.
     nominated_slot: Option<usize>,
     results: Vec<Versioned<Option<FilterResult>>>,
     /// Valid only for one version of the disruption budgets.
@@ -85,6 +87,7 @@ impl EquivalenceCache {
         result
     }
 
+    /// Returns the index of a rejection in `statuses`, and adds the rejection if it is new.
     fn intern(&mut self, rejection: (&'static str, Status)) -> usize {
         let known = self.statuses.iter().position(|known| *known == rejection);
         known.unwrap_or_else(|| {

@@ -48,7 +48,8 @@ impl Normalize {
     pub fn apply(self, scores: &mut [i64]) {
         let max = scores.iter().copied().max().unwrap_or(0);
         // For topology spreading, a negative score marks an ignored node and must not become the minimum.
-        let min = scores.iter().copied().filter(|s| *s >= 0 || self != Normalize::TopologySpread).min().unwrap_or(0);
+        let is_ignored = |score: i64| self == Normalize::TopologySpread && score < 0;
+        let min = scores.iter().copied().filter(|score| !is_ignored(*score)).min().unwrap_or(0);
         for score in scores {
             *score = match self {
                 Normalize::None => *score,
@@ -60,6 +61,7 @@ impl Normalize {
                 Normalize::MinMax => (*score - min) * MAX_NODE_SCORE / (max - min),
                 Normalize::TopologySpread if *score < 0 => 0,
                 Normalize::TopologySpread if max == 0 => MAX_NODE_SCORE,
+                // `max + min - score` reverses the order, so that the lowest raw score becomes 100.
                 Normalize::TopologySpread => MAX_NODE_SCORE * (max + min - *score) / max,
             };
         }
@@ -122,7 +124,7 @@ pub trait Plugin: Send + Sync {
         Vec::new()
     }
 
-    /// Lists the pod counts that `filter` and `score` read; the topology index has them ready when they are called.
+    /// Lists the pod counts that `filter` and `score` read; they get the counts from [`Cycle::count`].
     fn count_queries(&self, _pod: &Pod, _defaults: &[TopologySpreadConstraint]) -> Vec<Arc<CountQuery>> {
         Vec::new()
     }

@@ -6,7 +6,8 @@
 //! each term applies.
 //!
 //! A *topology domain* is the set of nodes that have the same value for a label, such as one zone. A *slot* is the
-//! index of a node in the scheduler cache.
+//! index of a node in the scheduler cache. A *query* says which pods to count, on which nodes, and by which label. A
+//! *decision* is one attempt to schedule a pod. Updates take a `sign`, which is 1 to add and -1 to remove.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -33,7 +34,7 @@ struct Tally {
 pub struct DomainCounts {
     query: Arc<CountQuery>,
     domains: HashMap<Box<str>, Tally>,
-    /// Number of domains by number of pods, to find the minimum.
+    /// A histogram that maps a number of pods to how many domains have that number. Its first key is the minimum.
     domains_by_pods: BTreeMap<i64, usize>,
     total: i64,
     /// Value of [`TopologyIndex::clock`] at the last use.
@@ -67,10 +68,12 @@ impl DomainCounts {
             return;
         }
         let Some(domain) = label(&node.labels, &self.query.topology_key) else { return };
+        // Try `get_mut` first, because `entry` has to allocate the key.
         let tally = match self.domains.get_mut(domain) {
             Some(tally) => tally,
             None => self.domains.entry(domain.into()).or_default(),
         };
+        // Take the domain out of the histogram, and put it back below with its new number of pods.
         if tally.nodes > 0 {
             decrement(&mut self.domains_by_pods, tally.pods);
         }
@@ -230,7 +233,7 @@ impl Placements {
     }
 }
 
-/// All counts and existing terms. Updates take a `sign`: 1 adds, -1 removes.
+/// The counts of all maintained queries, and the affinity terms of assigned pods.
 #[derive(Debug, Default)]
 pub struct TopologyIndex {
     counts: HashMap<Arc<str>, DomainCounts>,
@@ -283,7 +286,10 @@ impl TopologyIndex {
         if let Some(other) = self.counts.values().find(|other| other.query.domains_id == query.domains_id) {
             counts.domains.clone_from(&other.domains);
             counts.domains.values_mut().for_each(|tally| tally.pods = 0);
-            counts.domains_by_pods.extend((other.num_domains() > 0).then_some((0, other.num_domains())));
+            if other.num_domains() > 0 {
+                // All domains have 0 pods.
+                counts.domains_by_pods.insert(0, other.num_domains());
+            }
             return counts;
         }
         for info in nodes {

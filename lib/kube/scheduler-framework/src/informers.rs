@@ -20,8 +20,10 @@ use crate::objects::{
 
 /// Capacity of the stream. When it is full, the watches stop reading, so that updates stay on the server.
 const CHANNEL_CAPACITY: usize = 512;
+/// A field selector that leaves out finished pods, which use no resources.
 const NOT_FINISHED: &str = "status.phase!=Succeeded,status.phase!=Failed";
 
+// The last argument of `Resource::new` says whether the resource is namespaced.
 const BUDGETS: Resource = Resource::new("policy", "v1", "poddisruptionbudgets", "PodDisruptionBudget", true);
 const STORAGECLASSES: Resource = Resource::new("storage.k8s.io", "v1", "storageclasses", "StorageClass", false);
 const CSINODES: Resource = Resource::new("storage.k8s.io", "v1", "csinodes", "CSINode", false);

@@ -29,7 +29,8 @@ pub struct Owner {
     pub controller: bool,
 }
 
-/// Declares the used part of a kind: metadata and further fields, all of which may be missing.
+/// Declares a struct with the parts of a kind that the scheduler reads: `metadata` and the given fields. All fields may
+/// be missing from the JSON.
 macro_rules! part {
     ($(#[$doc:meta])* $name:ident { $($(#[$attribute:meta])* $field:ident: $type:ty,)* }) => {
         $(#[$doc])*
@@ -256,6 +257,7 @@ pub struct ClaimSpec {
     pub selector: Value,
 }
 
+/// The status of a PersistentVolumeClaim or a PersistentVolume.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct ClaimStatus {
@@ -401,7 +403,7 @@ part! {
 }
 
 impl SliceObject {
-    /// Driver and name of the pool, which identify it.
+    /// Returns the names of the driver and the pool, which together identify the pool.
     pub fn pool_id(&self) -> (Box<str>, Box<str>) {
         (self.spec.driver.clone(), self.spec.pool.name.clone())
     }

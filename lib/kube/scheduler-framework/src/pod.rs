@@ -54,6 +54,7 @@ pub struct ContainerRequests {
 
 impl ContainerRequests {
     fn read_all(spec: &PodSpec) -> Vec<ContainerRequests> {
+        // Each container is paired with its `is_init`. A sidecar is an init container with the restart policy Always.
         let init = spec.init_containers.iter().map(|c| (c, &*c.restart_policy != "Always"));
         let all = init.chain(spec.containers.iter().map(|c| (c, false)));
         // Only the names of extended resources contain a slash.
@@ -183,6 +184,7 @@ impl Pod {
 
     /// Compares pods for preemption: the higher priority is more important, then the earlier start.
     pub fn is_more_important_than(&self, other: &Pod) -> bool {
+        // The start times are negated so that the earlier one compares as greater.
         (self.spec.priority, -i128::from(self.start_time)) > (other.spec.priority, -i128::from(other.start_time))
     }
 }

@@ -40,12 +40,14 @@ pub fn find_candidate(
         return Err(not_eligible("a terminating pod on the nominated node."));
     }
     let num_all_nodes = cache.order().len();
+    // Only the nodes whose rejection can be resolved by deleting pods are searched.
     let slots = &fit_error.resolvable;
     let enough = num_candidates(attempt, slots.len());
     let start = rotation.pick(slots.len());
     let mut failure = FitError::new(num_all_nodes);
     let mut dry_runs = Vec::new();
     let mut without_violations = 0;
+    // If no candidate is found, this is the number of nodes that were not searched.
     let mut not_simulated = num_all_nodes;
     for offset in 0..slots.len() {
         let slot = slots[(start + offset) % slots.len()];
@@ -69,6 +71,7 @@ pub fn find_candidate(
         failure.add_reason("Preemption is not helpful for scheduling", not_simulated);
         return Err(NoCandidate { message: failure.message(), clear_nomination: true });
     };
+    // Pods of lower priority that are nominated to the same node lose their nomination.
     let mut candidate = best.clone();
     let has_lower_priority = |other: &&Arc<Pod>| other.spec.priority < pod.spec.priority;
     let nominated = cache.nominated_pods(&candidate.node).iter();
@@ -101,6 +104,7 @@ fn dry_run(attempt: &Attempt<'_>, cache: &mut Cache, slot: usize) -> Arc<DryRun>
         return known;
     }
     let dry_run = Arc::new(cache.simulate(slot, |cache| select_victims_on_node(attempt, cache, slot)));
+    // The equivalence cache is moved out, so that it can be changed while `cache` is borrowed.
     let mut equivalence_cache = std::mem::take(&mut cache.equivalence_cache);
     equivalence_cache.insert_dry_run(slot, cache.node_info(slot), budgets_version, &dry_run);
     cache.equivalence_cache = equivalence_cache;
@@ -118,6 +122,7 @@ fn select_victims_on_node(attempt: &Attempt<'_>, cache: &mut Cache, slot: usize)
     if potential_victims.is_empty() {
         return Err(vec!["No preemption victims found for incoming pod".into()]);
     }
+    // The most important pod comes first. The UID makes the order deterministic.
     potential_victims
         .sort_by(|a, b| b.is_more_important_than(a).cmp(&a.is_more_important_than(b)).then(a.uid.cmp(&b.uid)));
     potential_victims.iter().for_each(|pod| drop(cache.remove_pod(&pod.uid)));
@@ -127,6 +132,7 @@ fn select_victims_on_node(attempt: &Attempt<'_>, cache: &mut Cache, slot: usize)
     }
     let violations = cache.budgets.violations(potential_victims.iter().map(|pod| &**pod));
     let mut candidate = Candidate { node, victims: Vec::new(), pdb_violations: 0, displaced_nominations: Vec::new() };
+    // `violations` says for each potential victim whether deleting it would violate a disruption budget.
     for violates in [true, false] {
         for (pod, _) in potential_victims.iter().zip(&violations).filter(|(_, v)| **v == violates) {
             cache.add_pod(Arc::clone(pod));
@@ -139,6 +145,7 @@ fn select_victims_on_node(attempt: &Attempt<'_>, cache: &mut Cache, slot: usize)
     }
     // Restore the cache.
     candidate.victims.iter().for_each(|pod| cache.add_pod(Arc::clone(pod)));
+    // `select_candidate` expects the most important victim first.
     candidate.victims.sort_by(|a, b| b.is_more_important_than(a).cmp(&a.is_more_important_than(b)));
     Ok(candidate)
 }

@@ -11,7 +11,7 @@ use crate::cycle::{Attempt, Rotation, find_nodes_that_fit};
 use crate::pod::Pod;
 use crate::testing::{cluster, node, pod, profile, request_cpu};
 
-/// Builds a pod that started at the given second of a minute.
+/// Builds a pod with a priority and a CPU request. `started` is its start time in seconds, from 0 to 59.
 fn prioritized(name: &str, priority: i64, cpu: &str, started: i64, change: impl Fn(&mut Value)) -> Pod {
     pod(name, |p| {
         request_cpu(p, cpu);
@@ -61,7 +61,7 @@ fn selects_fewest_lowest_priority_victims() {
         (&[("a", 1, "1", 1), ("b", 2, "1", 1), ("c", 3, "2", 1)], "2", &["b", "a"]),
         // Among pods of equal priority, the pod that started last is the victim.
         (&[("old", 1, "2", 1), ("new", 1, "2", 9)], "1", &["new"]),
-        // Less important pods are deleted even if one more important pod would do.
+        // The oldest pod is spared first, so two newer pods are deleted although deleting `large` alone would do.
         (&[("large", 1, "2", 1), ("small", 1, "1", 2), ("tiny", 1, "1", 3)], "2", &["small", "tiny"]),
         // A pod with the same priority as the incoming pod is never a victim.
         (&[("equal", 100, "2", 1), ("low", 0, "2", 1)], "2", &["low"]),
@@ -80,7 +80,8 @@ fn selects_fewest_lowest_priority_victims() {
 fn the_node_with_least_harm_is_selected() {
     type Assigned = (&'static str, &'static str, i64, &'static str, i64);
     // There are two nodes with two cores each, and the incoming pod requests both cores. Each row has the deciding
-    // criterion, the assigned pods as (name, node, priority, cpu, started), and the expected node.
+    // criterion, the assigned pods as (name, node, priority, cpu, started), and the expected node. The criteria compare
+    // the victims on each node: their highest priority, the sum of their priorities, their number and their start time.
     let cases: &[(&str, &[Assigned], &str)] = &[
         ("lower highest victim", &[("a", "n1", 5, "2", 1), ("b", "n2", 3, "2", 1)], "n2"),
         (
@@ -113,13 +114,13 @@ fn disruption_budgets_are_respected_if_possible() {
     // On one node, pods that the budget protects are spared first.
     let mut cache = cluster(&[node("n1", "2", |_| {})]);
     budget(&mut cache, "kept", 1);
-    for (name, label) in [("k1", "kept"), ("k2", "kept"), ("f", "free")] {
-        assign(&mut cache, &prioritized(name, 1, if name == "f" { "1" } else { "500m" }, 1, app(label)), "n1");
+    for (name, label, cpu) in [("k1", "kept", "500m"), ("k2", "kept", "500m"), ("f", "free", "1")] {
+        assign(&mut cache, &prioritized(name, 1, cpu, 1, app(label)), "n1");
     }
     let candidate = preempt(&mut cache, &prioritized("p", 100, "1", 0, |_| {})).unwrap();
     assert_eq!(victims(&candidate), ["f"]);
 
-    // If nothing else helps, the budget is violated.
+    // If nothing else helps, the budget is violated: it allows one disruption, but both of its pods are victims.
     let candidate = preempt(&mut cache, &prioritized("p", 100, "2", 0, |_| {})).unwrap();
     assert_eq!((candidate.victims.len(), candidate.pdb_violations), (3, 1));
 }
@@ -140,6 +141,8 @@ fn anti_affinity_selects_the_victim() {
 
 #[test]
 fn preemption_messages_match_upstream() {
+    // n1 has only a pod of equal priority. Preemption cannot help on n2, which is tainted, or on n3, which is too
+    // small.
     let taint = |n: &mut Value| n["spec"]["taints"] = json!([{"key": "k", "effect": "NoSchedule"}]);
     let mut cache = cluster(&[node("n1", "2", |_| {}), node("n2", "2", taint), node("n3", "1", |_| {})]);
     assign(&mut cache, &prioritized("equal", 100, "2", 1, |_| {}), "n1");

@@ -44,7 +44,7 @@ pub struct Profile {
 }
 
 impl Profile {
-    /// Creates upstream's default profile with arguments for plugins, by plugin name.
+    /// Creates upstream's default profile from the plugins' arguments, which `args` holds by plugin name.
     ///
     /// # Errors
     /// An argument is unknown or invalid. The error names the plugin and the field.
@@ -82,7 +82,7 @@ impl Profile {
         self.plugins.iter().flat_map(|enabled| enabled.plugin.count_queries(pod, defaults)).collect()
     }
 
-    /// Asks the queueing hints of the plugins that rejected a pod whether an event justifies another attempt.
+    /// Returns true if any of the plugins that rejected a pod reports that the event may make the pod schedulable.
     pub fn is_worth_requeuing<'n>(
         &self,
         pod: &Pod,

@@ -25,6 +25,7 @@ struct Model {
     namespaces: BTreeMap<String, Value>,
 }
 
+/// Tells whether a label selector matches `labels`. A missing selector matches nothing.
 fn selects(selector: &Value, labels: &Value) -> bool {
     let Some(selector) = selector.as_object() else { return false };
     let pairs = selector.get("matchLabels").and_then(Value::as_object);
@@ -41,6 +42,7 @@ fn selects(selector: &Value, labels: &Value) -> bool {
         })
 }
 
+/// Iterates over the array at a JSON pointer. A missing array counts as empty.
 fn array<'a>(value: &'a Value, pointer: &str) -> impl Iterator<Item = &'a Value> {
     value.pointer(pointer).and_then(Value::as_array).into_iter().flatten()
 }
@@ -64,7 +66,8 @@ impl Model {
         (listed || chosen || own) && selects(&term["labelSelector"], &other["metadata"]["labels"])
     }
 
-    /// Lists the nodes in the domain of `node`, including itself; none if it does not have the label.
+    /// Lists the topology domain of `node`: all nodes that have the same value for the label `key`. The list is empty
+    /// if `node` lacks the label.
     fn domain<'a>(&'a self, node: &'a Value, key: &'a str) -> impl Iterator<Item = &'a Value> {
         let value = node["metadata"]["labels"].get(key);
         self.nodes.values().filter(move |other| value.is_some() && other["metadata"]["labels"].get(key) == value)
@@ -117,6 +120,7 @@ impl Model {
         let has_match = |term: &Value| {
             self.in_domain(node, term["topologyKey"].as_str().unwrap(), |other| self.matches(term, pod, other)) > 0
         };
+        // Anti-affinity is symmetric: the terms of an existing pod also keep the new pod out of the domain.
         let repels = |existing: &Value| {
             array(existing, terms).any(|term| {
                 let at = existing["spec"]["nodeName"].as_str().unwrap();
@@ -134,9 +138,10 @@ impl Model {
             && selects(&constraint["labelSelector"], &other["metadata"]["labels"])
     }
 
-    /// Counts the matching pods in each domain of a constraint. `hard` tells whether the constraint is DoNotSchedule.
-    fn domains(&self, pod: &Value, constraint: &Value, hard: bool) -> BTreeMap<String, i64> {
-        let alike = |c: &&Value| (c["whenUnsatisfiable"] == "DoNotSchedule") == hard;
+    /// Counts the matching pods in each domain of a constraint.
+    fn domains(&self, pod: &Value, constraint: &Value) -> BTreeMap<String, i64> {
+        // A node is eligible only if it has the topology labels of all constraints with the same `whenUnsatisfiable`.
+        let alike = |c: &&Value| c["whenUnsatisfiable"] == constraint["whenUnsatisfiable"];
         let keys: Vec<&str> = array(pod, "/spec/topologySpreadConstraints")
             .filter(alike)
             .map(|c| c["topologyKey"].as_str().unwrap())
@@ -165,15 +170,17 @@ impl Model {
             let Some(domain) = node["metadata"]["labels"][constraint["topologyKey"].as_str().unwrap()].as_str() else {
                 return false;
             };
-            let counts = self.domains(pod, constraint, true);
-            let few = (counts.len() as i64) < constraint["minDomains"].as_i64().unwrap_or(1);
-            let fewest = if few { 0 } else { counts.values().copied().min().unwrap_or(0) };
+            let counts = self.domains(pod, constraint);
+            // With fewer domains than `minDomains`, the global minimum counts as 0.
+            let has_too_few_domains = (counts.len() as i64) < constraint["minDomains"].as_i64().unwrap_or(1);
+            let fewest = if has_too_few_domains { 0 } else { counts.values().copied().min().unwrap_or(0) };
             let itself = i64::from(selects(&constraint["labelSelector"], &pod["metadata"]["labels"]));
             counts.get(domain).copied().unwrap_or(0) + itself - fewest <= constraint["maxSkew"].as_i64().unwrap()
         })
     }
 
-    /// Computes the normalized scores of InterPodAffinity.
+    /// Computes the scores of InterPodAffinity, normalized to 0..=100. Both the terms of `pod` and the terms of
+    /// existing pods that match `pod` count.
     fn affinity_scores(&self, pod: &Value, feasible: &[&Value]) -> Vec<i64> {
         let preferred = "preferredDuringSchedulingIgnoredDuringExecution";
         let raw = |node: &&Value| {
@@ -197,6 +204,7 @@ impl Model {
                         }
                     }
                     let required = "/spec/affinity/podAffinity/requiredDuringSchedulingIgnoredDuringExecution";
+                    // A required affinity term of an existing pod adds 1, the default of `hardPodAffinityWeight`.
                     if sign > 0 {
                         sum += i64::try_from(array(existing, required).filter(|term| applies(term)).count()).unwrap();
                     }
@@ -231,7 +239,8 @@ impl Model {
             for c in &soft {
                 let domains: BTreeSet<String> =
                     feasible.iter().filter(|n| scored(n)).filter_map(|n| label(n, c)).collect();
-                let here = self.domains(pod, c, false).get(&label(node, c).unwrap()).copied().unwrap_or(0);
+                let here = self.domains(pod, c).get(&label(node, c).unwrap()).copied().unwrap_or(0);
+                // Upstream weights the pods by ln(domains + 2), and adds `maxSkew - 1` to soften the differences.
                 sum += here as f64 * ((domains.len() + 2) as f64).ln() + (c["maxSkew"].as_i64().unwrap() - 1) as f64;
             }
             sum.round() as i64
@@ -240,6 +249,7 @@ impl Model {
         let valid: Vec<i64> = raw.iter().copied().filter(|s| *s >= 0).collect();
         let least = valid.iter().min().copied().unwrap_or(0);
         let most = valid.iter().max().copied().unwrap_or(0);
+        // Invert the scores, so that the node with the fewest matching pods gets 100.
         let scale = |s: i64| match (s, most) {
             (s, _) if s < 0 => 0,
             (_, 0) => 100,
@@ -249,6 +259,7 @@ impl Model {
     }
 }
 
+/// Generates random objects. The sets of names and labels are small, so that selectors often match.
 struct Random(SmallRng);
 
 impl Random {

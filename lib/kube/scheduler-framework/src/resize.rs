@@ -10,6 +10,7 @@ use crate::objects::{ContainerStatus, PodSpec, PodStatus};
 /// Raises the requests in a pod's spec to what its containers may still hold.
 pub fn apply_resizes(spec: &mut PodSpec, status: &PodStatus) {
     let is_infeasible = status.conditions.iter().any(|c| &*c.kind == "PodResizePending" && &*c.reason == "Infeasible");
+    // Pod-level requests are raised only if the spec has any. Container-level requests follow below.
     if let Some(actual) = status.resources.as_ref().filter(|_| !spec.resources.requests.is_empty()) {
         let requests = &mut spec.resources.requests;
         apply_resize(requests, [&actual.requests, &status.allocated_resources], is_infeasible);
@@ -27,6 +28,7 @@ pub fn apply_resizes(spec: &mut PodSpec, status: &PodStatus) {
     }
 }
 
+/// Raises the desired `requests` to those in `held`, which are the actual and the allocated requests.
 fn apply_resize(requests: &mut Map<String, Value>, held: [&Map<String, Value>; 2], is_infeasible: bool) {
     if is_infeasible {
         // This node will never grant the desired requests.

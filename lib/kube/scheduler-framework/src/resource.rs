@@ -32,6 +32,7 @@ impl Resource {
                 "cpu" => resource.milli_cpu = i64::try_from(quantity.milli()).unwrap_or(i64::MAX),
                 "memory" => resource.memory = quantity.value(),
                 "ephemeral-storage" => resource.ephemeral_storage = quantity.value(),
+                // The number of pods is not a compute resource.
                 "pods" => {}
                 _ if quantity.is_zero() => {}
                 _ => drop(resource.scalar_resources.insert(name.as_str().into(), quantity.value())),
@@ -148,8 +149,9 @@ mod tests {
         for (spec, expected) in cases {
             assert_eq!(read(&spec).0.milli_cpu, expected, "{spec}");
         }
-        let (requested, non_zero) = read(&json!({"containers": [{}, ask("1")]}));
+        // The first container gets the default CPU request, and both get the default memory request.
+        let (requested, with_defaults) = read(&json!({"containers": [{}, ask("1")]}));
         assert_eq!((requested.milli_cpu, requested.memory), (1000, 0));
-        assert_eq!((non_zero.milli_cpu, non_zero.memory), (1100, 2 * DEFAULT_MEMORY_REQUEST));
+        assert_eq!((with_defaults.milli_cpu, with_defaults.memory), (1100, 2 * DEFAULT_MEMORY_REQUEST));
     }
 }

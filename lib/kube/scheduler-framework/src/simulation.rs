@@ -63,8 +63,11 @@ impl Simulator {
             let pod = Pod::read(serde_json::from_value(pod)?, &mut self.specs);
             let attempt = Attempt { pod: &pod, profile: &profile, default_constraints: &[] };
             let start = Instant::now();
+            // A slot is the index of a node in the cache.
             let feasible = cycle::find_nodes_that_fit(&attempt, &mut self.cache, &mut rotation).ok();
-            let host = feasible.and_then(|slots| cycle::select_host(&attempt, &self.cache, &slots, &[], &mut rotation));
+            let extender_scores = &[];
+            let host = feasible
+                .and_then(|slots| cycle::select_host(&attempt, &self.cache, &slots, extender_scores, &mut rotation));
             match host {
                 Some(slot) => {
                     let name = Arc::clone(&self.cache.node_info(slot).node.name);

@@ -40,7 +40,7 @@ pub struct Spec {
     /// Set if preemptionPolicy is Never.
     pub never_preempts: bool,
     pub requests: Resource,
-    /// Requests with defaults for containers that request no cpu or memory; only for scores.
+    /// The requests, with defaults for containers that request no CPU or memory. They are used only for scoring.
     pub non_zero_requests: Resource,
     /// The resource limits, which are used only for metrics.
     pub limits: Resource,
@@ -176,6 +176,7 @@ impl SpecInterner {
         self.known.insert(digest, Arc::downgrade(&read));
         if self.known.len() > self.prune_at {
             self.known.retain(|_, spec| spec.strong_count() > 0);
+            // Prune again only after the map has doubled, so that the average cost per pod stays constant.
             self.prune_at = (self.known.len() * 2).max(64);
         }
         read
@@ -199,6 +200,7 @@ mod tests {
                    "volumeMounts": [{"name": volume}]}],
                    "volumes": [{"name": volume, "projected": {}}]})
         };
+        // Pods share a spec despite different nodes and token volumes, but not if their labels differ.
         let first = read(plain("kube-api-access-1", ""), json!({"app": "a"}));
         assert!(Arc::ptr_eq(&first, &read(plain("kube-api-access-2", "n1"), json!({"app": "a"}))));
         assert!(!Arc::ptr_eq(&first, &read(plain("kube-api-access-2", ""), json!({"app": "b"}))));

@@ -100,6 +100,7 @@ impl StorageCapacities {
     /// node with these labels, or `None` if the volume fits nowhere.
     pub fn free_space(&self, class: &str, bytes: i64, labels: &Labels) -> Option<i64> {
         let by_label = self.by_class.get(class).into_iter().flatten();
+        // For each indexed label key, look up the node's value. The empty key finds the objects without such a label.
         let keys = by_label.filter_map(|(name, by_value)| by_value.get(label(labels, name).unwrap_or_default()));
         let candidates = keys.flatten().filter_map(|key| self.all.get(key));
         let usable = candidates.filter(|capacity| capacity.largest >= bytes && capacity.nodes.matches(Some(labels)));
@@ -147,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn only_more_space_is_a_gain() {
+    fn set_returns_true_only_for_a_new_object_or_more_space() {
         let mut capacities = StorageCapacities::default();
         let gains =
             ["5", "5", "4", "6"].map(|size| capacities.set(&object(json!({"nodeTopology": {}, "capacity": size}))));

@@ -50,7 +50,8 @@ pub fn profile() -> Profile {
     Profile::with_args("default-scheduler", &BTreeMap::new()).unwrap()
 }
 
-/// Schedules a pod of a workload with these selectors and returns the name of the node.
+/// Returns the name of the node that the scheduler selects for `pod`. `workload` has the selectors of the pod's
+/// workload, from which its default topology spread constraints are derived.
 pub fn schedule(cache: &mut Cache, pod: &Pod, workload: &[LabelSelector]) -> Result<String, FitError> {
     let profile = profile();
     let default_constraints = profile.default_constraints(pod, workload);

@@ -93,14 +93,14 @@ impl NodeMatcher {
 pub struct CountQuery {
     /// Identifies the query: equal queries share one count.
     pub id: Arc<str>,
-    /// Equal for queries that differ only in their pods.
+    /// Identifies the set of domains. Queries that differ only in `pods` have the same value.
     pub domains_id: Arc<str>,
     /// Node label whose values are the domains.
     pub topology_key: String,
     pub pods: PodMatcher,
     pub nodes: NodeMatcher,
-    /// Set if domains without matching pods are tracked too, which the global minimum of topology spreading needs.
-    /// Finding those domains may require a scan of all nodes.
+    /// Set if domains without matching pods are tracked too. A hard spread constraint needs them, because it measures
+    /// the skew against the emptiest domain. Finding those domains may require a scan of all nodes.
     pub has_empty_domains: bool,
 }
 
@@ -134,7 +134,7 @@ pub struct TopologySpreadConstraint {
     pub topology_key: String,
     /// Set if whenUnsatisfiable is DoNotSchedule; otherwise the constraint only affects scores.
     pub is_hard: bool,
-    /// If fewer domains exist, the skew is computed as if the emptiest domain had 0 pods.
+    /// If fewer domains than this exist, the skew is computed as if the emptiest domain had 0 pods.
     pub min_domains: i64,
     /// Set if the selector matches the pod that has the constraint.
     pub matches_self: bool,
@@ -161,6 +161,8 @@ pub fn read_spread_constraints(
     tolerations: &Arc<[Toleration]>,
 ) -> Vec<TopologySpreadConstraint> {
     let is_hard = |c: &Value| tree::str_at(c, &["whenUnsatisfiable"]) != "ScheduleAnyway";
+    // A node counts for a hard constraint only if it has the topology keys of all hard constraints. The same holds
+    // among the soft constraints.
     let topology_keys = |hard: bool| -> Arc<[String]> {
         constraints
             .iter()
@@ -184,12 +186,13 @@ pub fn read_spread_constraints(
         };
         let matches_self = selector.matches(Some(labels));
         let pods = PodMatcher::Selectors { namespace: namespace.to_owned(), selectors: vec![selector] };
+        let has_empty_domains = is_hard;
         TopologySpreadConstraint {
             max_skew: tree::int_at(constraint, &["maxSkew"]).unwrap_or(1),
             is_hard,
             min_domains: tree::int_at(constraint, &["minDomains"]).unwrap_or(1),
             matches_self,
-            count: Arc::new(CountQuery::new(topology_key.clone(), pods, nodes, is_hard)),
+            count: Arc::new(CountQuery::new(topology_key.clone(), pods, nodes, has_empty_domains)),
             topology_key,
         }
     };
@@ -205,7 +208,8 @@ pub struct PodAffinityTerm {
     namespace_selector: Option<LabelSelector>,
     /// Identifies the term: equal terms of different pods are indexed once.
     pub id: Arc<str>,
-    /// The query for the matching pods per domain. It is `None` only in the copy of the term inside that query.
+    /// The query for the matching pods per domain. That query contains a copy of this term, and only in that copy is
+    /// this field `None`, which ends the recursion.
     pub count: Option<Arc<CountQuery>>,
 }
 
@@ -220,6 +224,7 @@ impl PodAffinityTerm {
         if namespaces.is_empty() && namespace_selector.is_none() {
             namespaces.push(namespace.to_owned());
         }
+        // Sort, so that the order of the namespaces does not affect the ID.
         namespaces.sort();
         let match_keys = tree::items(term, &["matchLabelKeys"]);
         let mismatch_keys = tree::items(term, &["mismatchLabelKeys"]);

@@ -35,7 +35,7 @@ pub enum ClaimState {
     Immediate,
 }
 
-/// The claims of a pod that already exist, by state; upstream's `PodVolumeClaims`.
+/// A pod's existing claims, grouped by state; upstream's `PodVolumeClaims`.
 pub struct PodVolumeClaims<'a> {
     /// Volumes of the bound claims; `None` if the volume does not exist.
     pub bound: Vec<Option<&'a Volume>>,
@@ -48,6 +48,7 @@ pub struct UnboundClaim<'a> {
     key: ClaimKey,
     object: &'a ClaimObject,
     bytes: i64,
+    /// The node for which a volume is already being provisioned.
     selected_node: Option<&'a str>,
     /// The existing volumes that the claim could be bound to, the smallest first.
     matching: Vec<&'a Volume>,
@@ -69,11 +70,13 @@ pub struct PodVolumes {
     pub dynamic_provisions: Vec<ClaimKey>,
 }
 
-/// The resource versions that the writes of [`PodVolumes`] resulted in, in the same order. A cached object with an
-/// older version does not reflect the write yet.
+/// The resource versions that resulted from writing a [`PodVolumes`]. A cached object with an older version does not
+/// reflect the write yet.
 #[derive(Clone, Debug, Default)]
 pub struct WrittenVersions {
+    /// One version for each entry of `static_bindings`, in the same order.
     pub volumes: Vec<u64>,
+    /// One version for each entry of `dynamic_provisions`, in the same order.
     pub claims: Vec<u64>,
 }
 
@@ -138,6 +141,7 @@ impl Volume {
     }
 }
 
+/// Tells whether the volume's `claimRef` names the claim. A reference without a UID matches by name alone.
 fn is_reserved_for(volume: &Volume, claim: &Meta) -> bool {
     volume.object.spec.claim_ref.as_ref().is_some_and(|held| {
         held.namespace == claim.namespace && held.name == claim.name && (held.uid.is_empty() || held.uid == claim.uid)
@@ -248,6 +252,7 @@ impl Volumes {
         *self.limits.get(node)?.get(driver)?
     }
 
+    /// Tells whether a node has registered a CSI driver.
     pub fn is_installed(&self, node: &str, driver: &str) -> bool {
         self.limits.get(node).is_some_and(|drivers| drivers.contains_key(driver))
     }
@@ -289,6 +294,7 @@ impl Volumes {
         let (bound, unbound): (Vec<_>, Vec<_>) = claims.partition(|claim| self.claim_state(claim) == ClaimState::Bound);
         let bound = bound.iter().map(|claim| self.volume(&claim.spec.volume_name)).collect();
         let mut delay_binding: Vec<_> = unbound.into_iter().map(|claim| self.unbound_claim(claim)).collect();
+        // As in upstream, smaller claims choose first. The key makes duplicates adjacent.
         delay_binding.sort_by(|a, b| (a.bytes, &a.key).cmp(&(b.bytes, &b.key)));
         // A pod may name a claim twice.
         delay_binding.dedup_by(|a, b| a.key == b.key);
@@ -300,6 +306,7 @@ impl Volumes {
         let bytes = object.spec.resources.requests.get("storage").and_then(quantity).map_or(0, |q| q.value());
         let assumed_node = self.assumed_nodes.get(&key).map(|node| &**node);
         let selected_node = assumed_node.or_else(|| label(&object.metadata.annotations, SELECTED_NODE));
+        // A claim that is already being provisioned must not take an existing volume.
         let matching = if selected_node.is_some() { Vec::new() } else { self.matching_volumes(object, &key, bytes) };
         UnboundClaim { key, object, bytes, selected_node, matching }
     }
@@ -367,9 +374,9 @@ impl Volumes {
         Ok(pod_volumes)
     }
 
-    /// Returns a utilization in percent for each StorageClass of the claims. If any claim gets an existing volume on
-    /// the node, the utilization is the requested share of the existing volumes. Otherwise it is the requested share of
-    /// the free space.
+    /// Returns, for each StorageClass of the claims, the requested bytes as a percentage of the available bytes. If any
+    /// claim gets an existing volume on the node, only such claims count, and the sizes of their volumes are available.
+    /// Otherwise the free space that the CSI driver reports is available.
     pub fn utilizations(&self, delay_binding: &[UnboundClaim<'_>], node: &Node) -> Vec<i64> {
         let bindings = self.find_pod_volumes(delay_binding, node).unwrap_or_default().static_bindings;
         let mut classes: BTreeMap<&str, ClassUsage> = BTreeMap::new();
@@ -390,10 +397,12 @@ impl Volumes {
                 usage.capacity = i128::from(free);
             }
         }
+        // A class without any capacity counts as full.
         let percent = |usage: ClassUsage| i64::try_from((usage.requested * 100).checked_div(usage.capacity)?).ok();
         classes.into_values().map(|usage| percent(usage).unwrap_or(100).min(100)).collect()
     }
 
+    /// Tells whether the class's CSI driver reports its free space, which must then be checked before provisioning.
     fn needs_capacity(&self, class: &str) -> bool {
         let driver = self.classes.get(class).and_then(|class| self.drivers.get(&class.provisioner));
         driver.is_some_and(|driver| driver.storage_capacity)

@@ -14,7 +14,8 @@ fn read<T: DeserializeOwned>(object: Value) -> T {
     serde_json::from_value(object).unwrap()
 }
 
-/// Two nodes in different zones, with classes `local` (static), `made` (provisioned in zone a) and `now` (immediate).
+/// Builds a cluster with the node n1 in zone a, the node n2 in zone b, and three StorageClasses: `local` has only
+/// static volumes, `made` provisions volumes in zone a, and `now` binds claims immediately.
 fn storage() -> Cache {
     let zone =
         |zone: &'static str| move |n: &mut Value| n["metadata"]["labels"]["topology.kubernetes.io/zone"] = zone.into();
@@ -32,7 +33,7 @@ fn storage() -> Cache {
     cache
 }
 
-/// Stores a claim for 5 GiB.
+/// Stores a claim for 5 GiB in the namespace `n`, after applying `change` to its JSON.
 fn claim(cache: &mut Cache, name: &str, class: &str, change: impl Fn(&mut Value)) {
     let mut claim = json!({
         "metadata": {"namespace": "n", "name": name, "uid": name}, "status": {"phase": "Pending"},
@@ -66,6 +67,7 @@ fn user(name: &str, claim: &str) -> Pod {
     pod(name, |p| p["spec"]["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": claim}}]))
 }
 
+/// Tries to schedule a pod that mounts the claim, and returns the reason why that fails.
 fn message(cache: &mut Cache, claim: &str) -> String {
     schedule(cache, &user("p", claim), &[]).unwrap_err().message()
 }
@@ -85,6 +87,7 @@ fn volume_messages_match_upstream() {
     claim(&mut cache, "away", "local", bound_to("away"));
     let lost = "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)";
     assert_eq!(message(&mut cache, "away"), format!("{head} 2 {lost}."));
+    // The volume now exists, but on a node that is not in the cluster.
     volume(&mut cache, "away", "5Gi", "n9", |_| {});
     assert_eq!(message(&mut cache, "away"), format!("{head} 2 node(s) didn't match PersistentVolume's node affinity."));
 }
@@ -100,6 +103,8 @@ fn a_bound_claim_selects_the_node() {
 #[test]
 fn unbound_claims_get_the_smallest_volume_or_a_new_one() {
     let mut cache = storage();
+    // `right` is the best match for 5 GiB. `kept` and `gold` would be closer in size, but `kept` is reserved for
+    // another claim, and `gold` has a VolumeAttributesClass that the claim does not ask for.
     volume(&mut cache, "small", "1Gi", "n2", |_| {});
     volume(&mut cache, "large", "50Gi", "n2", |_| {});
     volume(&mut cache, "right", "6Gi", "n2", |_| {});
@@ -123,7 +128,7 @@ fn unbound_claims_get_the_smallest_volume_or_a_new_one() {
         PodVolumes { static_bindings: vec![], dynamic_provisions: vec![key("new")] }
     );
 
-    // An assumed volume is not bound to another claim.
+    // Assuming the choice reserves `right` in the cache, so a second claim gets the next larger volume.
     cache.volumes.assume(&chosen, "n2");
     claim(&mut cache, "second", "local", |_| {});
     let second = pod_volumes(&cache, "second", "n2").unwrap();
@@ -131,12 +136,16 @@ fn unbound_claims_get_the_smallest_volume_or_a_new_one() {
         second,
         PodVolumes { static_bindings: vec![("large".into(), key("second"))], dynamic_provisions: vec![] }
     );
+
     let n2 = Arc::clone(&cache.node_info(cache.slot("n2").unwrap()).node);
-    // The scheduler's write gave the volume the resource version 7. The binding is complete once the cache shows that
-    // version and the bound claim, and fails if the volume loses its claimRef.
+    // The scheduler's write gave the volume the resource version 7. `check_bindings` returns true once the cache shows
+    // that version and the bound claim, and fails if the volume loses its claimRef.
     let written = WrittenVersions { volumes: vec![7], claims: vec![] };
     let held_by = |claim: Value| {
-        move |v: &mut Value| (v["metadata"]["resourceVersion"], v["spec"]["claimRef"]) = ("7".into(), claim.clone())
+        move |v: &mut Value| {
+            v["metadata"]["resourceVersion"] = "7".into();
+            v["spec"]["claimRef"] = claim.clone();
+        }
     };
     assert_eq!(cache.volumes.check_bindings(&chosen, &written, &n2), Ok(false));
     volume(&mut cache, "right", "6Gi", "n2", held_by(json!({"namespace": "n", "name": "data", "uid": "data"})));
@@ -157,12 +166,16 @@ fn provisioning_is_checked_only_after_the_write_is_seen() {
     volume(&mut cache, "there", "5Gi", "n2", |_| {});
     let failed = || Err(BindingError::ProvisioningFailed("new".into()));
     // The scheduler's write gave the claim the resource version 10. Each row has the cached claim's version, its
-    // selected node, its volume, and the expected result.
+    // selected node, its volume, and the expected result. `Ok(false)` means that the scheduler keeps waiting.
     for (version, selected, bound, expected) in [
+        // The cache does not show the write yet.
         ("9", None, None, Ok(false)),
+        // The volume has not been provisioned yet.
         ("10", Some("n1"), None, Ok(false)),
+        // The selected node was removed or changed after the write.
         ("11", None, None, failed()),
         ("11", Some("n2"), None, failed()),
+        // The claim's volume is not in the cache yet.
         ("11", Some("n1"), Some("unseen"), Ok(false)),
         (
             "11",
@@ -182,14 +195,16 @@ fn provisioning_is_checked_only_after_the_write_is_seen() {
 }
 
 #[test]
-fn new_volumes_need_room_if_their_driver_says_so() {
+fn new_volumes_need_free_capacity_if_their_driver_reports_capacity() {
     let mut cache = storage();
     let class = json!({"provisioner": "example.com/csi", "volumeBindingMode": "WaitForFirstConsumer"});
     cache.volumes.set_class("any", Some(read(class)));
     claim(&mut cache, "new", "any", |_| {});
     // The same pod spec is used throughout, so that a stale cached filter result would fail the test.
     let pod = user("p", "new");
+    // Returns the chosen node, or else the error message.
     let outcome = |cache: &mut Cache| schedule(cache, &pod, &[]).unwrap_or_else(|error| error.message());
+    // Publishes the free storage of a node as a CSIStorageCapacity.
     let offer = |cache: &mut Cache, node: &str, size: &str| {
         cache.volumes.set_capacity(&read(json!({"metadata": {"name": node}, "storageClassName": "any",
             "nodeTopology": {"matchLabels": {"kubernetes.io/hostname": node}}, "capacity": size})));
@@ -204,7 +219,8 @@ fn new_volumes_need_room_if_their_driver_says_so() {
     offer(&mut cache, "n2", "4Gi");
     assert_eq!(outcome(&mut cache), "n1");
 
-    // Another pod of the claim goes to the same node, even before the informer shows it.
+    // Both nodes now have enough storage. Once a node is assumed for the claim, other pods that mount the claim must go
+    // to that node, even before the informer shows the selection.
     offer(&mut cache, "n2", "9Gi");
     let chosen = PodVolumes { static_bindings: vec![], dynamic_provisions: vec![("n".into(), "new".into())] };
     for node in ["n1", "n2"] {
@@ -268,10 +284,12 @@ fn read_write_once_pod_and_volume_limits() {
         c["spec"]["accessModes"] = json!(["ReadWriteOncePod"]);
     });
     claim(&mut cache, "c2", "local", bound_to("v2"));
+    // The ReadWriteOncePod claim is in use, so no node can take a second pod that mounts it.
     assign(&mut cache, &user("first", "c1"), "n1");
     let once = "node has pod using PersistentVolumeClaim with the same name and ReadWriteOncePod access mode";
     assert_eq!(message(&mut cache, "c1"), format!("0/2 nodes are available: 2 {once}."));
 
+    // n1 allows one volume of the driver, which the pod `first` already uses.
     let limits = json!({"spec": {"drivers": [{"name": "d", "allocatable": {"count": 1}}]}});
     cache.volumes.set_limits("n1", Some(&read(limits)));
     assert_eq!(schedule(&mut cache, &user("p", "c2"), &[]).as_deref(), Ok("n2"), "n1 has one already");

@@ -1,5 +1,6 @@
 //! Translates exec and attach between a `v5.channel.k8s.io` WebSocket client and a SPDY/3.1 backend (KEP-4006).
-//! Backends speak v4, which lacks the message with which a v5 client closes stdin.
+//! Backends speak v4, which has no message for closing stdin. A v5 client's close message becomes the end of the SPDY
+//! stream (the flag `fin`).
 //!
 //! [`Channels`] maps channels to streams and does no IO.
 //!
@@ -54,6 +55,7 @@ pub struct StreamOptions {
 #[derive(Debug)]
 struct Channel {
     number: u8,
+    /// The value of the SPDY header `streamType`.
     kind: &'static str,
     stream: u32,
     accepted: bool,
@@ -187,6 +189,7 @@ where
     for opening in channels.opening() {
         let _ = sender.send(opening).await;
     }
+    // The client's input is held back until the backend has accepted all streams.
     let (accepted, may_send) = oneshot::channel();
     // `deliver` takes `channels`, so the client's direction gets its own copy for looking up stream IDs.
     let client_channels = Channels::new(streams);
@@ -198,8 +201,8 @@ where
         }
     };
     tokio::select! {
-        ending = deliver(from_backend, &mut to_client, channels, accepted, pongs) => {
-            let _ = tokio::time::timeout(CLOSE_TIMEOUT, close(&mut to_client, ending)).await;
+        failure = deliver(from_backend, &mut to_client, channels, accepted, pongs) => {
+            let _ = tokio::time::timeout(CLOSE_TIMEOUT, close(&mut to_client, failure)).await;
         }
         // The client is gone.
         () = reading => {}
@@ -283,9 +286,9 @@ where
     (!channels.status_received).then(|| "the backend closed the connection before the command had ended".to_owned())
 }
 
-/// Closes the WebSocket. An error message in `ending` is first sent to the client as a failure Status.
-async fn close<S: SinkExt<Message> + Unpin>(client: &mut S, ending: Option<String>) {
-    if let Some(error) = ending {
+/// Closes the WebSocket. An error message in `failure` is first sent to the client as a Status.
+async fn close<S: SinkExt<Message> + Unpin>(client: &mut S, failure: Option<String>) {
+    if let Some(error) = failure {
         let status = json!({"apiVersion": "v1", "kind": "Status", "metadata": {}, "status": "Failure", "code": 500,
             "reason": "InternalError", "message": format!("Internal error occurred: {error}")});
         let status = status.to_string();

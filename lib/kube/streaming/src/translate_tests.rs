@@ -1,4 +1,7 @@
 //! Tests the translation of exec and attach sessions between a WebSocket client and a SPDY backend.
+//!
+//! The first byte of a WebSocket message is its *channel*: 0 is stdin, 1 stdout, 2 stderr, 3 error and 4 resize. A SPDY
+//! frame names a *stream* instead, and its flag `fin` ends that stream. "Error" carries the command's final status.
 
 use super::*;
 use tokio_tungstenite::WebSocketStream;
@@ -6,6 +9,9 @@ use tokio_tungstenite::tungstenite::protocol::Role;
 
 /// A session whose SPDY streams are 1 (error), 3 (stdin), 5 (stdout) and 7 (stderr).
 const SHELL: StreamOptions = StreamOptions { stdin: true, stdout: true, stderr: true, tty: false };
+
+const FIN: bool = true;
+const NO_FIN: bool = false;
 
 fn data(stream: u32, fin: bool, text: &'static str) -> Frame {
     Frame::Data { stream, fin, data: Bytes::from_static(text.as_bytes()) }
@@ -23,13 +29,15 @@ fn only_requested_streams_are_opened() {
 #[test]
 fn messages_become_frames() {
     let terminal = Channels::new(StreamOptions { tty: true, ..SHELL });
-    // Each row has a client message and the SPDY frame that it becomes, if any. The first byte is the channel: 0 is
-    // stdin (stream 3), 1 is stdout, 4 is resize (stream 7), and 0xff closes the channel in the second byte.
+    // Each row has a client message and the SPDY frame that it becomes, if any. With a terminal, stdin is stream 3 and
+    // resize is stream 7. A first byte of 0xff closes the channel that the second byte names.
     let table: [(&[u8], Option<Bytes>); 8] = [
-        (b"\x00abc", Some(Encoder::data(3, b"abc", false))),
-        (b"\x04{\"Width\":80}", Some(Encoder::data(7, b"{\"Width\":80}", false))),
-        (b"\xff\x00", Some(Encoder::data(3, b"", true))),
+        (b"\x00abc", Some(Encoder::data(3, b"abc", NO_FIN))),
+        (b"\x04{\"Width\":80}", Some(Encoder::data(7, b"{\"Width\":80}", NO_FIN))),
+        (b"\xff\x00", Some(Encoder::data(3, b"", FIN))),
+        // The client cannot close stdout.
         (b"\xff\x01", None),
+        // Messages without data, and messages on a channel that the client cannot write to, are ignored.
         (b"\x00", None),
         (b"", None),
         (b"\x01output is not the client's", None),
@@ -50,13 +58,14 @@ fn frames_become_messages_until_result_and_output_have_ended() {
         channels.on_backend_frame(Frame::SynReply { stream, headers: Vec::new() });
     }
     assert!(channels.all_accepted());
-    assert_eq!(channels.on_backend_frame(data(5, false, "out")), Reply::ToClient(Bytes::from_static(b"\x01out")));
-    assert_eq!(channels.on_backend_frame(data(7, true, "")), Reply::Nothing);
+    assert_eq!(channels.on_backend_frame(data(5, NO_FIN, "out")), Reply::ToClient(Bytes::from_static(b"\x01out")));
+    assert_eq!(channels.on_backend_frame(data(7, FIN, "")), Reply::Nothing);
     assert_eq!(channels.on_backend_frame(Frame::Ping(2)), Reply::ToBackend(Encoder::ping(2)));
-    assert_eq!(channels.on_backend_frame(data(9, false, "nobody's")), Reply::Nothing);
+    assert_eq!(channels.on_backend_frame(data(9, NO_FIN, "nobody's")), Reply::Nothing);
     assert!(!channels.status_received);
-    channels.on_backend_frame(data(1, true, "{}"));
+    channels.on_backend_frame(data(1, FIN, "{}"));
     assert!(channels.status_received && !channels.complete());
+    // A reset ends stdout, the last open stream. The status 5 is SPDY's CANCEL.
     channels.on_backend_frame(Frame::Reset { stream: 5, status: 5 });
     assert!(channels.complete());
 }
@@ -70,7 +79,8 @@ async fn pair(streams: StreamOptions) -> (WebSocketStream<tokio::io::DuplexStrea
     (WebSocketStream::from_raw_socket(far, Role::Client, None).await, backend_far)
 }
 
-async fn next(backend: &mut tokio::io::DuplexStream, decoder: &mut Decoder) -> Frame {
+/// Reads the next SPDY frame that the backend receives.
+async fn next_frame(backend: &mut tokio::io::DuplexStream, decoder: &mut Decoder) -> Frame {
     loop {
         if let Some(frame) = decoder.next_frame().expect("SPDY") {
             return frame;
@@ -86,16 +96,23 @@ async fn exec_closes_stdin_and_reports_exit_code() {
     let mut encoder = Encoder::default();
     client.send(Message::Binary(Bytes::from_static(b"\x00early"))).await.expect("send");
     for want in [1, 3, 5, 7] {
-        let Frame::SynStream { stream, headers } = next(&mut backend, &mut decoder).await else { panic!("no stream") };
+        let Frame::SynStream { stream, headers } = next_frame(&mut backend, &mut decoder).await else {
+            panic!("no stream")
+        };
         assert_eq!((stream, headers[0].0.as_str()), (want, "streamtype"));
     }
     for stream in [1, 3, 5, 7] {
         backend.write_all(&encoder.accept(stream)).await.expect("write");
     }
-    assert_eq!(next(&mut backend, &mut decoder).await, data(3, false, "early"), "kept until the stream was accepted");
+    assert_eq!(
+        next_frame(&mut backend, &mut decoder).await,
+        data(3, NO_FIN, "early"),
+        "kept until the stream was accepted"
+    );
     client.send(Message::Binary(Bytes::from_static(b"\xff\x00"))).await.expect("send");
-    assert_eq!(next(&mut backend, &mut decoder).await, data(3, true, ""));
-    for bytes in [Encoder::data(5, b"hello", true), Encoder::data(7, b"", true), Encoder::data(1, b"{}", true)] {
+    assert_eq!(next_frame(&mut backend, &mut decoder).await, data(3, FIN, ""));
+    // The backend ends stdout and stderr, and sends the final status.
+    for bytes in [Encoder::data(5, b"hello", FIN), Encoder::data(7, b"", FIN), Encoder::data(1, b"{}", FIN)] {
         backend.write_all(&bytes).await.expect("write");
     }
     let mut received = Vec::new();
@@ -121,7 +138,7 @@ async fn client_disconnect_closes_backend_connection() {
     let mut decoder = Decoder::default();
     let mut encoder = Encoder::default();
     for stream in [1, 3, 5, 7] {
-        next(&mut backend, &mut decoder).await;
+        next_frame(&mut backend, &mut decoder).await;
         backend.write_all(&encoder.accept(stream)).await.expect("write");
     }
     drop(client);

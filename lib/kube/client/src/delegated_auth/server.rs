@@ -133,7 +133,9 @@ impl<C: Component> Handler<C> {
     }
 
     fn health(&self, endpoint: &str) -> HttpResponse {
-        self.checks.record("ping", endpoint, true);
+        // As upstream, every endpoint has a check named "ping" that always passes.
+        let has_passed = true;
+        self.checks.record("ping", endpoint, has_passed);
         if endpoint == "readyz"
             && let Some((check, is_ready)) = self.component.readiness()
         {

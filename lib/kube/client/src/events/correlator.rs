@@ -73,6 +73,7 @@ impl Correlator {
         let Occurrence { object, kind, reason, message, .. } = *event;
         let by_reason = self.hasher.hash_one((object, kind, reason));
         let combined = self.should_aggregate(by_reason, self.hasher.hash_one(message), now);
+        // Aggregated events share one series. Otherwise, only identical events do.
         let key = if combined { by_reason } else { self.hasher.hash_one(event) };
         let series = match self.series.get(key) {
             Some(earlier) => Series { count: earlier.count.saturating_add(1), ..earlier },
@@ -92,6 +93,7 @@ impl Correlator {
         }
         let is_full = similar.messages.len() >= AGGREGATE_MAX_EVENTS;
         if is_full {
+            // As in client-go, forget the oldest message, so that only another new message fills the list again.
             similar.messages.remove(0);
         }
         self.similar.put(key, similar);
@@ -104,6 +106,7 @@ impl Correlator {
         let refills = now.duration_since(since).as_secs().max(0) / REFILL.as_secs();
         let refills = i32::try_from(refills).unwrap_or(i32::MAX);
         let left = left.saturating_add(refills.unsigned_abs()).min(BURST);
+        // Advance by whole refill intervals only, so that the remainder counts towards the next token.
         let since = since.saturating_add(REFILL.saturating_mul(refills)).unwrap_or(now);
         self.buckets.put(object, TokenBucket { left: left.saturating_sub(1), since });
         left > 0
@@ -195,6 +198,7 @@ mod tests {
         // The burst passes, then nothing until the first refill at 300 s. A day later, the bucket is full again.
         assert_eq!([0, 299, 301, 86_400].map(&mut emit), [25, 0, 1, 25]);
         let last = correlator.correlate(&EVENT, at(86_400 + 300)).unwrap();
+        // This is the event after four batches of 100.
         assert_eq!(last.count, 401, "suppressed events are counted");
         assert!(correlator.correlate(&Occurrence { object: "b", ..EVENT }, at(0)).is_some(), "another object");
     }

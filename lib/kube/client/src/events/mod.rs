@@ -129,7 +129,8 @@ impl EventRecorder {
 
     /// Writes an event in a single attempt and waits for it. [`EventQueue::note`] does not wait.
     pub async fn event(&self, object: &Value, kind: &'static str, reason: &str, message: &str) {
-        self.record(&Event::now(object, kind, reason, message.to_owned()), 1).await;
+        let attempts = 1;
+        self.record(&Event::now(object, kind, reason, message.to_owned()), attempts).await;
     }
 
     async fn record(&self, event: &Event, attempts: usize) {
@@ -150,6 +151,8 @@ impl EventRecorder {
         }
     }
 
+    /// Assigns the event to a series, which is a group of repeated or similar events that share one Event object.
+    /// Returns `None` if the spam filter drops the event.
     fn correlate(&self, event: &Event) -> Option<Series> {
         let text = |field: &str| event.involved_object[field].as_str().unwrap_or_default();
         let object = ["apiVersion", "kind", "namespace", "name", "uid"].map(text).join("/");

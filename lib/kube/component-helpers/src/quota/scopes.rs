@@ -9,6 +9,7 @@ use crate::storage::attributes_classes;
 
 /// Returns true if the object matches all scopes of the quota. Scopes apply only to pods and claims.
 pub fn in_scope(quota: &Value, group: &str, plural: &str, object: &Value) -> bool {
+    // A resource outside the core API group gets an empty name, which matches no scope.
     let core_resource = if group.is_empty() { plural } else { "" };
     let mut scopes = items(quota, &["spec", "scopes"]).iter().filter_map(Value::as_str);
     let matches_expression = |expression: &Value| {
@@ -47,6 +48,7 @@ fn matches_requirement(names: &[&str], operator: &str, values: &[Value]) -> bool
         "In" => names.any(is_among),
         "NotIn" => names.peek().is_none() || names.any(|name| !is_among(name)),
         "DoesNotExist" => names.peek().is_none(),
+        // The operator `Exists`.
         _ => names.peek().is_some(),
     }
 }

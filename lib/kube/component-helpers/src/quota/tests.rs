@@ -1,3 +1,5 @@
+//! Tests how much of a ResourceQuota an object uses, and which objects the scopes of a quota select.
+
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
@@ -27,10 +29,12 @@ fn usage_reflects_requests() {
     let service = |spec: Value| json!({"spec": spec});
     let ports = json!([{"port": 1}, {"port": 2, "nodePort": 30000}]);
     let claim = json!({"spec": {"storageClassName": "fast", "resources": {"requests": {"storage": "1Gi"}}}});
+    // Columns: the resource, the object, and its expected usage.
     let cases = [
         // The request peaks at 100m (sidecar) + 800m (init container). The limit and `example.com/x` peak while both
         // containers and the sidecar run.
         ("pods", pod, "cpu=900m limits.cpu=3 pods=1 requests.cpu=900m requests.example.com/x=6"),
+        // A finished pod uses nothing.
         ("pods", finished, ""),
         (
             "pods",
@@ -44,6 +48,7 @@ fn usage_reflects_requests() {
             service(json!({"type": "LoadBalancer", "ports": ports})),
             "services=1 services.loadbalancers=1 services.nodeports=2",
         ),
+        // Without automatic allocation, only the explicit node port counts.
         (
             "services",
             service(json!({"type": "LoadBalancer", "allocateLoadBalancerNodePorts": false, "ports": ports})),
@@ -116,6 +121,7 @@ fn scopes_match_claims() {
     };
     let none = json!({});
     let gold = json!({"spec": {"volumeAttributesClassName": "gold"}});
+    // This claim is changing from silver to gold, so it has both classes.
     let mut changing = gold.clone();
     changing["status"]["currentVolumeAttributesClassName"] = "silver".into();
     // The booleans say whether the quota matches the claims `[none, gold, changing]`.
@@ -153,12 +159,14 @@ fn claims_use_the_extended_resources_of_their_classes() {
     let implicit = "deviceclass.resource.kubernetes.io/gpu";
     // The name that the scheduler gives to the claim of pod `p` with UID `u`.
     let own = "p-extended-resources-u";
-    // The claim has 2 devices. Columns: its name, the resource that the pod requests, the pod's phase, and the claim's
-    // usage of `[implicit, e.com/gpu]`. Usage that is already charged to the claim's own unfinished pod is subtracted.
+    // A device of the class can be requested under two resource names: `implicit` and `e.com/gpu`. The claim's 2
+    // devices count under both, minus what is already charged to the claim's own unfinished pod. Columns: the claim's
+    // name, the resource that the pod requests, the pod's phase, and the claim's usage of `[implicit, e.com/gpu]`.
     for (name, requested, phase, expected) in [
         (own, "e.com/gpu", "Pending", [2, 0]),
         (own, implicit, "Pending", [0, 2]),
         (own, "e.com/gpu", "Succeeded", [2, 2]),
+        // A claim with another name is not the pod's own, so nothing is subtracted.
         ("p-extended-resources-forged", "e.com/gpu", "Pending", [2, 2]),
     ] {
         let pod = json!({"metadata": {"name": "p", "uid": "u"}, "status": {"phase": phase},
@@ -174,6 +182,7 @@ fn claims_use_the_extended_resources_of_their_classes() {
 
 #[test]
 fn a_resizing_pod_counts_the_larger_of_what_it_has_and_what_it_asks_for() {
+    // Columns: the memory limit in the pod's spec, the limit in its status, and the limit that is counted.
     for (desired, held, expected) in [("8Ki", "90Mi", "90Mi"), ("90Mi", "8Ki", "90Mi"), ("8Ki", "8Ki", "8Ki")] {
         let pod = json!({"spec": {"containers": [{"resources": {"limits": {"memory": desired}}}]},
             "status": {"resources": {"limits": {"memory": held}}}});

@@ -50,6 +50,7 @@ pub fn object_usage(group: &str, plural: &str, object: &Value, now: Timestamp) -
     if !group.is_empty() {
         return used;
     }
+    // A pod that has ended counts only towards `count/pods`.
     if plural == "pods" && has_ended(object, now) {
         return used;
     }
@@ -86,6 +87,7 @@ fn add_pod_usage(used: &mut ResourceList, pod: &Value) {
         }
         amounts
     });
+    // In a quota, a plain name such as `cpu` means the same as `requests.cpu`.
     for (prefix, amounts) in [("", &requests), ("requests.", &requests), ("limits.", &limits)] {
         let named = amounts.iter().map(|(name, amount)| (format!("{prefix}{name}"), *amount));
         used.extend(named.filter(|(name, _)| is_pod_resource(name)));

@@ -1,4 +1,4 @@
-//! Parses the requests of the Kubernetes API, and answers all that are not watches.
+//! Parses the requests that the simulated API server receives, and answers all of them except watches.
 
 use std::collections::HashMap;
 
@@ -37,6 +37,7 @@ impl ApiRequest {
             ["namespaces", namespace, rest @ ..] if !rest.is_empty() => (*namespace, rest),
             _ => ("", rest),
         };
+        // The rest of the path is `PLURAL/NAME/SUBRESOURCE`, of which the later parts may be missing.
         let segment = |index: usize| rest.get(index).map(|text| (*text).to_owned());
         let query = request.uri().query().unwrap_or_default();
         let query: HashMap<String, String> = url::form_urlencoded::parse(query.as_bytes()).into_owned().collect();
@@ -98,6 +99,7 @@ impl ApiRequest {
             Method::DELETE if key.name.is_empty() => return self.delete_collection(objects),
             Method::GET => objects.find(key)?,
             Method::POST => {
+                // For `generateName`, the revision takes the place of the random suffix.
                 let name = match self.body.name() {
                     "" => format!("{}{}", meta::generate_name(&self.body), objects.revision()),
                     name => name.to_owned(),

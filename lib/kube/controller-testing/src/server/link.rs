@@ -68,6 +68,7 @@ impl Link {
             self.disruption.notify_one();
         }
         sleep(MIN_LATENCY + faults.request_latency).await;
+        // A new resource version makes the write conflict, as if another client had been faster.
         if faults.conflicts {
             self.server.write(|objects| objects.touch(&request.key));
         }

@@ -90,6 +90,7 @@ pub struct Objects {
     /// Keyed by [`ObjectKey::resource`], like `custom_kinds`.
     collections: BTreeMap<String, Collection>,
     custom_kinds: HashMap<String, Arc<Kind>>,
+    /// The resource version of the latest change.
     revision: u64,
     foreground_changes: u64,
 }
@@ -214,6 +215,7 @@ impl Objects {
         } else if meta::deletion_timestamp(&old).is_none() {
             let mut new = Value::clone(&old);
             new["metadata"]["deletionTimestamp"] = now().into();
+            // As in Kubernetes, the start of a deletion raises the generation of an object that has one.
             if meta::generation(&old) > 0 {
                 new["metadata"]["generation"] = (meta::generation(&old) + 1).into();
             }

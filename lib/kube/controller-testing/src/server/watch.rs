@@ -1,4 +1,5 @@
-//! Serves a watch from the log of a collection. Events arrive in order, but each may be delayed.
+//! Serves a watch in the simulated API server, from the log of changes to one resource (a *collection*). Events arrive
+//! in order, but each may be delayed.
 
 use std::collections::VecDeque;
 
@@ -15,6 +16,7 @@ use super::objects::LogEntry;
 use super::{ApiError, Link};
 
 struct Watch {
+    /// The client's connection to the simulated server.
     link: Link,
     request: ApiRequest,
     /// The events that are ready to be sent, such as those for the objects that existed at the start.
@@ -38,6 +40,7 @@ pub(super) fn start(link: Link, request: ApiRequest) -> Result<Body, ApiError> {
             objects.revision()
         }
     };
+    // The bookmark tells the client that the initial events are complete.
     if request.parameter("sendInitialEvents") == "true" {
         pending.push_back(event("BOOKMARK", &json!({"metadata": {"resourceVersion": revision.to_string()}})));
     }
@@ -60,6 +63,7 @@ impl Watch {
         while !self.has_ended {
             let entry = self.next_entry().await;
             let Some(line) = self.to_event(&entry) else { continue };
+            // The fault injector decides how long the event is delayed, and whether the watch expires.
             let lag = self.link.server.injector.lock().watch_lag();
             sleep_until(entry.time + lag).await;
             if !self.link.is_connected() {
@@ -98,6 +102,7 @@ impl Watch {
             (None, Some(new)) => Some(event("ADDED", new)),
             (Some(_), Some(new)) => Some(event("MODIFIED", new)),
             (Some(old), None) => {
+                // As in the real API server, the event has the old object with the resource version of the change.
                 let mut last = old.clone();
                 last["metadata"]["resourceVersion"] = entry.revision.to_string().into();
                 Some(event("DELETED", &last))

@@ -1,4 +1,6 @@
 //! The installer of CustomResourceDefinitions: upgrades, rollbacks, and definitions that someone else installed.
+//!
+//! `simulate(seeds, scenario)` runs a scenario once for each random seed, on a simulated cluster that injects faults.
 
 use controller::CrdInstaller;
 use controller::crd::MANAGED_BY;
@@ -52,6 +54,7 @@ fn an_upgrade_adds_fields_and_a_rollback_keeps_them() {
             install(cluster, group, "0.10.0-rc.1", Widget::definition()).await;
             install(cluster, group, "0.10.0", with_field("size")).await;
             assert!(stores_field(cluster, "size"));
+            // The rollback to 0.9.0 must not remove the new field.
             install(cluster, group, "0.9.0", Widget::definition()).await;
             assert!(stores_field(cluster, "size"));
             install(cluster, group, "0.11.0", with_field("weight")).await;

@@ -1,4 +1,5 @@
-//! Typed informers against an API server.
+//! Tests typed informers against a simulated API server, with the example kind `Widget`. The first argument of
+//! `simulate` is the range of random seeds to run.
 
 use controller::Change;
 
@@ -7,6 +8,7 @@ use super::*;
 #[test]
 fn a_cache_and_its_index_catch_up_after_lag_and_expired_watches() {
     simulate(0..5, async |cluster| {
+        // Before each event, the watch expires with a chance of 20 percent.
         cluster.set_faults(Faults { expired_watches: 20, ..Faults::ALL });
         cluster.create(CUSTOMRESOURCEDEFINITIONS, Widget::definition());
         let widgets = Informer::<Widget>::builder(&cluster.client())
@@ -50,11 +52,13 @@ fn an_object_from_a_later_release_is_reported_and_holds_up_no_other() {
         assert_eq!((widgets.count(), unreadable()), (1, vec!["listed".to_owned()]));
         assert!(widgets.unreadable()[0].1.contains("Blue"));
 
+        // To subscribers, an object that becomes unreadable looks deleted.
         let mut changes = widgets.subscribe_from_now();
         cluster.patch(Widget::RESOURCE, "ns", "changed", &json!({"spec": {"color": "Blue"}}));
         assert!(matches!(changes.recv().await, Some(Change::Deleted(last)) if last.name() == "changed"));
         assert_eq!(unreadable(), ["changed", "listed"]);
 
+        // An object is no longer reported once it is deleted or becomes readable.
         cluster.delete(Widget::RESOURCE, "ns", "changed");
         cluster.patch(Widget::RESOURCE, "ns", "listed", &json!({"spec": {"color": "Green"}}));
         widgets.wait_for("ns", "listed", |widget| widget.is_some()).await;

@@ -1,4 +1,6 @@
 //! Tests of the harness itself, and of the parts of the crate `controller` that need an API server.
+//!
+//! `simulate` runs a test against a simulated API server that injects faults, once for each random seed in its range.
 
 mod crd;
 mod informers;
@@ -122,7 +124,7 @@ fn a_controller_that_trusts_its_cache_is_caught() {
 }
 
 #[test]
-fn a_write_that_meets_a_newer_object_is_refused() {
+fn a_write_based_on_a_stale_object_is_refused() {
     simulate(0..1, async |cluster| {
         cluster.set_faults(Faults::NONE);
         cluster.create(CUSTOMRESOURCEDEFINITIONS, Widget::definition());

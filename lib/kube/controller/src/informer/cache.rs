@@ -25,7 +25,7 @@ pub(super) struct Cache<T> {
     /// The objects that exist but do not fit `T`, each with the error of its deserialization.
     pub unreadable: BTreeMap<ObjectRef, String>,
     index_func: Option<IndexFunc<T>>,
-    /// Set if the objects are stored as text.
+    /// Set if the objects are stored as JSON text instead of in parsed form.
     pub text_storage: Option<Arc<TextStorage<T>>>,
     subscribers: Vec<mpsc::UnboundedSender<Notification<T>>>,
 }
@@ -154,6 +154,7 @@ impl<T: Meta> Cache<T> {
         for (namespace, name, cached) in self.entries() {
             match old.get(namespace, name).map(CachedObject::object) {
                 None => old.publish(|| Notification::Listed(cached.clone())),
+                // The object existed before, and may have changed.
                 before => old.publish_applied(before, &cached.object()),
             }
         }
@@ -252,6 +253,7 @@ mod tests {
             let added = changes.try_recv();
             assert!(matches!(added, Ok(Change::Applied { old: None, new }) if *new == object("c", "3", "y")));
             assert!(changes.try_recv().is_err());
+            // Each owner has one object left, and the index key of the deleted object `a` is gone.
             assert_eq!(["x", "y"].map(|uid| cache.by_owner.count(uid)), [1, 1]);
             assert_eq!(["1", "2", "3"].map(|key| cache.by_index.count(key)), [0, 1, 1]);
         }

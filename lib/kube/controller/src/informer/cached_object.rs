@@ -52,7 +52,7 @@ enum Json {
 pub(crate) struct TextStorage<T> {
     encode: fn(&T) -> Vec<u8>,
     decode: fn(&[u8]) -> T,
-    /// An object is read many times when it or one of its siblings changes, and then not for days. Keeping the objects
+    /// An object is read many times when it or a related object changes, and then not for days. Keeping the objects
     /// that were decoded last therefore avoids most decoding at little cost.
     recent: Mutex<Recent<T>>,
     /// Signals that `recent` is no longer empty.
@@ -212,10 +212,10 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_tree_is_shared_until_others_displace_it_or_its_time_is_over() {
-        let recent: Arc<TextStorage<Value>> = Arc::default();
+    async fn a_decoded_object_is_shared_until_it_is_evicted_or_expires() {
+        let storage: Arc<TextStorage<Value>> = Arc::default();
         // Caches a JSON string of the given length.
-        let cache = |bytes: usize| CachedObject::new(&Arc::new(json!("x".repeat(bytes))), Some(&recent));
+        let cache = |bytes: usize| CachedObject::new(&Arc::new(json!("x".repeat(bytes))), Some(&storage));
         let cached = cache(1);
         let tree = Arc::downgrade(&cached.object());
         assert!(Weak::ptr_eq(&tree, &Arc::downgrade(&cached.object())));
@@ -224,15 +224,17 @@ mod tests {
         assert_eq!(tree.strong_count(), 0);
         let tree = Arc::downgrade(&cached.object());
         assert_eq!(tree.upgrade().as_deref(), Some(&json!("x")));
-        let _ = tokio::time::timeout(2 * RECENT_DURATION, recent.expire()).await;
+        // `expire` never returns, so run it just long enough to free the tree.
+        let _ = tokio::time::timeout(2 * RECENT_DURATION, storage.expire()).await;
         assert_eq!(tree.strong_count(), 0);
     }
 
     #[test]
-    fn a_large_resource_is_compressed_and_counted_while_it_lasts() {
+    fn a_large_cache_is_compressed_and_dropped_objects_are_no_longer_counted() {
         let texts: Arc<TextStorage<Value>> = Arc::default();
         let object = |number: usize| Arc::new(json!({"common": "x".repeat(4000), "number": number}));
-        // Compression starts after 8 MiB (about 2,100 objects) and about 270 more for the dictionary's sample.
+        // The compressor waits for 8 MiB of text (about 2,100 objects), and then samples about 270 objects for its
+        // dictionary. Object 2700 is therefore compressed.
         let all: Vec<_> = (0..3000).map(|number| CachedObject::new(&object(number), Some(&texts))).collect();
         assert!(matches!(&all[2700].0, Form::Text(text) if matches!(text.json, Json::Compressed(_))));
         assert_eq!(all[2700].object(), object(2700));
@@ -242,6 +244,7 @@ mod tests {
 
     #[test]
     fn a_struct_is_parsed_once() {
+        // `Field<N>` holds element N of a JSON array. Only the first type requested, `Field<0>`, is cached.
         struct Field<const N: usize>(Value);
         impl<const N: usize> From<&Value> for Field<N> {
             fn from(object: &Value) -> Self {
@@ -257,9 +260,10 @@ mod tests {
     fn raw_json_round_trips() {
         let object =
             Arc::new(json!({"a": [1, -2, 1.5, 18446744073709551615_u64], "ü": "\u{0}\"\n", "n": null, "o": {}}));
-        let recent = Arc::default();
-        let cached = CachedObject::new(&Arc::new(Value::clone(&object)), Some(&recent));
-        CachedObject::new(&Arc::new("displaces the tree".repeat(1 << 16).into()), Some(&recent));
+        let storage = Arc::default();
+        let cached = CachedObject::new(&Arc::new(Value::clone(&object)), Some(&storage));
+        // This object exceeds `RECENT_BYTES`, so the first object is evicted and must be decoded from its text.
+        CachedObject::new(&Arc::new("displaces the tree".repeat(1 << 16).into()), Some(&storage));
         assert_eq!(cached.object(), object);
     }
 }

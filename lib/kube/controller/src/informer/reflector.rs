@@ -130,7 +130,7 @@ impl<T: Meta> Sink for Reflector<T> {
         self.synced.send_replace(true);
     }
 
-    /// The cache of a resource that is not served stays unsynced.
+    /// Called if the API server does not serve the resource. The cache then stays unsynced.
     async fn absent(&mut self) {}
 
     async fn applied(&mut self, decoded: Decoded<T>) {

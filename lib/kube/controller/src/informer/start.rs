@@ -80,6 +80,7 @@ impl<T: Meta> InformerBuilder<T> {
     fn start_with(self, cache: Cache<T>) -> Informer<T> {
         let InformerBuilder { client, resource, selection, codec, trim, .. } = self;
         let text_storage = cache.text_storage.clone();
+        // A list is collected in this second, empty cache until it is complete.
         let listed = cache.emptied();
         let cache = Arc::new(RwLock::new(cache));
         let (synced_sender, synced) = watch::channel(false);
@@ -87,7 +88,7 @@ impl<T: Meta> InformerBuilder<T> {
             Reflector { resource, codec, trim, cache: Arc::clone(&cache), listed, synced: synced_sender };
         let name = format!("informer: {}", resource.plural);
         let task = tokio::spawn(task::lasting(&name, async move {
-            // A compact cache periodically frees its recently decoded objects.
+            // A compact cache stores objects as JSON text, and periodically frees the recently decoded copies.
             let expiring = async {
                 match &text_storage {
                     Some(storage) => storage.expire().await,
@@ -125,7 +126,7 @@ pub struct InformerParams {
 }
 
 impl Informer<Value> {
-    /// Starts an informer of JSON trees. It is for readers that learn the kind at run time, or that must preserve the
+    /// Starts an informer of JSON trees. It is for callers that learn the kind at run time, or that must preserve the
     /// fields that they do not know. Others should use [`Informer::builder`].
     pub fn start(client: Client, resource: Resource<'static>, params: InformerParams) -> Self {
         let InformerParams { namespace, label_selector, field_selector, mask, trim, compact, index } = params;

@@ -29,8 +29,8 @@ enum Decision {
     Wait,
 }
 
-/// Waits for another holder until the Lease has been unchanged for the lease duration. As in client-go, only the local
-/// clock is used, so clock skew does not matter.
+/// Allows taking the Lease if it is free, is already ours, or has been unchanged for the lease duration. As in
+/// client-go, only the local clock is used, so clock skew does not matter.
 fn decide(lease: Option<&Value>, identity: &str, unchanged_for: Duration) -> Decision {
     let holder = lease.and_then(|lease| lease["spec"]["holderIdentity"].as_str()).unwrap_or_default();
     let seconds = lease.and_then(|lease| lease["spec"]["leaseDurationSeconds"].as_u64());
@@ -94,7 +94,10 @@ impl Candidate {
             match tokio::time::timeout(self.config.renew_deadline, self.attempt_until_answered()).await {
                 Ok(true) => {}
                 Ok(false) => return,
-                Err(_) => return warn!(lease = %self.name, "timed out renewing lease"),
+                Err(_) => {
+                    warn!(lease = %self.name, "timed out renewing lease");
+                    return;
+                }
             }
         }
     }
@@ -163,6 +166,7 @@ impl Candidate {
         Ok(true)
     }
 
+    /// Fetches the Lease, and resets `observed_time` if the spec has changed.
     async fn read(&mut self) -> Result<Option<Value>, Error> {
         let lease = match self.client.get(LEASES, Some(&self.namespace), &self.name).await {
             Ok(lease) => Some(lease),

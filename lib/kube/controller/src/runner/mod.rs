@@ -167,7 +167,7 @@ impl<'a, K: Key> Controller<'a, K> {
         let informer = informer.clone();
         let queue = self.queue.clone();
         self.sources.push(Box::pin(async move {
-            // The watch would stop if the caller dropped its last handle.
+            // The watch would stop if the caller dropped its last handle, so this future keeps a handle too.
             let _informer = informer;
             while let Some(change) = changes.recv().await {
                 for key in keys_of(&change) {

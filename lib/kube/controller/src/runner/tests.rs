@@ -15,7 +15,10 @@ use super::*;
 #[tokio::test]
 async fn a_backlog_of_instant_reconciliations_does_not_starve_a_waiting_one() {
     const BACKLOG: u32 = 1000;
-    let (queue, finished, overtaken_by) = (WorkQueue::new(), AtomicU32::new(0), AtomicU32::new(BACKLOG));
+    let queue = WorkQueue::new();
+    let finished = AtomicU32::new(0);
+    // The number of keys that finish before key 0. The initial value fails the test if key 0 never finishes.
+    let overtaken_by = AtomicU32::new(BACKLOG);
     for key in 0..=BACKLOG {
         queue.add(key);
     }
@@ -56,7 +59,7 @@ async fn changes_of_a_costly_key_are_synced_together() {
 }
 
 /// Reconciles one key with these results in turn, and returns the seconds at which it was reconciled. `None` is a
-/// failure. Further events for the key arrive at the seconds in `events`.
+/// failure. Further events for the key arrive at the seconds in `events`. Retries back off from 10 to 40 seconds.
 async fn attempts(results: &[Option<Action>], events: &[u64]) -> Vec<u64> {
     let start = Instant::now();
     let times = Mutex::new(Vec::new());
@@ -80,12 +83,13 @@ async fn attempts(results: &[Option<Action>], events: &[u64]) -> Vec<u64> {
 async fn a_key_has_one_timer_for_requeues_and_retries() {
     let done = Some(Action::AwaitChange);
     let requeue = |seconds| Some(Action::Requeue(Duration::from_secs(seconds)));
-    // The delay doubles up to its limit, and a success resets it.
+    // The delays are 10, 20, 40 and 40 seconds. The success at 110 resets them, so the failure at 200 waits 10 again.
     assert_eq!(attempts(&[None, None, None, None, done, None, done], &[200]).await, [0, 10, 30, 70, 110, 200, 210]);
-    // A success cancels the pending retry or requeue.
+    // The success at 5 cancels the retry that was due at 10.
     assert_eq!(attempts(&[None, done], &[5]).await, [0, 5]);
+    // The requeue that is requested at 5 replaces the one that was due at 100.
     assert_eq!(attempts(&[requeue(100), requeue(200), done], &[5]).await, [0, 5, 205]);
-    // A failure does not postpone a deadline.
+    // The failure at 5 does not postpone the requeue that is due at 8.
     assert_eq!(attempts(&[requeue(8), None, done], &[5]).await, [0, 5, 8]);
 }
 
@@ -110,7 +114,8 @@ async fn metrics_have_upstreams_names_and_end_with_the_controller() {
     };
     Controller::with_queue("example", queue).run(reconcile).await;
     let page = page.into_inner();
-    // The page is rendered during `b`: the duplicate `a` was not counted, `a` is done, and `c` is still queued.
+    // The page is rendered during `b`: the duplicate `a` was not counted, `a` is done, and `c` is still queued. The odd
+    // bucket boundary is how client-go prints 10 microseconds.
     for expected in [
         r#"workqueue_adds_total{name="example"} 3"#,
         r#"workqueue_depth{name="example"} 1"#,

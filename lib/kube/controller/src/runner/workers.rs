@@ -25,6 +25,7 @@ pub(super) struct Workers<'r, 'a, K> {
     pub controller: &'static str,
     pub queue: WorkQueue<K>,
     pub backoff: Backoff,
+    /// Whether a key is held back after a reconciliation that took at least [`COSTLY`].
     pub has_cooldown: bool,
     pub reconcile: &'r Reconcile<'a, K>,
     pub timers: Timers<K>,
@@ -77,6 +78,7 @@ impl<K: Key> Workers<'_, '_, K> {
                 self.timers.cancel(key);
             }
             Err(error) => {
+                // A conflict only means that the object has changed since it was read, so it is not worth a warning.
                 if error.is_conflict() {
                     debug!(controller, %key, %error, "sync failed, requeuing");
                 } else {

@@ -1,5 +1,5 @@
 //! Parses ingress-nginx's annotations for access control: source ranges, authentication and rate limits. The gateway
-//! enforces the resulting settings. Function names in parentheses are those of ingress-nginx.
+//! enforces the resulting settings.
 
 use std::net::IpAddr;
 
@@ -135,17 +135,20 @@ fn split_url(url: &str) -> Option<AuthUrl> {
     let authority: Authority = authority.parse().ok()?;
     let host = match authority.host() {
         "$host" | "$http_host" | "$best_http_host" => None,
+        // Other variables and user information are not supported in the authority.
         _ if authority.as_str().contains(['$', '@']) => return None,
         name if name.len() > MAX_NAME_BYTES => return None,
         name => Some(name.to_ascii_lowercase()),
     };
     let is_tls = scheme == "https";
     let port = authority.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
+    // A target that starts with `$` starts with `$request_uri`, which has its own leading slash.
     let slash = if target.starts_with(['/', '$']) { "" } else { "/" };
     Some(AuthUrl { is_tls, host, port, target: Template::parse(&format!("{slash}{target}"))? })
 }
 
-/// Adds the return URL to the URL of a login page, unless that URL already has `parameter` (`buildAuthSignURL`).
+/// Adds the return URL to the URL of a login page, unless that URL already has `parameter` (as ingress-nginx's
+/// `buildAuthSignURL` does).
 fn signin(url: &str, parameter: &str) -> Option<Template> {
     if url.split(['?', '&']).any(|pair| pair.split_once('=').is_some_and(|(name, _)| name == parameter)) {
         return Template::parse(url);
@@ -154,7 +157,7 @@ fn signin(url: &str, parameter: &str) -> Option<Template> {
     Template::parse(&format!("{url}{mark}{parameter}=$scheme://$http_host$escaped_request_uri"))
 }
 
-/// The limits for each client of an Ingress (`buildRateLimit`). Zero means no limit.
+/// The limits for each client of an Ingress (see ingress-nginx's `buildRateLimit`). Zero means no limit.
 #[derive(Debug)]
 pub struct Limits {
     pub per_second: u32,
@@ -177,6 +180,7 @@ impl Limits {
         Some(Limits {
             per_second,
             per_minute,
+            // The default of 5 is ingress-nginx's.
             burst_multiplier: reader.number("limit-burst-multiplier").filter(|factor| *factor > 0).unwrap_or(5),
             connections,
             exempt: reader

@@ -1,8 +1,9 @@
 //! Reads typed values from an Ingress's annotations, and collects a [`Finding`] for each annotation that is
 //! unsupported, invalid or left unread.
 //!
-//! Each getter consumes its annotation, so that [`Reader::finish`] can report those that had no effect. Depending on
-//! `table.rs`, a bad annotation is either ignored or makes the Ingress *fail closed*, that is, answer with status 500.
+//! Each getter consumes its annotation, so that [`Reader::finish`] can report those that had no effect. A bad
+//! annotation is either ignored or makes the Ingress *fail closed*, that is, answer with status 500. The annotation's
+//! [`Support`] level decides which: for example, a bad value is ignored if `Lenient`, and fails closed if `Strict`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -46,6 +47,7 @@ impl<'a> Reader<'a> {
                 continue;
             }
             match support(key, value) {
+                // The annotation is not meant for this controller.
                 None => {}
                 Some(Support::Strict | Support::Lenient) => {
                     reader.unread.insert(key.trim_start_matches(NGINX_PREFIX), value);

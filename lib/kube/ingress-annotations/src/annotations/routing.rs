@@ -19,6 +19,7 @@ pub struct Routing {
     pub default_backend: Option<String>,
     /// Redirects to HTTPS if the host has TLS.
     pub ssl_redirect: bool,
+    /// Redirects to HTTPS even if the host has no TLS.
     pub force_ssl_redirect: bool,
     pub(crate) use_regex: bool,
     pub(crate) redirect: Option<Redirect>,
@@ -38,6 +39,7 @@ impl Redirect {
         Some(Redirect { status, location: Template::parse(location)?.into() })
     }
 
+    /// Reads the URL from the annotation `name`, and the status code from the annotation `{name}-code`.
     fn read(reader: &mut Reader<'_>, name: &str, default: StatusCode) -> Option<Redirect> {
         let redirect = reader.parse(name, WITH_VARIABLES, |url| Redirect::new(default, url))?;
         let code = |text: &str| text.parse().ok().filter(|code: &StatusCode| (300..=308).contains(&code.as_u16()));
@@ -48,6 +50,7 @@ impl Redirect {
 
 impl Routing {
     pub(super) fn read(reader: &mut Reader<'_>, has_nginx_class: bool) -> Routing {
+        // Requests for `/` are redirected to the app root, so `/` itself would cause a redirect loop.
         let app_root = |path: &str| {
             if !path.starts_with('/') || path == "/" {
                 return None;
@@ -62,6 +65,7 @@ impl Routing {
             upstream_vhost: reader.template("upstream-vhost"),
             proxy_redirect: proxy_redirect(reader),
             default_backend: reader.reference("default-backend"),
+            // Only Ingresses of the class `nginx` get ingress-nginx's default, which is to redirect.
             ssl_redirect: reader.flag("ssl-redirect").unwrap_or(has_nginx_class),
             force_ssl_redirect: reader.flag("force-ssl-redirect") == Some(true),
             use_regex: reader.flag("use-regex") == Some(true),
@@ -73,14 +77,16 @@ impl Routing {
         }
     }
 
-    /// Returns whether requests for this path of the Ingress are rewritten (`needsRewrite` in ingress-nginx).
+    /// Returns whether requests for this path of the Ingress are rewritten (`needsRewrite` in ingress-nginx). A target
+    /// that equals the path does not count as a rewrite.
     pub fn rewrites(&self, path: &str) -> bool {
         self.rewrite_target.is_some() && self.rewrite_target != Template::parse(path)
     }
 }
 
 fn proxy_redirect(reader: &mut Reader<'_>) -> Option<(Template, Template)> {
-    // nginx's keywords (`default`, `off`) and regular expressions (`~…`) are not supported.
+    // Requiring a slash rejects nginx's keywords `default` and `off`. Regular expressions (`~…`) are not supported
+    // either.
     let start = |text: &str| if text.contains('/') && !text.starts_with('~') { Template::parse(text) } else { None };
     let to = reader.template("proxy-redirect-to")?;
     Some((reader.parse("proxy-redirect-from", "the start of a URL", start)?, to))

@@ -35,13 +35,13 @@ impl Transport {
     pub(super) fn read(reader: &mut Reader<'_>, has_nginx_class: bool) -> Transport {
         let protocol = reader.choice("backend-protocol", &["HTTP", "HTTPS", "GRPC", "GRPCS"]).unwrap_or("HTTP");
         let body_size = reader.parse("proxy-body-size", "a size such as 8m", size);
-        let mut timeout = |name, default| {
+        let mut timeout = |name, default_seconds| {
             let positive = |text: &str| text.parse::<u32>().ok().filter(|seconds| *seconds > 0);
             let seconds = reader.parse(name, "a positive number of seconds without a unit", positive);
-            seconds.or(has_nginx_class.then_some(default)).map(|seconds| Duration::from_secs(seconds.into()))
+            seconds.or(has_nginx_class.then_some(default_seconds)).map(|seconds| Duration::from_secs(seconds.into()))
         };
         Transport {
-            // The defaults are 1 MiB and the timeouts below, in seconds. A size of 0 means no limit.
+            // The default is 1 MiB. A size of 0 means no limit.
             max_body_size: body_size.or(has_nginx_class.then_some(1 << 20)).filter(|size| *size > 0),
             connect_timeout: timeout("proxy-connect-timeout", 5),
             read_timeout: timeout("proxy-read-timeout", 60),

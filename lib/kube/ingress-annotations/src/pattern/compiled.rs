@@ -56,7 +56,7 @@ impl Pattern {
 
     /// Estimates the pattern's memory in bytes, including the search caches.
     fn size(&self) -> usize {
-        // A search tracks two sets of states, with an 8-byte start and end for each capture group.
+        // A search tracks two sets of states, and each state has an 8-byte start and end for each capture group.
         const BYTES_PER_STATE_AND_GROUP: usize = 32;
         self.regex.memory_usage()
             + MAX_DFA_BYTES
@@ -123,9 +123,10 @@ pub struct Patterns(RefCell<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// By namespace and text.
+    /// The expressions by namespace and text. `None` records that an expression cannot be compiled.
     compiled: Memo<(String, String), Option<Arc<Pattern>>>,
     throttles: Memo<String, Arc<Throttle>>,
+    /// Tracks how much of its memory budget each namespace has used in this rebuild.
     meter: Meter,
 }
 
@@ -150,6 +151,7 @@ impl Patterns {
         }
         let State { compiled, throttles, meter } = &mut *self.0.borrow_mut();
         let key = (namespace.to_owned(), text.to_owned());
+        // An expression that this rebuild has used already is not charged again.
         if let Some(known) = compiled.used(&key) {
             return known.ok_or(PatternError::Unsupported);
         }
@@ -158,7 +160,8 @@ impl Patterns {
         }
         let throttle = throttles.get_or_make(namespace.to_owned(), Arc::default);
         let pattern = compiled.get_or_make(key, || Pattern::new(text, throttle).map(Arc::new));
-        // A failed compilation is charged as the largest NFA. An excess fails the next new expression, not this one.
+        // A failed compilation is charged as the largest NFA. If this charge exceeds the budget, the current expression
+        // is still accepted, and the next new expression is rejected.
         meter.charge(namespace, pattern.as_deref().map_or(MAX_NFA_BYTES, Pattern::size));
         pattern.ok_or(PatternError::Unsupported)
     }
@@ -185,6 +188,7 @@ mod tests {
     fn a_search_does_not_wait_for_the_cache() {
         let pattern = Patterns::default().compile("a", "a(x+)").unwrap();
         assert!(pattern.is_match_unthrottled(b"ax"));
+        // Hold the lock of the cache, as a search on another thread would.
         let busy = pattern.cache.lock().unwrap();
         assert!(busy.is_some() && !pattern.is_match_unthrottled(b"a"));
         assert_eq!(pattern.groups(b"axx"), [0..3, 1..3]);
@@ -196,6 +200,7 @@ mod tests {
         let compile = |namespace, number| patterns.compile(namespace, &format!("(?is)^/app{number}(/|$)(.*)"));
         let count = (0..3000).take_while(|number| compile("a", *number).is_ok()).count();
         assert!((900..2000).contains(&count), "{count}");
+        // Namespace `a` can still use the expressions that it has compiled, and namespace `b` has its own budget.
         assert!(compile("a", 0).is_ok() && compile("b", count).is_ok());
     }
 }

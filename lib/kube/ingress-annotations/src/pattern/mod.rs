@@ -11,7 +11,7 @@ pub use throttle::Overloaded;
 /// plain paths.
 pub const METACHARACTERS: [char; 11] = ['(', ')', '[', '{', '*', '+', '?', '^', '$', '|', '\\'];
 
-/// Returns the literal prefix of every match of a regular expression or a glob.
+/// Returns a literal text with which every match of a regular expression or a glob starts.
 pub fn literal_prefix(pattern: &str) -> &str {
     // The Kong Ingress controller marks a regular expression with the prefix `/~`.
     let pattern = pattern.strip_prefix("/~").unwrap_or(pattern);
@@ -36,8 +36,10 @@ fn has_outer_alternative(pattern: &str) -> bool {
     let mut bytes = pattern.bytes();
     while let Some(byte) = bytes.next() {
         match byte {
+            // Skip the escaped character.
             b'\\' => _ = bytes.next(),
-            b'[' | b']' => is_in_class = byte == b'[',
+            b'[' => is_in_class = true,
+            b']' => is_in_class = false,
             b'(' if !is_in_class => depth += 1,
             b')' if !is_in_class => depth -= 1,
             b'|' if depth <= 0 => return true,
@@ -50,7 +52,7 @@ fn has_outer_alternative(pattern: &str) -> bool {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn the_literal_start_covers_every_match() {
+    fn every_match_starts_with_the_literal_prefix() {
         for (pattern, start) in [
             ("/wp-(admin|login)", "/wp-"),
             ("/metrics.*", "/metrics"),
@@ -58,6 +60,7 @@ mod tests {
             ("/admin/*", "/admin"),
             ("/~/admin/\\d+", "/admin/"),
             ("/a|/b", ""),
+            // Neither a parenthesis in a class nor an escaped one opens a group.
             ("/a[(]\\(|/b", ""),
         ] {
             assert_eq!(super::literal_prefix(pattern), start, "{pattern}");

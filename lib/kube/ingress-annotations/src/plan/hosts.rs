@@ -3,6 +3,9 @@
 //!
 //! An Ingress is *closed* if it answers with status 500 because it cannot be served safely, and *guarded* if it is
 //! closed or restricts access. This file corresponds to `createServers` and `getBackendServers` in ingress-nginx.
+//!
+//! An [`Entry`] is one path or the default backend of an Ingress. The *owner* of a path is its first entry. A
+//! [`Finding`] is a problem that is reported for an Ingress. The `ingress` fields are indexes into `Plan::ingresses`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,6 +36,7 @@ impl<'a> Plan<'a> {
                 .filter(|(_, ingress)| ingress.annotations.canary.is_none())
         };
         let is_regex_host = entries.iter().any(|entry| self.ingresses[entry.ingress].uses_regex(entry.path));
+        // An unsupported annotation of one Ingress may be meant to restrict access to the whole host.
         let restriction = members().find_map(|(_, ingress)| {
             Some(format!("{} of Ingress {}", ingress.annotations.closes_host.as_ref()?, meta::key(ingress.object)))
         });
@@ -49,14 +53,15 @@ impl<'a> Plan<'a> {
         let has_tls = members().any(|(_, ingress)| !tree::items(ingress.object, &["spec", "tls"]).is_empty());
         let mut host = Host { locations: Vec::from_iter(app_root), has_tls, ..Host::default() };
         for entry in entries {
-            // The same path can have a higher precedence in an Ingress of another class, and must not bypass the
-            // restrictions of the path's owner.
+            // Drop an unguarded duplicate of a guarded path. If the duplicate is in an Ingress of another class, it can
+            // have a higher precedence, and would bypass the owner's restrictions.
             let owner = owners[&(entry.path, entry.path_type)].ingress;
             if self.ingresses[owner].is_guarded() && !self.ingresses[entry.ingress].is_guarded() {
                 continue;
             }
             let canary = canaries.get(&(entry.path, entry.path_type));
             let action = self.action(name, entry, canary, restriction.as_deref());
+            // An entry without a path type is a default backend, of which only the first is used.
             if entry.path_type.is_some() {
                 host.locations.extend(self.ingresses[entry.ingress].locations(entry, action, is_regex_host));
             } else if host.default_backend.is_none() {
@@ -80,7 +85,9 @@ impl<'a> Plan<'a> {
         if ingress.is_closed {
             return Action::Close;
         }
+        // The restriction spares Ingresses of other classes than nginx, and the path of ACME challenges.
         let is_subject_to_restriction = annotations.has_nginx_class && !entry.path.starts_with(ACME_CHALLENGE_PATH);
+        // `auth.host` is `None` if the `auth-url` takes its host from the request.
         let auth_uses_host = annotations.access.external.as_ref().is_some_and(|auth| auth.host.is_none());
         let fault = if is_subject_to_restriction && let Some(restriction) = restriction {
             format!("{restriction} is not supported and may restrict the whole host {host:?}")
@@ -125,6 +132,7 @@ impl<'a> Plan<'a> {
             self.ingresses[entry.ingress].findings.insert(Finding::ignored("UnusedCanary", &fault));
             false
         });
+        // If a path has several canaries, the first one wins.
         self.owners(host, &entries)
     }
 
@@ -138,11 +146,12 @@ impl<'a> Plan<'a> {
                 continue;
             }
             let namespace = meta::namespace(ingress.object);
+            // `self.owners` decides which namespaces may use a host name. It is unrelated to the owners of paths.
             let is_admitted = |name: &str| self.owners.admits(name, namespace);
             // Aliases apply only to the host of the Ingress's first rule.
-            let first = ingress.hosts().next().filter(|name| is_admitted(name));
+            let first_host = ingress.hosts().next().filter(|name| is_admitted(name));
             for alias in routing.aliases.iter().filter(|alias| is_admitted(alias)) {
-                let Some(host) = first.and_then(|name| self.hosts.get_mut(name)) else { break };
+                let Some(host) = first_host.and_then(|name| self.hosts.get_mut(name)) else { break };
                 if host.aliases.len() == MAX_ALIASES && !taken.contains(alias) {
                     let fault = format!("some aliases are beyond the limit of {MAX_ALIASES} for a host");
                     ingress.findings.insert(Finding::ignored("TooLarge", &fault));

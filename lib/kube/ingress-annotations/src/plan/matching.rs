@@ -3,6 +3,9 @@
 //!
 //! An Ingress is *closed* if it answers with status 500 because it cannot be served safely, and *guarded* if it is
 //! closed or restricts access. No request for a guarded path may reach an unguarded location instead.
+//!
+//! A *pattern* is a path that is matched as a regular expression. Its *literal prefix* is the plain text at its start.
+//! The Ingresses of the class nginx follow the rules of ingress-nginx, and other classes follow the Ingress API.
 
 use std::sync::Arc;
 
@@ -69,9 +72,9 @@ impl<'a> Ingress<'a> {
     /// Makes the locations of a path. `is_regex_host` is true if any path of the host asks for regular expressions.
     pub(super) fn locations(&mut self, entry: Entry<'a>, action: Action<'a>, is_regex_host: bool) -> Vec<Location<'a>> {
         let path = entry.path;
-        let bare = path.trim_end_matches('/');
-        let with_slash = format!("{bare}/");
-        // Whatever its class, a guarded path must match every request that it would match in ingress-nginx. Otherwise
+        let without_slash = path.trim_end_matches('/');
+        let with_slash = format!("{without_slash}/");
+        // In any class, a guarded path must match every request that it would match in ingress-nginx. Otherwise
         // an unguarded path would get the remaining requests.
         let is_guarded = self.is_guarded();
         let is_like_nginx = self.annotations.has_nginx_class || is_guarded;
@@ -79,20 +82,22 @@ impl<'a> Ingress<'a> {
         if self.uses_regex(path) {
             return vec![self.regex_location(entry, path, action)];
         }
+        // A closed Ingress serves nothing, so it is enough to block the literal prefix, without compiling a pattern.
         if is_guarded_pattern && self.is_closed {
             return vec![close_prefix(entry, path)];
         }
+        // In ingress-nginx, one regex path turns all paths of its host into regular expressions.
         let is_regex = is_like_nginx && is_regex_host;
         let is_prefix = entry.path_type == Some("Prefix");
         let is_exact = entry.path_type == Some("Exact");
         let mut locations = Vec::new();
-        // Add the standard Exact or Prefix location. In other classes than nginx, every path gets one, so that guarding
-        // a path only adds locations and does not change its precedence.
+        // Add the location that the Ingress API specifies. In the class nginx, only plain Exact and Prefix paths get
+        // it. In other classes every path does, so that guarding a path only adds locations and keeps its precedence.
         if !self.annotations.has_nginx_class || (!is_regex && (is_exact || is_prefix)) {
             locations.push(if is_exact {
                 entry.location(Matcher::Exact(path.to_owned()), Precedence::Exact, action.clone())
             } else {
-                entry.location(Matcher::Prefix(bare.to_owned()), Precedence::of(&with_slash), action.clone())
+                entry.location(Matcher::Prefix(without_slash.to_owned()), Precedence::of(&with_slash), action.clone())
             });
         }
         if is_regex || is_guarded_pattern {
@@ -105,15 +110,16 @@ impl<'a> Ingress<'a> {
             }
         } else if is_like_nginx && !is_exact && !is_prefix {
             // In ingress-nginx, an ImplementationSpecific path is a plain string prefix.
-            if with_slash == path && !bare.is_empty() {
-                // nginx redirects to the path with the trailing slash, unless another location matches the bare path.
+            if with_slash == path && !without_slash.is_empty() {
+                // nginx redirects to the path with the trailing slash, unless another location matches the request.
                 let redirect = Redirect::new(StatusCode::MOVED_PERMANENTLY, "$scheme://$http_host$uri/$is_args$args");
                 let action = match redirect {
                     Some(redirect) if !self.is_closed => Action::Redirect(redirect),
                     _ => Action::Close,
                 };
-                let precedence = Precedence::Length(bare.len(), String::new());
-                locations.push(entry.location(Matcher::Exact(bare.to_owned()), precedence, action));
+                // The empty text ranks the redirect last among the paths of this length.
+                let precedence = Precedence::Length(without_slash.len(), String::new());
+                locations.push(entry.location(Matcher::Exact(without_slash.to_owned()), precedence, action));
             }
             locations.push(entry.location(Matcher::Start(path.to_owned()), Precedence::of(path), action));
         }
@@ -123,6 +129,7 @@ impl<'a> Ingress<'a> {
     /// Makes a location that matches `text` as a case-insensitive regular expression, or that fails closed if the
     /// expression cannot be compiled.
     fn regex_location(&mut self, entry: Entry<'a>, text: &str, action: Action<'a>) -> Location<'a> {
+        // Plain text needs no regular expression.
         if !text.contains(pattern::METACHARACTERS) && !text.contains('.') {
             return entry.location(Matcher::CaselessStart(text.to_owned()), Precedence::of(text), action);
         }
@@ -133,6 +140,7 @@ impl<'a> Ingress<'a> {
             self.findings.insert(unsupported(fault));
             return close_prefix(entry, text);
         }
+        // The flag `i` ignores case, and `s` lets a dot match line breaks.
         let finding = match self.patterns.compile(meta::namespace(self.object), &format!("(?is)^{text}")) {
             Ok(regex) => return entry.location(Matcher::Pattern(regex), Precedence::of(text), action),
             Err(PatternError::OverBudget) => Finding::closed(budget::REASON, &budget::exceeded("regular expressions")),
@@ -147,9 +155,9 @@ impl<'a> Ingress<'a> {
 }
 
 impl Plan<'_> {
-    /// Sorts the locations of a host by precedence. An unguarded pattern is moved behind any guarded path that it would
-    /// shadow. Once the pattern's namespace has used up [`MAX_ORDER_STEPS`], the pattern is moved behind all guarded
-    /// paths.
+    /// Sorts the locations of a host by precedence. An unguarded pattern *shadows* a guarded path if the pattern comes
+    /// first and matches the path's literal prefix. Such a pattern is moved behind the guarded path. Once the pattern's
+    /// namespace has used up [`MAX_ORDER_STEPS`], the pattern is moved behind all guarded paths without a comparison.
     pub(super) fn order(&mut self, host: &str, locations: &mut [Location<'_>]) {
         locations.sort_by(|a, b| b.precedence.cmp(&a.precedence));
         // The guarded paths with their literal prefixes, lowest precedence first.
@@ -164,19 +172,21 @@ impl Plan<'_> {
             }
             let pattern_prefix = pattern::literal_prefix(location.path);
             let steps = self.steps.entry(meta::namespace(ingress.object)).or_default();
+            // Longer guarded paths already come first. Of the others, find the shortest that the pattern shadows.
             let mut shorter = guarded.iter().take_while(|(path, _)| path.len() <= location.path.len());
             let shadowed = shorter.find(|(_, prefix)| {
-                // Only a guarded path that extends the pattern's literal prefix (and is longer than `/`) is searched.
-                let is_below = prefix.len() > pattern_prefix.len().max(1)
+                // Run the regex only on a guarded prefix that extends the pattern's prefix and is longer than `/`.
+                let needs_search = prefix.len() > pattern_prefix.len().max(1)
                     && prefix
                         .get(..pattern_prefix.len())
                         .is_some_and(|common| common.eq_ignore_ascii_case(pattern_prefix));
                 // Without a search, the string comparison counts as one step plus one for every 16 bytes.
-                *steps += if is_below { regex.steps(prefix.as_bytes()) } else { 1 + pattern_prefix.len() / 16 };
-                *steps > MAX_ORDER_STEPS || (is_below && regex.is_match_unthrottled(prefix.as_bytes()))
+                *steps += if needs_search { regex.steps(prefix.as_bytes()) } else { 1 + pattern_prefix.len() / 16 };
+                *steps > MAX_ORDER_STEPS || (needs_search && regex.is_match_unthrottled(prefix.as_bytes()))
             });
             let Some((path, _)) = shadowed else { continue };
-            // This is the highest precedence below that of all paths with the shadowed path's length.
+            // Rank the pattern just below the shadowed path: one byte shorter, and first among the paths of that
+            // length.
             location.precedence = Precedence::Length(path.len() - 1, char::MAX.into());
             let (reason, message) = if *steps > MAX_ORDER_STEPS {
                 (budget::REASON, format!("{host:?} has too many patterns to compare; some go after restricted paths"))

@@ -2,7 +2,8 @@
 //! action) that the gateway serves.
 //!
 //! All Ingresses are planned together, because several annotations also affect the other Ingresses of a host. An
-//! Ingress that cannot be served safely is *closed*: its paths answer with status 500.
+//! Ingress that cannot be served safely is *closed*: its paths answer with status 500. A *finding* reports a problem
+//! that makes the gateway serve an Ingress differently from how it is written.
 
 mod hosts;
 mod matching;
@@ -37,8 +38,9 @@ pub struct Plan<'a> {
     pub ingresses: Vec<Ingress<'a>>,
     /// The hosts by name or wildcard. The empty name stands for any host.
     pub hosts: BTreeMap<String, Host<'a>>,
+    /// The namespace to which each host name belongs.
     owners: &'a Owners,
-    /// The regex search steps that [`Plan::order`] has spent on each namespace, which it limits.
+    /// The work, in regex search steps, that [`Plan::order`] has done for each namespace. That function limits it.
     steps: BTreeMap<&'a str, usize>,
 }
 
@@ -63,7 +65,7 @@ pub struct Host<'a> {
     pub default_backend: Option<Location<'a>>,
     /// Further names, none of which is a host itself.
     pub aliases: Vec<String>,
-    /// The host with or without `www` that only redirects here.
+    /// This host's name with `www.` added or removed, if requests for that name are redirected here.
     pub redirected_from: Option<String>,
     /// True if one of the host's Ingresses has a `tls` section.
     pub has_tls: bool,
@@ -168,7 +170,8 @@ impl<'a> Plan<'a> {
             }
             if let Some(backend) = source.object["spec"].get("defaultBackend") {
                 let mut names: BTreeSet<&str> = source.hosts().filter(is_admitted).collect();
-                // In ingress-nginx, only an Ingress without rules becomes the catch-all backend.
+                // The default backend also serves the catch-all host, whose name is empty. In the class nginx, as in
+                // ingress-nginx, this applies only to an Ingress without rules.
                 if !source.annotations.has_nginx_class || source.hosts().next().is_none() {
                     names.insert("");
                 }
@@ -186,6 +189,7 @@ impl<'a> Plan<'a> {
 impl<'a> Ingress<'a> {
     fn new(object: &'a Value, class: &str, patterns: &'a Patterns) -> Ingress<'a> {
         let (annotations, mut findings) = Annotations::read(object, class == NGINX_CLASS, patterns);
+        // Counts the entries at `field` in all items of `spec.LIST`. An item without entries counts as one.
         let count = |list, field: &[&str]| -> usize {
             tree::items(object, &["spec", list]).iter().map(|item| tree::items(item, field).len().max(1)).sum()
         };

@@ -2,7 +2,8 @@
 //! being decrypted.
 //!
 //! Passthrough bypasses all path rules of the host. It is therefore granted only to the namespace of the host's oldest
-//! Ingress, and only if no Ingress of that namespace restricts access to the host or fails closed.
+//! Ingress, and only if no Ingress of that namespace is *guarded*. A guarded Ingress restricts access or is *closed*,
+//! which means that it answers with status 500 because it cannot be served safely.
 
 use std::collections::BTreeSet;
 
@@ -14,15 +15,16 @@ use crate::Finding;
 
 impl<'a> Plan<'a> {
     /// Returns the index of the Ingress and the backend that receive the host's TLS connections. Every other Ingress
-    /// that asks for passthrough gets a finding.
+    /// that asks for passthrough gets a [`Finding`] that says why it was refused, unless that Ingress is closed.
     pub(super) fn passthrough(&mut self, name: &str, host: &Host<'a>) -> Option<(usize, &'a Value)> {
         let locations = || host.locations.iter().chain(&host.default_backend);
         let members: BTreeSet<usize> = locations().map(|location| location.ingress).collect();
-        let owner = meta::namespace(self.ingresses[*members.first()?].object);
+        // The Ingresses are ordered by age, so the lowest index is the oldest Ingress.
+        let owner_namespace = meta::namespace(self.ingresses[*members.first()?].object);
         let is_restricted = members
             .iter()
             .map(|index| &self.ingresses[*index])
-            .any(|ingress| meta::namespace(ingress.object) == owner && ingress.is_guarded());
+            .any(|ingress| meta::namespace(ingress.object) == owner_namespace && ingress.is_guarded());
         let mut found = None;
         for index in members {
             let ingress = &mut self.ingresses[index];
@@ -32,7 +34,7 @@ impl<'a> Plan<'a> {
             let root = locations().find(|location| location.ingress == index && matches!(location.path, "/" | ""));
             let fault = if name.is_empty() || name.starts_with('*') {
                 "needs a rule for one host name"
-            } else if found.is_some() || meta::namespace(ingress.object) != owner {
+            } else if found.is_some() || meta::namespace(ingress.object) != owner_namespace {
                 "yields to an older Ingress"
             } else if is_restricted {
                 "would bypass the restrictions of another Ingress"

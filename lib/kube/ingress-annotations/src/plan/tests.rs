@@ -1,4 +1,5 @@
-//! Tests the limits on the work that one tenant can cause.
+//! Tests the limits on the work that one tenant's Ingresses can cause. A [`Plan`] is the routing that results from the
+//! ingress-nginx annotations, and its *findings* are the problems that are reported for an Ingress.
 
 use gateway_class::NGINX_PREFIX;
 use serde_json::{Value, json};
@@ -9,6 +10,7 @@ fn plan(ingresses: &[Value]) -> Plan<'_> {
     Plan::new(ingresses.iter().map(|object| (object, "nginx")), Box::leak(Box::default()), Box::leak(Box::default()))
 }
 
+/// Builds an Ingress for the host `a.test`. The names of the annotations are given without the ingress-nginx prefix.
 fn ingress(annotations: &[(&str, &str)]) -> Value {
     let annotations: Value = annotations.iter().map(|(name, text)| (format!("{NGINX_PREFIX}{name}"), *text)).collect();
     json!({"metadata": {"annotations": annotations}, "spec": {"rules": [{"host": "a.test"}]}})
@@ -30,6 +32,7 @@ fn the_ingresses_of_a_host_share_its_limit_of_aliases() {
 
 #[test]
 fn too_many_auth_response_headers_close_the_ingress() {
+    // The limit is 64 headers. A closed Ingress answers all requests with status 500.
     for (count, is_closed) in [(64, false), (65, true)] {
         let object = ingress(&[("auth-url", "http://b.test"), ("auth-response-headers", names("x", count).as_str())]);
         assert_eq!(plan(&[object]).ingresses[0].is_closed, is_closed);
@@ -38,8 +41,9 @@ fn too_many_auth_response_headers_close_the_ingress() {
 
 #[test]
 fn patterns_that_are_too_many_to_compare_go_after_the_restricted_paths() {
-    // 200 patterns meet 1,000 restricted paths. Patterns below `/open` cannot match those paths and need no search.
-    // Patterns below `/` are searched against each path, which exceeds `MAX_ORDER_STEPS`.
+    // Ingress 0 has 200 regular expressions as paths, and Ingress 1 has 1,000 paths with an access restriction. The
+    // planner checks whether a pattern could match a restricted path. Patterns that begin with `/open` cannot, and need
+    // no search. The other patterns are searched against each path, which exceeds the limit `MAX_ORDER_STEPS`.
     for (start, is_over_budget) in [("/open", false), ("/", true)] {
         let mut ingresses = [ingress(&[("use-regex", "true")]), ingress(&[("denylist-source-range", "192.0.2.1")])];
         let paths = [names(&format!("{start}(first|second)/[a-z]+/page"), 200), names("/restricted/area", 1000)];
@@ -48,11 +52,12 @@ fn patterns_that_are_too_many_to_compare_go_after_the_restricted_paths() {
         }
         let plan = plan(&ingresses);
         assert_eq!(plan.ingresses[0].findings.iter().any(|finding| finding.reason == "OverBudget"), is_over_budget);
+        // The first location that matches wins, so patterns that could not be checked must come last.
         assert_eq!(plan.hosts["a.test"].locations.last().unwrap().ingress == 0, is_over_budget);
     }
 }
 
-/// The input is a path, and then one annotation on each line.
+/// The input is a path, and then one annotation on each line. The closure returns whether the Ingress was accepted.
 #[test]
 fn fuzz_ingress() {
     let seeds = [

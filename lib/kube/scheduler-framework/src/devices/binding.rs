@@ -23,9 +23,11 @@ impl Devices {
     /// # Errors
     /// A failure condition is true, or the claim has lost its devices.
     pub fn is_ready_for_binding(&self, key: &ClaimKey) -> Result<bool, DeviceBindingError> {
+        let (_, claim_name) = key;
         let claim = self.claims.get(key);
+        // An assumed allocation is one that the scheduler has made, but that the informer has not confirmed yet.
         let allocation = claim.and_then(|claim| claim.allocation.as_ref()).or_else(|| self.assumed.get(key));
-        let allocation = allocation.ok_or_else(|| DeviceBindingError::Deallocated(key.1.clone()))?;
+        let allocation = allocation.ok_or_else(|| DeviceBindingError::Deallocated(claim_name.clone()))?;
         let statuses = claim.map_or(&[][..], |claim| tree::items(&claim.object.status, &["devices"]));
         let mut is_ready = true;
         for result in tree::items(&allocation.status, &["devices", "results"]) {
@@ -40,7 +42,7 @@ impl Devices {
             if let Some(failed) = tree::items(result, &["bindingFailureConditions"]).iter().find_map(true_condition) {
                 let reason = tree::str_at(failed, &["reason"]).to_owned();
                 let message = tree::str_at(failed, &["message"]).to_owned();
-                return Err(DeviceBindingError::Failed { claim: key.1.clone(), reason, message });
+                return Err(DeviceBindingError::Failed { claim: claim_name.clone(), reason, message });
             }
             is_ready &= tree::items(result, &["bindingConditions"]).iter().all(|kind| true_condition(kind).is_some());
         }

@@ -12,7 +12,7 @@ use crate::objects::Device;
 /// Returns how much of each capacity of a device an allocation with these `capacity.requests` consumes, or `None` if
 /// even the unused device cannot satisfy them.
 ///
-/// The list is empty for a device that is allocated as a whole, because the requests are then only a minimum size.
+/// For a device that is allocated as a whole, the result is an empty list: the requests only state its minimum size.
 pub fn consumption(device: &Device, requests: &ResourceList) -> Option<ResourceList> {
     if !requests.iter().all(|(name, requested)| total(device, name).is_some_and(|total| *requested <= total)) {
         return None;
@@ -26,6 +26,7 @@ pub fn consumption(device: &Device, requests: &ResourceList) -> Option<ResourceL
         let total = total(device, name)?;
         let amount = match requests.get(name) {
             Some(requested) => round_up(*requested, policy)?,
+            // Without a request or a default, the allocation takes the whole capacity.
             None => quantity(&policy["default"]).unwrap_or(total),
         };
         // A negative amount would increase the capacity that is left for other claims.
@@ -51,7 +52,7 @@ fn round_up(requested: Quantity, policy: &Value) -> Option<Quantity> {
     let amount = match (min, step.filter(|step| step.sign() > 0)) {
         (Some(min), _) if requested <= min => min,
         (Some(min), Some(step)) => {
-            // Round up to the next value of the form `min + n * step`.
+            // Round up to the next value of the form `min + n * step`. `missing` is the distance to that value.
             let missing = (min.value().checked_sub(requested.value())?).rem_euclid(step.value());
             Quantity::from_bytes(requested.value().checked_add(missing)?)
         }
@@ -75,9 +76,11 @@ pub fn covers<'a>(
 /// Derives the UUID of a share from its claim and its position among the claim's devices.
 pub fn share_id(claim_uid: &str, position: usize) -> String {
     let digest = Sha256::digest(format!("{claim_uid}/{position}"));
+    // Reads a range of the digest's bytes as a big-endian number. A UUID has groups of 4, 2, 2, 2 and 6 bytes.
     let number = |from: usize, to: usize| digest[from..to].iter().fold(0_u64, |sum, byte| sum << 8 | u64::from(*byte));
     // As RFC 9562 requires, set the four version bits to 8 (custom) and the two variant bits to binary 10.
-    let (version, variant) = (number(6, 8) & 0x0fff | 0x8000, number(8, 10) & 0x3fff | 0x8000);
+    let version = number(6, 8) & 0x0fff | 0x8000;
+    let variant = number(8, 10) & 0x3fff | 0x8000;
     format!("{:08x}-{:04x}-{version:04x}-{variant:04x}-{:012x}", number(0, 4), number(4, 6), number(10, 16))
 }
 

@@ -29,10 +29,10 @@ impl Amount {
         let mut amounts = Vec::new();
         for set in sets.as_array().into_iter().flatten() {
             for (name, counter) in set["counters"].as_object().into_iter().flatten() {
-                // The API accepts negative values, which must not make room for other devices.
                 let value = Quantity::parse(tree::str_at(counter, &["value"])).unwrap_or(Quantity::ZERO);
                 let set = tree::str_at(set, &[set_field]).into();
                 let counter = name.as_str().into();
+                // The API accepts negative values. They count as zero, so that they cannot make room for other devices.
                 amounts.push(Amount { set, counter, value: value.max(Quantity::ZERO) });
             }
         }

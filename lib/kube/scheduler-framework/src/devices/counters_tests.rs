@@ -1,5 +1,8 @@
 //! Tests the allocation of devices that share counters, with fixed cases and with random sequences of operations that
 //! are compared with a simple model.
+//!
+//! In Dynamic Resource Allocation, a *counter* is an amount, such as the memory of a GPU, from which several devices
+//! (the partitions of the GPU) consume. Pods are always scheduled to node `a` here.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +17,7 @@ use crate::cache::Cache;
 use crate::objects::DeviceClassObject;
 use crate::testing::{cluster, node};
 
-/// Stores one of the three slices of the pool.
+/// Stores a ResourceSlice of the pool `p` of the driver `d`. A generation of the pool is complete with three slices.
 fn publish(cache: &mut Cache, name: &str, generation: i64, mut spec: Value) {
     spec["driver"] = "d".into();
     spec["pool"] = json!({"name": "p", "generation": generation, "resourceSliceCount": 3});
@@ -60,7 +63,7 @@ fn request(kind: &str, count: usize) -> Value {
     exactly(json!({"count": count, "selectors": [{"cel": {"expression": expression}}]}))
 }
 
-/// Adds a claim to which `device` is already allocated. An empty device name takes no device.
+/// Adds a claim to which `device` is already allocated. If `device` is empty, all real devices stay free.
 fn hold(cache: &mut Cache, name: &str, device: &str) {
     let results = json!([{"request": "r", "driver": "d", "pool": "p", "device": device}]);
     cache.devices.set_claim(claim(name, request("", 1), json!({"allocation": {"devices": {"results": results}}})));
@@ -108,6 +111,7 @@ fn counters_come_from_the_newest_complete_generation() {
     let one = [request("", 1)];
     publish(&mut cache, "shared-2", 2, shared(&[4]));
     assert_eq!(granted(&mut cache, &one), None, "the new generation is incomplete");
+    // The new generation has only the counter `c0`, of 4 GiB. `whole` needs more, and `odd` also needs a counter `c1`.
     let devices = [partition("whole", "whole", &[8]), partition("odd", "half", &[1, 1]), partition("h0", "half", &[4])];
     publish(&mut cache, "of-a", 2, json!({"nodeName": "a", "devices": devices}));
     publish(&mut cache, "of-b", 2, json!({"nodeName": "b"}));
@@ -127,7 +131,7 @@ fn equal_claims_are_not_tried_in_every_order() {
 /// The expected state: two counters, and devices named by their index.
 struct Model {
     limits: [u32; 2],
-    /// Kind and consumption of each device.
+    /// The kind of each device, and the amounts that it consumes of the two counters.
     devices: Vec<(&'static str, [u32; 2])>,
     /// The reservations of each pod, assumed or confirmed.
     pods: BTreeMap<usize, Vec<Reservation>>,
@@ -189,6 +193,7 @@ fn no_counter_is_ever_overdrawn() {
     for seed in 0..60 {
         println!("seed {seed}");
         let mut random = SmallRng::seed_from_u64(seed);
+        // The limits are low enough that the seven devices can rarely all be allocated at once.
         let limits = [random.random_range(4..12), random.random_range(4..12)];
         let device = |_| (KINDS[random.random_range(0..2)], [random.random_range(0..5), random.random_range(0..5)]);
         let mut model = Model { limits, devices: (0..7).map(device).collect(), pods: BTreeMap::new() };
@@ -212,11 +217,13 @@ fn no_counter_is_ever_overdrawn() {
                         cache.devices.set_claim(claim(&reservation.key.1, request("", 1), json!({})));
                     }
                 }
+                // The claims are deleted.
                 (2, Some(pod)) => {
                     model.pods.remove(&pod).unwrap().iter().for_each(|r| cache.devices.remove_claim("n", &r.key.1));
                 }
                 _ => model.add_pod(&mut cache, step, &mut random),
             }
+            // A new pod is numbered by its step, so this counts the steps that have scheduled a pod.
             scheduled += usize::from(model.pods.contains_key(&step));
             assert!(model.is_sound(&model.held()), "step {step}: {:?}", model.held());
         }

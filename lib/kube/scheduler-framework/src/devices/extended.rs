@@ -42,7 +42,8 @@ impl Devices {
             named.iter().map(|&(name, class)| (class.spec.extended_resource_name.clone(), name.clone())).collect();
     }
 
-    /// Names the DeviceClass that can serve a resource.
+    /// Returns the name of the DeviceClass that provides a resource. Every class provides the resource whose name is
+    /// [`CLASS_RESOURCE_PREFIX`] followed by the class's name.
     pub fn class_of<'a>(&'a self, resource: &'a str) -> Option<&'a str> {
         match resource.strip_prefix(CLASS_RESOURCE_PREFIX) {
             Some(class) => self.classes.contains_key(class).then_some(class),
@@ -109,12 +110,14 @@ fn plan<'a>(containers: &'a [ContainerRequests], resource: &str) -> (Vec<Request
         let index = container.requests.keys().filter(|name| name.as_str() < resource).count();
         Some(Request { container: position, name: format!("container-{position}-request-{index}"), count })
     };
+    // Sidecars keep running, so they count as regular containers here.
     let all = containers.iter().enumerate().filter_map(request);
     let (init_requests, mut requests): (Vec<_>, Vec<_>) =
         all.partition(|request| containers[request.container].is_init);
     let name_of = |request: &Request| &*containers[request.container].name;
     let mut users: Vec<_> = requests.iter().map(|request| (name_of(request), request.name.clone())).collect();
     let mut unsatisfied = Vec::new();
+    // In this loop, `init.count` is the number of devices that the init container still lacks.
     for mut init in init_requests {
         for later in requests.iter().filter(|later| later.container > init.container) {
             if init.count > 0 {
@@ -126,6 +129,7 @@ fn plan<'a>(containers: &'a [ContainerRequests], resource: &str) -> (Vec<Request
             unsatisfied.push(init);
         }
     }
+    // Init containers run one at a time, so the largest remaining request is enough for all of them.
     if let Some(largest) = unsatisfied.iter().min_by_key(|request| Reverse(request.count)) {
         users.extend(unsatisfied.iter().map(|request| (name_of(request), largest.name.clone())));
         requests.insert(0, largest.clone());
@@ -152,6 +156,7 @@ mod tests {
         let requests: Vec<String> = requests.iter().map(|own| format!("{}={}", own.name, own.count)).collect();
         // Each entry is "request name=count". The containers are numbered from 0 (small) to 5 (main). The init
         // container "large" needs 5 devices and reuses the 2 of "main", so the extra request is for 3.
+        // Every name ends in "request-1", because "e.com/x" sorts after "cpu".
         assert_eq!(requests, ["container-2-request-1=3", "container-1-request-1=1", "container-5-request-1=2"]);
         // Each entry is "container:N", where N is the digit in the name of the request that it uses, "container-N-...".
         let users: Vec<String> = users.iter().map(|(name, request)| format!("{name}:{}", &request[10..11])).collect();

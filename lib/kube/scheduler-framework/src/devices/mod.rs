@@ -1,11 +1,12 @@
 //! Implements dynamic resource allocation (resource.k8s.io/v1). This module tracks devices and their users, and
 //! computes which devices a pod's claims would get on a node. It does no I/O.
 //!
-//! The search follows the structured parameters of KEP-4381. The cost of a decision grows with the pools that a node
-//! can use, not with all devices: slices are indexed by node and by pool, and used devices are counted with every
-//! update.
+//! The search follows the structured parameters of KEP-4381. Drivers publish devices in ResourceSlices ("slices"), and
+//! group the slices into pools. The cost of a decision grows only with the pools that a node can use, because slices
+//! are indexed by node and by pool, and the set of used devices is maintained incrementally.
 //!
-//! An allocation is written to its claim before the pod is bound.
+//! An allocation is written to its claim before the pod is bound. Until the informers show that write, the allocation
+//! is *assumed*. A *counter* is a quantity, such as a GPU's memory, that several devices of a pool draw from.
 
 mod binding;
 mod capacity;
@@ -70,7 +71,7 @@ pub struct Reservation {
     pub uid: Box<str>,
     /// The new allocation; `None` if the claim is allocated and only needs the pod in reservedFor.
     pub allocation: Option<Allocation>,
-    /// Set if the claim has to be created first.
+    /// Set if the scheduler must first create the claim, for the pod's requests of extended resources.
     pub extended: Option<ExtendedClaim>,
 }
 
@@ -89,6 +90,7 @@ struct IndexedSlice {
     /// A number that is unique to this version of this slice.
     serial: u64,
     slice: SliceObject,
+    /// One value for each device, in the order of the slice. `consumptions` has the same order.
     cel_values: Vec<Result<cel::Value<'static>, cel::RunError>>,
     shared_counters: Vec<Amount>,
     /// The counters that each device consumes.
@@ -101,7 +103,7 @@ pub struct Devices {
     slices: BTreeMap<Box<str>, IndexedSlice>,
     /// Names of slices by node; those that belong to no single node are under the empty name.
     slices_by_node: HashMap<Box<str>, SliceNames>,
-    /// Names of slices by generation, for each pool by driver and name.
+    /// Maps a pool's driver and name to the generations of the pool, and each generation to the names of its slices.
     pools: HashMap<(Box<str>, Box<str>), BTreeMap<i64, SliceNames>>,
     /// For each exclusively allocated device, the number of claims that hold it.
     allocated: HashMap<DeviceId, usize>,
@@ -290,14 +292,16 @@ impl Devices {
         names.filter_map(|name| self.claim(&pod.spec.namespace, name)).collect()
     }
 
-    /// Returns the updates of a pod's claims for a node. `None` if a claim cannot be allocated there.
+    /// Returns the claim updates that a pod needs to run on a node, or `None` if a claim cannot be allocated there.
     pub fn reservations(&self, pod: &Pod, node: &Node) -> Option<Vec<Reservation>> {
+        // If the pod requests extended resources that devices provide, `generated` is a new claim for those resources.
         let (generated, mut extended) = self.extended_claim(pod, node).unzip();
         let mut claims = self.claims_of(pod);
         // The claim for extended resources comes last, so that it is not created if another claim cannot be reserved.
         claims.extend(&generated);
         let unallocated: Vec<_> = claims.iter().copied().filter(|c| self.allocation(c).is_none()).collect();
         let mut allocations = self.allocate(&unallocated, node).ok()?.into_iter();
+        // `allocations` has the order of `unallocated`. Only the reservation of the generated claim gets `extended`.
         let reservation = |claim: &ResourceClaim| Reservation {
             key: claim.key(),
             uid: claim.object.metadata.uid.clone(),
@@ -352,7 +356,7 @@ impl Devices {
     fn new_allocation(&self, claim: &ResourceClaim, node: &Node, chosen: &[ChosenDevice<'_>]) -> Option<Allocation> {
         let spec = &claim.object.spec["devices"];
         let results: Vec<Value> =
-            chosen.iter().enumerate().map(|(i, own)| own.result(&claim.object.metadata.uid, i)).collect();
+            chosen.iter().enumerate().map(|(i, device)| device.result(&claim.object.metadata.uid, i)).collect();
         let mut devices = json!({"results": results});
         let config = self.configuration(chosen, spec);
         if !config.is_empty() {
@@ -370,6 +374,7 @@ impl Devices {
     fn configuration(&self, chosen: &[ChosenDevice<'_>], spec: &Value) -> Vec<Value> {
         let mut config = Vec::new();
         let mut requests = HashSet::new();
+        // A request may have several devices, but the entries of its class are added only once.
         for device in chosen.iter().filter(|device| requests.insert(device.request.as_str())) {
             let class = self.classes.get(device.class.as_str());
             for entry in class.into_iter().flat_map(|class| &class.spec.config) {
@@ -404,7 +409,7 @@ impl Devices {
             indexes.filter_map(move |index| AccessibleDevice::new(indexed, index, node))
         };
         let mut accessible: Vec<_> = slices.flat_map(devices).collect();
-        accessible.sort_by_key(|own| !own.device.binding_conditions.is_empty());
+        accessible.sort_by_key(|entry| !entry.device.binding_conditions.is_empty());
         accessible
     }
 
@@ -419,17 +424,18 @@ impl Devices {
         let mut counters = Counters::default();
         let mut seen = HashSet::new();
         let consumers = accessible.iter().filter(|device| !device.consumption.is_empty()).map(|device| device.slice);
-        for of_pool in consumers.filter(|slice| seen.insert((&slice.spec.driver, &slice.spec.pool.name))) {
-            let names = self.latest_generation(of_pool).into_iter().flat_map(|(_, names)| names);
+        // Visit each pool once. `pool_slice` is any slice of the pool, and serves to identify the pool.
+        for pool_slice in consumers.filter(|slice| seen.insert((&slice.spec.driver, &slice.spec.pool.name))) {
+            let names = self.latest_generation(pool_slice).into_iter().flat_map(|(_, names)| names);
             let slices: Vec<&IndexedSlice> = names.filter_map(|name| self.slices.get(name)).collect();
             for indexed in &slices {
-                counters.define(of_pool, &indexed.shared_counters);
+                counters.define(pool_slice, &indexed.shared_counters);
             }
             let devices = slices.into_iter().flat_map(|s| s.slice.spec.devices.iter().zip(&s.consumptions));
-            let (driver, pool) = of_pool.pool_id();
+            let (driver, pool) = pool_slice.pool_id();
             for (device, consumption) in devices {
                 if self.is_allocated(&(driver.clone(), pool.clone(), device.name.clone())) {
-                    counters.consume(of_pool, consumption);
+                    counters.consume(pool_slice, consumption);
                 }
             }
         }

@@ -41,12 +41,13 @@ pub fn subrequests(request: &Value) -> Vec<(String, &Value)> {
 pub struct AccessibleDevice<'a> {
     pub slice: &'a SliceObject,
     pub device: &'a Device,
+    /// The serial number of the slice, and the index of the device in the slice.
     pub version: DeviceVersion,
     /// The value of the variable `device` in CEL selectors, or an error if the attributes are invalid.
     pub cel_value: &'a Result<cel::Value<'static>, cel::RunError>,
     /// The shared counters that an allocation of the device consumes.
     pub consumption: &'a [Amount],
-    /// Selector of the nodes that can use the device; `None` if all can, or only this one.
+    /// Selector of the nodes that can use the device; `None` if all nodes can, or if the device is local.
     node_selector: Option<&'a Value>,
     /// Set if only this node can use the device.
     is_local: bool,
@@ -123,7 +124,7 @@ pub struct ChosenDevice<'a> {
 }
 
 impl ChosenDevice<'_> {
-    /// Builds the DeviceRequestAllocationResult for that position in the claim's status.
+    /// Builds the DeviceRequestAllocationResult that goes at index `position` of the results in the claim's status.
     pub fn result(&self, claim_uid: &str, position: usize) -> Value {
         let (driver, pool, device) = self.device.id();
         let mut result = json!({"request": self.request, "driver": driver, "pool": pool, "device": device});
@@ -149,7 +150,8 @@ impl ChosenDevice<'_> {
         result
     }
 
-    /// Tells whether a constraint applies: it names no requests, or this one, with or without the subrequest.
+    /// Tells whether a constraint applies: it names no requests, or it names this device's request, either as `request`
+    /// or as `request/subrequest`.
     fn is_subject_to(&self, constraint: &Value) -> bool {
         let requests = tree::items(constraint, &["requests"]);
         let parent = self.request.split('/').next();
@@ -182,7 +184,7 @@ pub struct Search<'a, 'c> {
     chosen: Vec<ChosenDevice<'a>>,
     counters: Counters<'a>,
     choices_left: usize,
-    /// The first selector error. It rejects the node, even if other devices would do.
+    /// The first selector error. It rejects the node, even if other devices would satisfy the request.
     selector_error: Option<SelectorError>,
 }
 
@@ -218,6 +220,8 @@ impl<'a, 'c> Search<'a, 'c> {
         tree::items(&self.claims[claim].object.spec, &["devices", field])
     }
 
+    /// Chooses devices for the first request, trying its subrequests in order, and then for the remaining requests.
+    /// Returns true if all requests are satisfied.
     fn choose_for_requests(&mut self, requests: &[Pending<'a>]) -> bool {
         let Some((&(claim, request), rest)) = requests.split_first() else { return true };
         subrequests(request).into_iter().any(|(name, subrequest)| {
@@ -239,12 +243,14 @@ impl<'a, 'c> Search<'a, 'c> {
     /// between the two would change nothing.
     fn first_candidate(&self, request: &DeviceRequest<'_>) -> usize {
         let is_unconstrained = |claim: usize| self.list(claim, "constraints").is_empty();
+        // With shares the two requests may use the same device, and with constraints a swap can change the result.
         let is_alike = |last: &&ChosenDevice<'_>| {
             last.subrequest == request.subrequest
                 && !self.has_shares()
                 && is_unconstrained(last.claim)
                 && is_unconstrained(request.claim)
         };
+        // Admin access can reuse devices that are already chosen, so it always starts at the first device.
         self.chosen.last().filter(|_| !request.admin_access).filter(is_alike).map_or(0, |last| last.index + 1)
     }
 
@@ -296,6 +302,8 @@ impl<'a, 'c> Search<'a, 'c> {
         if !self.is_in_use(index) {
             return self.counters.cover(own.slice, own.consumption);
         }
+        // A device in use can give another share if it allows shares, is not allocated as a whole, and has enough
+        // capacity left.
         own.device.allow_multiple_allocations && {
             let id = own.id();
             let allocated = self.devices.shares.get(&id).into_iter().flatten();
@@ -371,7 +379,8 @@ impl<'a, 'c> Search<'a, 'c> {
             let value = last.device.attribute(attribute);
             let mut others = earlier.iter().filter(|c| c.claim == last.claim && c.is_subject_to(constraint));
             // `matchAttribute` needs equal values on all devices, and `distinctAttribute` needs different values.
-            value.is_some() && others.all(|chosen| (chosen.device.attribute(attribute) == value) == distinct.is_none())
+            let must_be_equal = distinct.is_none();
+            value.is_some() && others.all(|chosen| (chosen.device.attribute(attribute) == value) == must_be_equal)
         })
     }
 }
@@ -397,6 +406,7 @@ pub fn node_selector(chosen: &[ChosenDevice<'_>], node: &Node) -> Option<Value> 
             }
         }
     }
+    // Indexing `term` mutably above can have inserted nulls, which are removed here.
     term.as_object_mut()?.retain(|_, requirements| requirements.is_array());
     (term != json!({})).then(|| json!({"nodeSelectorTerms": [term]}))
 }

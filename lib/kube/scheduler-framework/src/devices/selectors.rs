@@ -16,7 +16,7 @@ use crate::objects::DeviceClassObject;
 /// devices would accumulate.
 const MAX_RESULTS: usize = 200_000;
 
-/// Identifies one version of a device: serial number of the slice and index in it.
+/// Identifies one version of a device: the serial number of its ResourceSlice, and its index in that slice.
 pub type DeviceVersion = (u64, usize);
 
 /// The error for a selector that does not compile or that fails for a device. The message has upstream's wording.

@@ -27,6 +27,7 @@ fn set(cache: &mut Cache, (name, slice): (String, SliceObject)) {
     cache.devices.set_slice(&name, Some(slice));
 }
 
+/// Builds a ResourceClaim in the namespace `n`, with `devices` as its `spec.devices`.
 pub(super) fn claim(name: &str, devices: Value, status: Value) -> ResourceClaimObject {
     let claim = json!({"metadata": {"namespace": "n", "name": name, "uid": name}, "spec": {"devices": devices}, "status": status});
     serde_json::from_value(claim).unwrap()
@@ -41,8 +42,8 @@ pub(super) fn exactly(change: Value) -> Value {
     json!({"requests": [{"name": "r", "exactly": exactly}]})
 }
 
-/// Two nodes, `a` with three devices and `b` without any.
-fn devices() -> Cache {
+/// Builds a cluster with the DeviceClass `gpu` and two nodes: `a` with three GPUs, and `b` without any.
+fn gpu_cluster() -> Cache {
     let mut cache = cluster(&[node("a", "4", |_| {}), node("b", "4", |_| {})]);
     set(&mut cache, slice("a", |_| {}));
     cache.devices.set_class("gpu", Some(DeviceClassObject::default()));
@@ -61,7 +62,7 @@ pub(super) fn node_a(cache: &Cache) -> Arc<Node> {
     Arc::clone(&cache.node_info(cache.slot("a").unwrap()).node)
 }
 
-/// Lists the names of the devices that each of a pod's claims gets on node `a`.
+/// Lists the names of the devices that each of a pod's claims gets on node `a`, or `None` if allocation fails.
 pub(super) fn on_a(cache: &Cache, claims: &[&str]) -> Option<Vec<Vec<String>>> {
     let node = node_a(cache);
     let names = |r: &Reservation| {
@@ -75,6 +76,7 @@ pub(super) fn on_a(cache: &Cache, claims: &[&str]) -> Option<Vec<Vec<String>>> {
 fn requests_and_constraints() {
     let count = |count: u64| exactly(json!({"count": count}));
     let all = exactly(json!({"allocationMode": "All"}));
+    // Requests `count` GPUs that all have the same value of `attribute`.
     let matched = |count: u64, attribute: &str| {
         let mut devices = exactly(json!({"count": count}));
         devices["constraints"] = json!([{"matchAttribute": attribute}]);
@@ -94,9 +96,9 @@ fn requests_and_constraints() {
         ("of an attribute that nobody has", matched(1, "other.example.com/numa"), None),
         ("the second choice", either, Some(&["gpu-0"])),
     ];
-    for (case, devices_of, expected) in cases {
-        let mut cache = devices();
-        cache.devices.set_claim(claim("c", devices_of, json!({})));
+    for (case, requests, expected) in cases {
+        let mut cache = gpu_cluster();
+        cache.devices.set_claim(claim("c", requests, json!({})));
         let expected = expected.map(|names| vec![names.iter().map(|n| (*n).to_owned()).collect::<Vec<_>>()]);
         assert_eq!(on_a(&cache, &["c"]), expected, "{case}");
         let placed = schedule(&mut cache, &user(&["c"]), &[]).ok();
@@ -106,13 +108,14 @@ fn requests_and_constraints() {
 
 #[test]
 fn a_device_is_allocated_to_one_claim() {
-    let mut cache = devices();
+    let mut cache = gpu_cluster();
     for name in ["c", "d"] {
         cache.devices.set_claim(claim(name, exactly(json!({"count": 2})), json!({})));
     }
     assert_eq!(on_a(&cache, &["c", "d"]), None, "three devices are not enough");
     let node = node_a(&cache);
     let reservations = cache.devices.reservations(&user(&["c"]), &node).unwrap();
+    // An assumed allocation is not yet confirmed by the API server, but blocks its devices until it is forgotten.
     cache.devices.assume(&reservations);
     assert_eq!(on_a(&cache, &["d"]), None);
     assert_eq!(
@@ -137,7 +140,7 @@ fn a_device_is_allocated_to_one_claim() {
 
 #[test]
 fn an_allocated_claim_restricts_the_nodes() {
-    let mut cache = devices();
+    let mut cache = gpu_cluster();
     cache.devices.set_claim(claim("c", exactly(json!({})), json!({})));
     let node = node_a(&cache);
     let allocation = cache.devices.reservations(&user(&["c"]), &node).unwrap().remove(0).allocation.unwrap();
@@ -193,7 +196,7 @@ fn accessible_devices() {
         ("a taint that informs", |s| s["spec"]["devices"][0]["taints"] = json!([{"key": "hot", "effect": "None"}]), 3),
     ];
     for (case, change, expected) in cases {
-        let mut cache = devices();
+        let mut cache = gpu_cluster();
         set(&mut cache, slice("a", change));
         let node = node_a(&cache);
         let count = cache
@@ -204,7 +207,7 @@ fn accessible_devices() {
             .count();
         assert_eq!(count, expected, "{case}");
     }
-    let mut cache = devices();
+    let mut cache = gpu_cluster();
     let (_, newer) = slice("a", |s| {
         s["spec"]["pool"]["generation"] = 2.into();
         s["spec"]["devices"] = json!([{"name": "new"}]);
@@ -216,7 +219,7 @@ fn accessible_devices() {
 
 #[test]
 fn tolerations_admit_tainted_devices_and_are_copied_to_the_result() {
-    let mut cache = devices();
+    let mut cache = gpu_cluster();
     let taints = json!([{"key": "hot", "value": "very", "effect": "NoExecute"}]);
     set(&mut cache, slice("a", |s| s["spec"]["devices"][0]["taints"] = taints.clone()));
     // The claim gets the tainted gpu-0 if its toleration matches, and gpu-1 otherwise.
@@ -235,7 +238,7 @@ fn tolerations_admit_tainted_devices_and_are_copied_to_the_result() {
 
 #[test]
 fn configuration_of_class_and_claim() {
-    let mut cache = devices();
+    let mut cache = gpu_cluster();
     let class = json!({"spec": {"config": [{"opaque": {"driver": "gpu.example.com", "parameters": {"a": 1}}}]}});
     cache.devices.set_class("gpu", Some(serde_json::from_value(class).unwrap()));
     let mut requested = exactly(json!({"count": 2}));
@@ -252,6 +255,7 @@ fn configuration_of_class_and_claim() {
 
 #[test]
 fn claims_that_cannot_be_allocated() {
+    // These three pods use a claim template. The claim is not created yet, is named `c`, or is not needed.
     let templated =
         pod("p", |pod| pod["spec"]["resourceClaims"] = json!([{"name": "g", "resourceClaimTemplateName": "t"}]));
     let generated = pod("p", |pod| {
@@ -262,6 +266,7 @@ fn claims_that_cannot_be_allocated() {
         pod["spec"]["resourceClaims"] = json!([{"name": "g", "resourceClaimTemplateName": "t"}]);
         pod["status"]["resourceClaimStatuses"] = json!([{"name": "g"}]);
     });
+    // These other pods use up all reservations that a claim can have.
     let others: Vec<Value> = (0..MAX_RESERVED_FOR).map(|n| json!({"resource": "pods", "uid": n.to_string()})).collect();
     let plain = || exactly(json!({}));
     // Each row has a pod, the claim that exists, and the reason for the rejection, which is empty if the pod fits.
@@ -286,7 +291,7 @@ fn claims_that_cannot_be_allocated() {
         ),
     ];
     for (pod, claim, expected) in cases {
-        let mut cache = devices();
+        let mut cache = gpu_cluster();
         if let Some(claim) = claim {
             cache.devices.set_claim(claim);
         }
@@ -303,7 +308,8 @@ fn cel_selectors() {
     type Expected<'a> = Result<&'a [&'a str], &'a str>;
     let by = |expression: &str| exactly(json!({"selectors": [{"cel": {"expression": expression}}]}));
     let attribute = |key: &str| format!("device.attributes[\"gpu.example.com\"].{key}");
-    // Each row has a title, the claim's selector, the class's selector, and the expected outcome.
+    // Each row has a title, the claim's selector, the class's selector, and the expected outcome. "No answer" means
+    // that the selector fails, because no device has the attribute `size`. An error starts with its number of nodes.
     let cases: [(&str, String, &str, Expected<'_>); 8] = [
         ("a value", attribute("model == \"b\""), "true", Ok(&["gpu-2"])),
         ("by its full name", attribute("numa == 1"), "true", Ok(&["gpu-1"])),
@@ -324,24 +330,24 @@ fn cel_selectors() {
         ),
         ("an answer without the attribute", attribute("?size.orValue(2) > 1"), "true", Ok(&["gpu-0"])),
     ];
-    for (key, of_claim, of_class, expected) in cases {
-        let mut cache = devices();
+    for (case, of_claim, of_class, expected) in cases {
+        let mut cache = gpu_cluster();
         let class = json!({"metadata": {"name": "gpu"}, "spec": {"selectors": [{"cel": {"expression": of_class}}]}});
         cache.devices.set_class("gpu", Some(serde_json::from_value(class).unwrap()));
         cache.devices.set_claim(claim("c", by(&of_claim), json!({})));
         match expected {
             Ok(names) => {
                 let names = names.iter().map(|name| (*name).to_owned()).collect();
-                assert_eq!(on_a(&cache, &["c"]), Some(vec![names]), "{key}");
+                assert_eq!(on_a(&cache, &["c"]), Some(vec![names]), "{case}");
             }
             Err(reason) => {
                 let error = schedule(&mut cache, &user(&["c"]), &[]).unwrap_err().message();
-                assert!(error.contains(reason), "{key}: {error}");
+                assert!(error.contains(reason), "{case}: {error}");
             }
         }
     }
     // Mode All counts only selected devices, and changed devices are evaluated again.
-    let mut cache = devices();
+    let mut cache = gpu_cluster();
     let mut all = by(&attribute("numa == 1"));
     all["requests"][0]["exactly"]["allocationMode"] = "All".into();
     cache.devices.set_claim(claim("c", all, json!({})));
@@ -351,11 +357,11 @@ fn cel_selectors() {
 }
 
 #[test]
-fn an_old_kubelet_gets_no_claim_for_an_extended_resource() {
+fn devices_requested_as_an_extended_resource_need_a_recent_kubelet() {
     let resources = json!({"requests": {"deviceclass.resource.kubernetes.io/gpu": "1"}});
     let pod = pod("p", |p| p["spec"]["containers"][0]["resources"] = resources.clone());
     for (version, fits) in [("v1.35.0", false), ("v1.37.0", true)] {
-        let mut cache = devices();
+        let mut cache = gpu_cluster();
         cache.set_node(node("a", "4", |n| n["status"]["nodeInfo"] = json!({"kubeletVersion": version})));
         assert_eq!(schedule(&mut cache, &pod, &[]).is_ok(), fits, "{version}");
     }

@@ -64,6 +64,7 @@ impl Utilizations {
     /// Returns 100 if all utilizations are equal, and less the larger their standard deviation is.
     fn balance(&self) -> i64 {
         let Utilizations { count, sum, sum_of_squares } = *self;
+        // The variance is the mean of the squares minus the square of the mean. Rounding can make it slightly negative.
         let deviation =
             if count > 1.0 { (sum_of_squares / count - (sum / count).powi(2)).max(0.0).sqrt() } else { 0.0 };
         ((1.0 - deviation) * MAX_NODE_SCORE as f64) as i64

@@ -50,6 +50,7 @@ impl Plugin for DynamicResources {
     fn pre_filter(&self, cycle: &Cycle<'_>) -> Result<(), Status> {
         let pod = cycle.pod;
         let devices = &cycle.cache.devices;
+        // A claim from an earlier scheduling attempt may be for another node, and must be deleted first.
         if devices.stale_extended_claim(pod).is_some() {
             return Err(Status::unresolvable("cannot schedule extended resource claim"));
         }
@@ -76,6 +77,7 @@ impl Plugin for DynamicResources {
 
     fn filter<'a>(&'a self, cycle: &Cycle<'a>) -> Option<Filter<'a>> {
         let (pod, devices) = (cycle.pod, &cycle.cache.devices);
+        // There is nothing to check if the pod has no claims, and requests no extended resource of a DeviceClass.
         if pod.resource_claims().is_empty() && !devices.can_serve(pod) {
             return None;
         }
@@ -87,6 +89,7 @@ impl Plugin for DynamicResources {
                 return Some(Status::unschedulable("resourceclaim not available on the node"));
             }
             let extended = devices.extended_claim(pod, &info.node);
+            // A kubelet before 1.36 ignores the claim for extended resources, and would start the pod without devices.
             if extended.is_some() && info.node.has_old_kubelet {
                 return Some(Status::unresolvable("node(s) had a kubelet too old for extended resources by claims"));
             }

@@ -22,7 +22,7 @@ use crate::status::{Code, Status};
 enum ScoringStrategy {
     LeastAllocated,
     MostAllocated,
-    /// Points of utilization in percent and score, sorted by utilization.
+    /// The points of the scoring curve as (utilization in percent, score), sorted by utilization.
     RequestedToCapacityRatio(Vec<(i64, i64)>),
 }
 
@@ -68,7 +68,7 @@ impl Fit {
             || group.is_some_and(|group| self.ignored_resource_groups.iter().any(|ignored| ignored == group))
     }
 
-    /// Lists what the node lacks; upstream's `fitsRequest`.
+    /// Lists the resources that the node lacks, like upstream's `fitsRequest`. Returns `None` if the requests fit.
     fn insufficient_resources(&self, requests: &Resource, info: &NodeInfo, devices: &Devices) -> Option<Status> {
         let allocatable = &info.node.allocatable;
         let requested = &info.requested;
@@ -208,15 +208,15 @@ mod tests {
         let pod = from_json(
             json!({"spec": {"containers": [{"resources": {"requests": {"cpu": "250m", "memory": "512Mi"}}}]}}),
         );
-        let bins = json!({"requestedToCapacityRatio": {"shape": [{"utilization": 0, "score": 0}, {"utilization": 100, "score": 10}]}});
-        let cpu = json!({"resources": [{"name": "cpu", "weight": 3}, {"name": "memory", "weight": 1}]});
+        let linear_shape = json!({"requestedToCapacityRatio": {"shape": [{"utilization": 0, "score": 0}, {"utilization": 100, "score": 10}]}});
+        let cpu_weighted = json!({"resources": [{"name": "cpu", "weight": 3}, {"name": "memory", "weight": 1}]});
         let cases = [
             // The pod requests 25 % of the CPU and 50 % of the memory. Each row has the arguments and the score.
             (json!({}), (75 + 50) / 2),
-            (strategy("LeastAllocated", cpu), (3 * 75 + 50) / 4),
+            (strategy("LeastAllocated", cpu_weighted), (3 * 75 + 50) / 4),
             (strategy("MostAllocated", json!({})), (25 + 50) / 2),
-            // The mean of 25 and 50 is rounded up.
-            (strategy("RequestedToCapacityRatio", bins), 38),
+            // With a linear shape, each score equals the utilization. The mean of 25 and 50 is rounded up.
+            (strategy("RequestedToCapacityRatio", linear_shape), 38),
         ];
         for (args, expected) in cases {
             assert_eq!(Fit::from_args(&args).unwrap().score_node(&pod, &info), expected, "{args}");

@@ -7,7 +7,7 @@ use crate::node::NodeInfo;
 use crate::pod::Pod;
 
 const MIB: i64 = 1024 * 1024;
-/// Images below this size make no difference.
+/// A node whose images add up to less than this size gets the score 0. Both thresholds are upstream's.
 const MIN_THRESHOLD: i64 = 23 * MIB;
 /// Size per container above which the score does not rise any more.
 const MAX_CONTAINER_THRESHOLD: i64 = 1000 * MIB;
@@ -21,6 +21,7 @@ impl Plugin for ImageLocality {
 
     fn score<'a>(&'a self, cycle: &Cycle<'a>, _: &[&'a NodeInfo]) -> Option<Score<'a>> {
         let num_nodes = i64::try_from(cycle.cache.nodes().count()).unwrap_or(i64::MAX);
+        // Pairs an image with the number of nodes that have it.
         let with_count = |image: String| {
             let nodes = i64::try_from(cycle.cache.nodes_with_image(&image)).unwrap_or(i64::MAX);
             (image, nodes)
@@ -31,7 +32,7 @@ impl Plugin for ImageLocality {
             return None;
         }
         let max_threshold = MAX_CONTAINER_THRESHOLD * i64::try_from(images.len()).unwrap_or(i64::MAX);
-        let of = move |info: &NodeInfo| {
+        let score_of = move |info: &NodeInfo| {
             let size_on_node = |(image, nodes): &(String, i64)| {
                 info.node.images.get(image.as_str()).map(|size| scaled_size(*size, *nodes, num_nodes))
             };
@@ -39,7 +40,7 @@ impl Plugin for ImageLocality {
             let clamped = sum.clamp(MIN_THRESHOLD, max_threshold);
             MAX_NODE_SCORE * (clamped - MIN_THRESHOLD) / (max_threshold - MIN_THRESHOLD)
         };
-        Some(Score { of: Box::new(of), normalize: Normalize::None })
+        Some(Score { of: Box::new(score_of), normalize: Normalize::None })
     }
 
     fn queueing_hint(&self, _: &Pod, _: &ClusterEvent, _: &Cache) -> bool {

@@ -1,5 +1,7 @@
 //! InterPodAffinity: filters and scores nodes by the pod's affinity and anti-affinity terms, and by those of the pods
-//! that are assigned already.
+//! that are assigned already, which are called *existing* pods.
+//!
+//! A *domain* is the set of nodes that have the same value for a term's topology key, such as one zone.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,7 +22,7 @@ use crate::topology::{CountQuery, PodAffinityTerm, TopologySpreadConstraint};
 pub struct InterPodAffinity {
     /// Score for each existing pod whose required affinity matches the pod being scheduled.
     hard_pod_affinity_weight: i64,
-    /// Ignores the preferred terms of existing pods if the pod being scheduled has none.
+    /// If true, the terms of existing pods do not affect the score of a pod that has no preferred terms itself.
     ignore_preferred_terms_of_existing_pods: bool,
 }
 
@@ -76,11 +78,14 @@ impl Plugin for InterPodAffinity {
         let cycle = *cycle;
         let affinity = &cycle.pod.spec.pod_affinity;
         let anti_affinity = &cycle.pod.spec.pod_anti_affinity;
+        // Find the anti-affinity terms of existing pods that repel the pod being scheduled.
         let existing = cycle.cache.index().terms.of_kind(TermKind::RequiredAntiAffinity, &cycle.pod.spec.namespace);
         let existing: Vec<_> = existing.filter(|existing| cycle.is_matched_by(&existing.term)).collect();
         if existing.is_empty() && affinity.required.is_empty() && anti_affinity.required.is_empty() {
             return None;
         }
+        // `all_required` has one query for each required term, in the same order. Each query counts only the pods that
+        // match all required terms at once.
         let counts = affinity.all_required.iter().map(|query| cycle.count(query));
         let affinity_terms: Vec<_> = affinity.required.iter().zip(counts).collect();
         let anti_affinity_terms: Vec<_> =
@@ -141,7 +146,7 @@ impl Plugin for InterPodAffinity {
 
     fn queueing_hint(&self, pod: &Pod, event: &ClusterEvent, cache: &Cache) -> bool {
         let matches = |terms: &[Arc<PodAffinityTerm>], pod: &Pod| {
-            let Pod { spec, .. } = pod;
+            let spec = &pod.spec;
             terms.iter().any(|term| term.matches(&spec.namespace, &spec.labels, &|name| cache.namespace(name)))
         };
         match event {

@@ -18,6 +18,7 @@ use crate::status::Status;
 pub struct NodeAffinity {
     /// The addedAffinity of the profile, which applies to all pods in addition to their own.
     added_required: RequiredNodeAffinity,
+    /// The preferred terms of addedAffinity, each with its weight.
     added_preferred: Vec<(i64, NodeSelectorTerm)>,
 }
 
@@ -43,7 +44,8 @@ impl Plugin for NodeAffinity {
         "NodeAffinity"
     }
 
-    /// Returns nodes only if every term selects by name, as for pods of a DaemonSet.
+    /// Returns the names of the candidate nodes if every required term selects nodes by name, as for the pods of a
+    /// DaemonSet. Otherwise returns `None`, and all nodes remain candidates.
     fn pre_filter_nodes(&self, pod: &Pod) -> Option<BTreeSet<String>> {
         let mut names = BTreeSet::new();
         for term in &pod.spec.required_node_affinity.selector.as_ref()?.terms {
@@ -74,13 +76,13 @@ impl Plugin for NodeAffinity {
         if preferred.is_empty() && added.is_empty() {
             return None;
         }
-        let of = move |info: &NodeInfo| {
+        let score_of = move |info: &NodeInfo| {
             let name = &info.node.name;
             let labels = &info.node.labels;
             let matching = preferred.iter().chain(added).filter(|(_, term)| term.matches(name, labels));
             matching.map(|(weight, _)| weight).sum()
         };
-        Some(Score { of: Box::new(of), normalize: Normalize::Max })
+        Some(Score { of: Box::new(score_of), normalize: Normalize::Max })
     }
 
     fn is_node_local(&self) -> bool {

@@ -23,6 +23,7 @@ impl Plugin for NodeName {
         }))
     }
 
+    /// A rejected pod is worth retrying only when the node that it names is created.
     fn queueing_hint(&self, pod: &Pod, event: &ClusterEvent, _: &Cache) -> bool {
         matches!(event, ClusterEvent::Node { old: None, new } if new.name == pod.node_name)
     }

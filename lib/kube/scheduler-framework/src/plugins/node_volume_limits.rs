@@ -32,6 +32,7 @@ impl Plugin for NodeVolumeLimits {
                 return Some(Status::unschedulable(format!("{driver} CSI driver is not installed on the node")));
             }
             let limit = |driver: &str| volumes.limit(&info.node.name, driver);
+            // Skip counting the node's volumes if none of the pod's drivers has a limit there.
             if !new_volumes.keys().any(|driver| limit(driver).is_some()) {
                 return None;
             }
@@ -56,6 +57,7 @@ impl Plugin for NodeVolumeLimits {
     }
 }
 
+/// Adds the CSI volumes behind the pod's bound claims to `attached`.
 fn add_volumes<'a>(attached: &mut AttachedVolumes<'a>, pod: &Pod, volumes: &'a Volumes) {
     for (name, _) in pod.volume_claims() {
         let csi = volumes

@@ -22,6 +22,7 @@ impl Plugin for SchedulingGates {
         Err(Status::unresolvable(format!("waiting for scheduling gates: [{}]", gates.join(" "))))
     }
 
+    /// No cluster event makes a gated pod schedulable. Only the removal of its gates does.
     fn queueing_hint(&self, _: &Pod, _: &ClusterEvent, _: &Cache) -> bool {
         false
     }

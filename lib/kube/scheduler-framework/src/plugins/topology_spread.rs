@@ -1,7 +1,8 @@
 //! PodTopologySpread: spreads matching pods evenly over topology domains, such as zones. It uses the pod's own
 //! constraints, or default constraints if the pod has none and belongs to a workload.
 //!
-//! A *hard* constraint (DoNotSchedule) rejects nodes, and a *soft* constraint (ScheduleAnyway) only affects scores.
+//! A *hard* constraint (DoNotSchedule) rejects nodes, and a *soft* constraint (ScheduleAnyway) only affects scores. The
+//! *skew* of a domain is how many more matching pods it has than the domain with the fewest.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -24,7 +25,7 @@ use crate::topology::{CountQuery, NodeMatcher, PodMatcher, TopologySpreadConstra
 const HOSTNAME: &str = "kubernetes.io/hostname";
 const ZONE: &str = "topology.kubernetes.io/zone";
 
-/// A constraint for pods that have none of their own. It has no selector; that comes from the workload.
+/// A constraint for pods that have none of their own. The pod selector comes from the pod's workload.
 #[derive(Clone, Debug)]
 struct DefaultConstraint {
     max_skew: i64,
@@ -86,7 +87,7 @@ fn constraints<'a>(pod: &'a Pod, defaults: &'a [TopologySpreadConstraint]) -> &'
     if pod.spec.topology_spread_constraints.is_empty() { defaults } else { &pod.spec.topology_spread_constraints }
 }
 
-/// Returns the hard or the soft constraints that apply to a pod, with their counts.
+/// Returns the hard or the soft constraints that apply to a pod, each with the number of matching pods per domain.
 fn counted_constraints<'a>(cycle: &Cycle<'a>, hard: bool) -> Vec<(&'a TopologySpreadConstraint, &'a DomainCounts)> {
     let constraints = constraints(cycle.pod, cycle.default_constraints).iter();
     constraints.filter(|c| c.is_hard == hard).filter_map(|c| Some((c, cycle.count(&c.count)?))).collect()
@@ -111,6 +112,7 @@ impl Plugin for PodTopologySpread {
         }
         let node_affinity = &pod.spec.required_node_affinity;
         let constraint = |default: &DefaultConstraint| {
+            // A node counts only if it has the topology labels of all constraints that are equally hard or soft.
             let same_kind = self.default_constraints.iter().filter(|other| other.is_hard == default.is_hard);
             let required = same_kind.filter(|_| self.require_all_topologies);
             let nodes = NodeMatcher {
@@ -148,6 +150,7 @@ impl Plugin for PodTopologySpread {
                     ));
                 };
                 let num_domains = i64::try_from(counts.num_domains()).unwrap_or(i64::MAX);
+                // With fewer domains than `minDomains`, the missing domains count as empty.
                 let global_min = if num_domains < constraint.min_domains { 0 } else { counts.min() };
                 let skew = counts.pods_in(domain) + i64::from(constraint.matches_self) - global_min;
                 if skew > constraint.max_skew {
@@ -163,6 +166,7 @@ impl Plugin for PodTopologySpread {
         if constraints.is_empty() {
             return None;
         }
+        // A pod's own constraints always require all topology labels. Only the system defaults do not.
         let require_all = self.require_all_topologies || !cycle.pod.spec.topology_spread_constraints.is_empty();
         let keys: Vec<&'a str> = constraints.iter().map(|(constraint, _)| constraint.topology_key.as_str()).collect();
         let is_scored =

@@ -18,14 +18,15 @@ use crate::volumes::{ClaimKey, ClaimState, Conflict, PodVolumeClaims};
 pub const NAME: &str = "VolumeBinding";
 
 pub struct VolumeBinding {
-    /// Points of a utilization in percent and its score. By default, a lower utilization scores higher.
+    /// The points of the scoring curve, as (utilization in percent, score). By default, a lower utilization scores
+    /// higher.
     shape: Vec<(i64, i64)>,
 }
 
 impl VolumeBinding {
     pub fn from_args(args: &Value) -> Result<Self, FieldError> {
         deny_unknown_fields(args, &["bindTimeoutSeconds", "shape"])?;
-        // The timeout is only validated here. The scheduler keeps its value in the profile.
+        // The timeout is only validated here. The scheduler keeps its value in the profile. The default is 600 seconds.
         number(args, "bindTimeoutSeconds", 600, 0..=i64::MAX)?;
         let is_default = tree::items(args, &["shape"]).is_empty();
         Ok(VolumeBinding { shape: if is_default { vec![(0, MAX_NODE_SCORE), (100, 0)] } else { read_shape(args)? } })
@@ -85,6 +86,8 @@ impl Plugin for VolumeBinding {
             return None;
         }
         let volumes = &cycle.cache.volumes;
+        // `bound` has the volume of each bound claim, or `None` if that volume does not exist. `delay_binding` has the
+        // unbound claims, which wait for the choice of a node.
         let PodVolumeClaims { bound, delay_binding } = volumes.pod_volume_claims(cycle.pod);
         Some(Box::new(move |info| {
             let bound_reason = bound.iter().find_map(|volume| match volume {
@@ -114,6 +117,7 @@ impl Plugin for VolumeBinding {
 
     fn queueing_hint(&self, pod: &Pod, event: &ClusterEvent, _: &Cache) -> bool {
         match event {
+            // A new node, or a change to a storage object other than a claim, can help any pod.
             ClusterEvent::Node { old: None, .. } | ClusterEvent::Storage { claim: None } => true,
             ClusterEvent::Storage { claim: Some(claim) } => may_use(pod, claim),
             ClusterEvent::Node { old: Some(old), new } => old.labels != new.labels,

@@ -21,7 +21,7 @@ impl Plugin for VolumeRestrictions {
         let pod = cycle.pod;
         let namespace = &pod.spec.namespace;
         let volumes = &pod.spec.restricted_volumes;
-        let is_in_use = |(name, _): (String, bool)| {
+        let is_in_use = |(name, _is_ephemeral): (String, bool)| {
             let claim = cycle.cache.volumes.claim(namespace, &name);
             let is_once = claim.is_some_and(|c| c.spec.access_modes.iter().any(|mode| &**mode == "ReadWriteOncePod"));
             is_once && cycle.cache.claim_users(namespace, &name) > 0

@@ -167,17 +167,18 @@ impl Decoder {
         self.control(u16::from_be_bytes([head[2], head[3]]), &frame[HEAD..]).map(Some)
     }
 
+    /// Returns as much of a data frame's payload as has arrived, and remembers how much is still missing.
     fn data(&mut self, rest: Rest) -> Option<Frame> {
         let available = self.input.len().min(rest.length);
-        let length = rest.length - available;
+        let missing = rest.length - available;
         // Wait for more input, unless the frame has no payload at all.
-        if available == 0 && length > 0 {
+        if available == 0 && missing > 0 {
             self.rest = Some(rest);
             return None;
         }
-        self.rest = (length > 0).then_some(Rest { length, ..rest });
+        self.rest = (missing > 0).then_some(Rest { length: missing, ..rest });
         let data = self.input.split_to(available).freeze();
-        Some(Frame::Data { stream: rest.stream, fin: rest.fin && length == 0, data })
+        Some(Frame::Data { stream: rest.stream, fin: rest.fin && missing == 0, data })
     }
 
     fn control(&mut self, kind: u16, body: &[u8]) -> Result<Frame, Error> {
@@ -214,6 +215,10 @@ impl Decoder {
 mod tests {
     use super::*;
 
+    // The values for the `fin` parameters.
+    const LAST: bool = true;
+    const NOT_LAST: bool = false;
+
     /// Decodes `bytes`, fed `step` bytes at a time.
     fn decode(bytes: &[u8], step: usize) -> Result<Vec<Frame>, Error> {
         let mut decoder = Decoder::default();
@@ -238,8 +243,8 @@ mod tests {
             encoder.open(1, &[("streamType", "error")]),
             encoder.open(3, &[("streamType", "stdin")]),
             encoder.accept(1),
-            Encoder::data(3, b"abc", false),
-            Encoder::data(3, b"", true),
+            Encoder::data(3, b"abc", NOT_LAST),
+            Encoder::data(3, b"", LAST),
             Encoder::ping(7),
         ]
         .concat();
@@ -248,26 +253,27 @@ mod tests {
             Frame::SynStream { stream: 1, headers: headers("error") },
             Frame::SynStream { stream: 3, headers: headers("stdin") },
             Frame::SynReply { stream: 1, headers: Vec::new() },
-            data(3, "abc", false),
-            data(3, "", true),
+            data(3, "abc", NOT_LAST),
+            data(3, "", LAST),
             Frame::Ping(7),
         ];
         assert_eq!(decode(&bytes, bytes.len()), Ok(want.clone()));
-        // Byte by byte, data comes in pieces and only the last one ends the stream.
+        // If the input arrives byte by byte, the data frame "abc" at index 3 is decoded in three pieces.
         let mut chunks = want;
-        chunks.splice(3..4, [data(3, "a", false), data(3, "b", false), data(3, "c", false)]);
+        chunks.splice(3..4, [data(3, "a", NOT_LAST), data(3, "b", NOT_LAST), data(3, "c", NOT_LAST)]);
         assert_eq!(decode(&bytes, 1), Ok(chunks));
     }
 
     #[test]
     fn only_last_chunk_carries_fin() {
-        let bytes = Encoder::data(5, b"xyz", true);
+        let bytes = Encoder::data(5, b"xyz", LAST);
         // The first 10 bytes are the 8-byte header and "xy".
-        assert_eq!(decode(&bytes, 10), Ok(vec![data(5, "xy", false), data(5, "z", true)]));
+        assert_eq!(decode(&bytes, 10), Ok(vec![data(5, "xy", NOT_LAST), data(5, "z", LAST)]));
     }
 
     #[test]
     fn resets_are_distinguished_from_ignored_frames() {
+        // The body has the stream ID 5 and the status 2, in four bytes each.
         let reset = control(kind::RST_STREAM, &[0, 0, 0, 5, 0, 0, 0, 2]);
         // Types 4 and 9 are SETTINGS and WINDOW_UPDATE.
         let bytes = [reset, control(kind::GOAWAY, &[0; 8]), control(4, &[0; 4]), control(9, &[0; 8])].concat();
@@ -293,7 +299,7 @@ mod tests {
         let frames = [
             encoder.open(1, &[("streamType", "stdin")]),
             encoder.accept(1),
-            Encoder::data(1, b"abc", true),
+            Encoder::data(1, b"abc", LAST),
             Encoder::ping(7),
             control(kind::RST_STREAM, &[0, 0, 0, 1, 0, 0, 0, 2]),
         ];
