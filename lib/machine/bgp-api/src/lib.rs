@@ -42,6 +42,7 @@ pub enum Remote {
 /// (RFC 8092).
 #[must_use]
 pub fn community(text: &str) -> Option<Vec<u32>> {
+    // These are the well-known communities of RFC 1997.
     let text = match text {
         "no-export" => "65535:65281",
         "no-advertise" => "65535:65282",

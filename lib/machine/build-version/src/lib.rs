@@ -72,6 +72,7 @@ mod tests {
         run("-c init.defaultRefFormat=files init");
         assert_eq!(metadata(), "unknown");
         fs::write(checkout.join("file"), "").unwrap();
+        // `CODE_ONLY` excludes these files, so changing them must not make the version dirty.
         let others = ["tests/long-runs.tsv", "tests/README.md"].map(|name| checkout.join(name));
         fs::create_dir(checkout.join("tests")).unwrap();
         others.iter().for_each(|path| fs::write(path, "").unwrap());

@@ -61,6 +61,7 @@ impl fmt::Debug for Secret {
 /// Runs `work`, then wipes the stack that it has used, where hash functions, elliptic-curve arithmetic and system calls
 /// leave copies of keys.
 pub fn wiping_stack<T>(work: impl FnOnce() -> T) -> T {
+    // A separate frame puts the locals of `work` below this function's frame, in the area that is wiped.
     #[inline(never)]
     fn in_own_frame<T>(work: impl FnOnce() -> T) -> T {
         work()
@@ -77,6 +78,7 @@ mod tests {
 
     #[test]
     fn the_search_of_memory_finds_a_secret_that_is_alive() {
+        // Other tests use `Trace` to check that a secret is gone from memory. This test shows that its search works.
         let secret = Secret::random(32).unwrap();
         assert!(Trace::of(&secret).is_in_memory());
     }

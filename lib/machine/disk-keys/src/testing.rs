@@ -31,6 +31,7 @@ impl Trace {
     }
 
     pub(crate) fn is_in(&self, bytes: &[u8]) -> bool {
+        // Testing the first byte separately only makes the search faster.
         let first = !self.0[0];
         bytes.windows(self.0.len()).any(|at| at[0] == first && at.iter().zip(&self.0).all(|(a, b)| *a == !b))
     }

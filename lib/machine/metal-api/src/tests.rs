@@ -29,6 +29,7 @@ fn the_definitions_differ_from_the_previous_release_only_in_integer_formats() {
     );
 }
 
+/// Each part of the status is written as a merge patch, in which only a null removes a field.
 #[test]
 fn each_status_patch_has_only_its_own_fields_and_nulls_for_those_that_are_unset() {
     let operation =
@@ -63,7 +64,9 @@ fn a_machine_of_a_later_release_keeps_its_identity_and_allows_no_action() {
     ] {
         let machine = Machine::deserialize(apimachinery::patch::merge(known.clone(), &patch).unwrap()).unwrap();
         assert!(machine.decode_error.is_some(), "{patch}");
-        let (macs, uuid) = (vec!["a".to_owned()], Some("u".to_owned()));
+        // Of the spec, only the MAC addresses and the UUID remain, and the Machine reads as paused.
+        let macs = vec!["a".to_owned()];
+        let uuid = Some("u".to_owned());
         assert_eq!(machine.spec, MachineSpec { paused: true, macs, uuid, ..MachineSpec::default() });
         assert_eq!((&machine.metadata, &machine.status), (&decoded.metadata, &decoded.status));
     }

@@ -70,8 +70,8 @@ pub struct Spec {
 }
 
 impl Spec {
-    /// Returns the defaults for a row: an applet that runs on every node, without capabilities, API access or
-    /// arguments.
+    /// Returns the defaults for an entry of the table: an applet that runs on every node, without capabilities, API
+    /// access or arguments.
     pub const fn new(name: &'static str) -> Spec {
         Spec {
             name,
@@ -130,7 +130,7 @@ pub enum Switch {
     Netboot,
     /// On once the layer `storage` is mounted. A layer is an optional image with extra programs or drivers.
     StorageLayer,
-    /// On while the configuration asks for it and the layer that has the program is mounted.
+    /// On while the configuration enables VictoriaMetrics and the layer with its program is mounted.
     VictoriaMetrics,
 }
 

@@ -1,4 +1,9 @@
-//! One row per service. Fields that a row leaves out have the defaults of [`Spec::new`].
+//! The table of the services that run on a machine, with one row per service. Fields that a row leaves out have the
+//! defaults of [`Spec::new`].
+//!
+//! A [`Scale`] is `resource / per`, clamped to `min..=max`. The resource is the number of CPUs for `threads`, and the
+//! machine's memory in bytes for all other fields. An *applet* is a service that is part of the multi-call binary. A
+//! *switch* is the setting that enables a service. A service stops after the services that it `outlives`.
 //!
 //! On shutdown the API server outlives the kubelet, which still has to report the final status of its pods. The
 //! services that terminating pods need also outlive the kubelet. A kubelet whose pods need more than its grace period
@@ -183,9 +188,9 @@ pub const SERVICES: &[Spec] = &[
         threads: Scale { per: 4, min: 4, max: 16 },
         cpu_weight: 400,
         cache: Some(Scale { per: 1024, min: 8 << 20, max: 512 << 20 }),
-        // From etcd's default to the most that it recommends.
+        // The bounds are etcd's default quota and the largest quota that etcd recommends.
         quota: Some(Scale { per: 8, min: 2 << 30, max: 8 << 30 }),
-        // Writing to the reserved blocks of the DATA partition when the partition is full.
+        // This capability lets it write to the reserved blocks of the DATA partition when the partition is full.
         privileges: Privileges::Only(&[Capability::SysResource]),
         args: Args::Computed,
         ..control_plane("store")
@@ -224,7 +229,7 @@ pub const SERVICES: &[Spec] = &[
         // On workers it only announces load balancer addresses, with an identity that has fewer permissions.
         node_client: Some(NodeClient {
             group: "system:announcer",
-            // It must not answer for the address of any Node.
+            // It watches Nodes so that it never announces an address that belongs to a Node.
             rules: &[watch(CORE, &["nodes", "services"]), WATCH_ENDPOINT_SLICES],
             reads_node: false,
         }),
@@ -240,7 +245,7 @@ pub const SERVICES: &[Spec] = &[
         after: &["containerd"],
         grace_ms: 30_000,
         privileges: Privileges::Only(KUBELET),
-        // The files that it writes into pods' memory-backed volumes count too.
+        // The files that it writes into pods' memory-backed volumes count against this limit.
         memory_percent: Some(75),
         args: Args::Computed,
         ..Spec::new("kubelet")
@@ -248,7 +253,7 @@ pub const SERVICES: &[Spec] = &[
     Spec {
         // New pods wait for it, and its nftables transactions hold up those of other services.
         cpu_weight: 200,
-        // The CNI plugin, which enters pods' namespaces, is a child of containerd and needs none of these.
+        // The CNI plugin, which enters pods' namespaces, is a child of containerd and needs no capability here.
         privileges: Privileges::Only(&[Capability::NetAdmin]),
         node_client: Some(NodeClient {
             group: "system:pod-network",
@@ -256,7 +261,7 @@ pub const SERVICES: &[Spec] = &[
             rules: &[
                 watch(CORE, &["namespaces", "nodes"]),
                 watch(&["networking.k8s.io"], &["networkpolicies"]),
-                // Not the pods themselves, but a view with only the fields that policies refer to.
+                // This resource is a reduced view of pods, with only the fields that policies refer to.
                 watch(&["network.corten.dev"], &["pods"]),
                 WRITE_EVENTS,
             ],
@@ -274,7 +279,7 @@ pub const SERVICES: &[Spec] = &[
     },
     Spec {
         cpu_weight: 200,
-        // A `healthCheckNodePort` can be any port.
+        // `NetBindService` is needed because a `healthCheckNodePort` can be below 1024.
         privileges: Privileges::Only(&[Capability::NetAdmin, Capability::NetBindService]),
         // The kernel charges the rules of a large cluster to the process that adds them.
         memory_percent: Some(75),
@@ -315,7 +320,7 @@ pub const SERVICES: &[Spec] = &[
         threads: Scale { per: 2, min: 2, max: 32 },
         starts_own_threads: true,
         connections: Some(Scale { per: 1 << 20, min: 16_384, max: 262_144 }),
-        // It hands its addresses to other nodes, and then finishes its requests.
+        // On shutdown it needs time to hand its addresses to other nodes, and then to finish its requests.
         grace_ms: 15_000,
         // The OOM killer picks it before the control plane, because clients drive its memory use and pods do not need
         // it.
@@ -332,7 +337,7 @@ pub const SERVICES: &[Spec] = &[
         is_mostly_idle: true,
         // If its BFD packets are late, the routers drop the node's routes.
         cpu_weight: 400,
-        // Router advertisements, for unnumbered peers.
+        // Unnumbered peers need router advertisements, which use a raw socket.
         privileges: Privileges::Only(&[Capability::NetRaw]),
         args: Args::Computed,
         switch: Some(Switch::Bgp),
@@ -395,7 +400,7 @@ pub const SERVICES: &[Spec] = &[
         // Unauthenticated clients control its load, and no pod depends on it.
         cpu_weight: 50,
         oom_score_adj: OBSERVER_OOM_SCORE,
-        // DHCP and TFTP.
+        // The ports of DHCP and TFTP are below 1024.
         privileges: Privileges::Only(&[Capability::NetBindService]),
         args: Args::Computed,
         switch: Some(Switch::Netboot),

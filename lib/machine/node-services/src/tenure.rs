@@ -86,7 +86,7 @@ impl Tenure {
         self.cutoff = self.cutoff.max(cutoff);
     }
 
-    /// Revokes a machine that is not the holder.
+    /// Revokes a machine that is not the holder. An empty `machine` stands for no machine, and is ignored.
     pub fn revoke(&mut self, machine: &str) {
         if !machine.is_empty() && !self.has_revoked(machine) {
             self.revoked.insert(0, machine.to_owned());
@@ -115,6 +115,7 @@ mod tests {
         ] {
             assert_eq!(tenure.revokes(machine, issued_at), is_revoked, "{case}");
         }
+        // Vacating revokes all certificates of the holder, and any other certificate issued up to the time 400.
         tenure.vacate(400);
         assert!(tenure.revokes("second", 450) && tenure.revokes("third", 300) && tenure.revokes("", 250));
         let written = tenure.annotations();

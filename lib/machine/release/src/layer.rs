@@ -94,6 +94,7 @@ mod tests {
     #[test]
     fn a_layer_fits_by_name_architecture_and_kernel() {
         let system = Release { kernel: "6.1".to_owned(), ..Release::of_source("metal-x86_64") };
+        // Each row has a layer and the expected error message, which is empty if the layer fits.
         for (layer, expected) in [
             (layer("gpu", "x86_64", Some("6.1")), ""),
             (layer("gpu", "x86_64", None), ""),
@@ -108,7 +109,8 @@ mod tests {
     #[test]
     fn the_description_is_found_at_the_end_of_the_file() {
         let layer = layer("gpu", "arm64", Some("6.1"));
-        let file = [vec![7; BLOCK], layer.to_trailer().unwrap()].concat();
+        let dummy_image = vec![7; BLOCK];
+        let file = [dummy_image, layer.to_trailer().unwrap()].concat();
         assert_eq!(Layer::from_file(&file), Some(layer));
         // A truncated file and a file shorter than one block are not layers.
         assert_eq!([&file[..file.len() - 1], &file[..9]].map(Layer::from_file), [None, None]);

@@ -15,8 +15,8 @@ pub use layer::{KERNEL_PLACEHOLDER, Layer, LayerManifest, kernel_tag};
 pub use level::Level;
 pub use manifest::{MANIFEST_SUFFIX, MAX_MANIFEST_BYTES, Manifest, OCI_LABEL};
 
-/// The version of everything that this system stores on the STATE and DATA partitions. Raise it with any change to what
-/// is stored.
+/// The format version of everything that this system stores on its two writable partitions, STATE and DATA. Raise it
+/// with any change to what is stored.
 const DATA_FORMAT: u32 = 4;
 /// The lowest `DATA_FORMAT` of a system that can still read what this system writes. Raising it prevents rollbacks to
 /// older systems.
@@ -83,7 +83,7 @@ impl Release {
         Self { version, board, kernel, kubernetes: Level::OWN, data_format: DATA_FORMAT, oldest_reader: OLDEST_READER }
     }
 
-    /// Describes this system on a machine whose DATA is XFS, which fewer systems can read.
+    /// Describes this system on a machine whose DATA partition uses XFS, which older systems cannot mount.
     #[must_use]
     pub fn on_xfs(self) -> Self {
         Self { oldest_reader: self.oldest_reader.max(OLDEST_XFS_READER), ..self }
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn a_system_without_a_kubernetes_version_has_1_35() {
+    fn a_missing_kubernetes_version_defaults_to_1_35() {
         let release = Release::of_source("board");
         let older = release.to_os_release().replace("CORTEN_KUBERNETES", "OTHER");
         assert_eq!(Release::from_os_release(&older).unwrap().kubernetes.to_string(), "1.35");
@@ -177,10 +177,12 @@ mod tests {
     }
 
     #[test]
-    fn only_a_machine_with_ext4_goes_back_to_before_xfs() {
+    fn a_machine_with_xfs_cannot_switch_to_a_system_without_xfs_support() {
         let this = Release::of_source("board");
+        // Format 2 predates `OLDEST_XFS_READER`.
         let earlier = Release { data_format: 2, ..this.clone() };
-        let (with_way_back, without_way_back) = (true, false);
+        let with_way_back = true;
+        let without_way_back = false;
         assert_eq!(earlier.admits(&this, with_way_back), Ok(()));
         assert_eq!(this.admits(&earlier, with_way_back), Ok(()));
         assert_eq!(this.clone().on_xfs().admits(&this, with_way_back), Ok(()));
@@ -192,6 +194,7 @@ mod tests {
         let release =
             |board, data_format, oldest_reader| Release { data_format, oldest_reader, ..Release::of_source(board) };
         // The running system has the board `b`, writes format 3, and can be read by systems from format 2 on.
+        // `want` is `Ok` or the name of the expected error.
         for (next, needs_way_back, want) in [
             (release("b", 3, 2), true, "Ok"),
             (release("b", 4, 3), true, "Ok"),

@@ -160,6 +160,7 @@ pub struct NodeSpec {
 impl_object!(StorageNode, Resource::new(GROUP, VERSION, STORAGE_NODES, "StorageNode", false));
 
 impl CustomResource for StorageNode {
+    // DATA is the machine's data partition, which the status lists as the first disk.
     const PRINTER_COLUMNS: &'static [PrinterColumn] = &[
         PrinterColumn::integer("Total", ".status.disks[0].totalBytes").description("The size of DATA, in bytes."),
         PrinterColumn::integer("Available", ".status.disks[0].availableBytes")

@@ -29,6 +29,7 @@ pub struct Record {
     pub source: Option<Source>,
     /// The time of creation, in RFC 3339.
     pub created: String,
+    /// If true, no further pod may start to use the volume.
     pub sealed: bool,
     pub backup: BackupStatus,
 }

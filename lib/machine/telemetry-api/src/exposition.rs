@@ -100,6 +100,7 @@ fn next_label<'a>(rest: &mut &'a str) -> Option<(&'a str, &'a str)> {
     let text = text.trim_ascii_start().strip_prefix('=')?.trim_ascii_start().strip_prefix('"')?;
     let end = closing_quote(text)?;
     let after = text[end + 1..].trim_ascii_start();
+    // `__name__` is reserved for the metric's name.
     if !after.starts_with([',', '}']) || !has_valid_first_char(name) || name == "__name__" {
         return None;
     }

@@ -1,4 +1,5 @@
-//! Queries of a node's logs, and the lines that they return. Times are in nanoseconds since the Unix epoch.
+//! Queries of a node's logs, and the lines that they return. A query's times are in nanoseconds since the
+//! Unix epoch.
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -40,7 +41,7 @@ pub struct Line {
     pub node: String,
     #[serde(flatten)]
     pub source: Source,
-    /// Without the newline.
+    /// The text of the line, without the trailing newline.
     pub text: String,
 }
 

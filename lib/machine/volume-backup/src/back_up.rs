@@ -34,7 +34,7 @@ impl Repository {
             return Err(Error::Exists(id.to_string()));
         }
         let (manifest, sent) = self.send_packs(&volume_path, *about, image, index).await?;
-        // Hours may have passed since the first listing, so check that the bucket still has every pack.
+        // Hours may have passed since `send_packs` listed the packs, so check that the bucket still has every pack.
         let listed = self.packs_in(&volume_path).await?;
         if let Some(lost) = manifest.packs.iter().find(|pack| listed.binary_search(pack).is_err()) {
             return Err(Error::Lost(lost.name(&volume_path)));
@@ -83,8 +83,8 @@ impl Repository {
         let mut manifest = Manifest { about: About { bytes: scanner.image.bytes, ..about }, packs: Vec::new() };
         let mut sent = 0;
         loop {
-            let step;
-            (step, scanner) = spawn_blocking(move || (scanner.step(), scanner)).await?;
+            let (step, returned_scanner) = spawn_blocking(move || (scanner.step(), scanner)).await?;
+            scanner = returned_scanner;
             let Some(Step { packs, upload }) = step? else { return Ok((manifest, sent)) };
             if let Some((name, payload)) = upload {
                 sent += self.store(&name, &payload).await?;
@@ -93,7 +93,7 @@ impl Repository {
         }
     }
 
-    /// Uploads an object and reads it back. Returns its size.
+    /// Uploads an object, reads it back, and returns its size. Fails with [`Error::Changed`] if the content differs.
     async fn store(&self, name: &str, payload: &Payload) -> Result<u64, Error> {
         self.bucket.put(name, payload).await?;
         match self.bucket.get(name, payload.bytes().len()).await {
@@ -116,10 +116,10 @@ struct Scanner {
     listed: Vec<Pack>,
     image: Image,
     index: Index,
-    /// Space for a pack's table of entries, followed by the current segment. See [`pack::encode`].
+    /// Space for a pack's table (one byte for each block), followed by the current segment. See [`pack::encode`].
     buffer: Vec<u8>,
-    /// The index record of the previous step, with its segment number. It is written only in the next step, when its
-    /// pack has been uploaded and read back.
+    /// The number and the new index record of the segment that was scanned last. The next step writes the record to
+    /// the index, because only then has the segment's pack been uploaded and read back.
     pending: Option<(u32, Segment)>,
 }
 
@@ -145,13 +145,15 @@ impl Scanner {
         let Some(number) = self.image.read_next(data)? else { return Ok(None) };
         let hash = |block| if pack::is_zeros(block) { ZEROS } else { self.keys.hash(block) };
         let hashes = data.chunks_exact(BLOCK_BYTES).map(hash).collect();
+        // A segment's record lists its packs as *layers*, in which newer blocks hide older ones. `entries` is the table
+        // of the new pack, or `None` if nothing needs to be uploaded.
         let old = self.index.read(number).unwrap_or_default();
         let (mut new, entries) = old.next(hashes, |pack| self.listed.binary_search(&pack).is_ok());
         let mut upload = None;
         if let Some(entries) = entries
             && let Some(layer) = new.layers.last_mut()
         {
-            // The last layer is the new pack. Its name is needed to encrypt it, and its size is known only afterwards.
+            // The last layer is the new pack. Encryption needs the pack's name, but `bytes` is known only afterwards.
             layer.pack = Pack { segment: number, run: self.run, bytes: 0 };
             let name = layer.pack.name(&self.volume_path);
             let payload = self.keys.seal(&name, pack::encode(&entries, &mut self.buffer))?;

@@ -66,6 +66,7 @@ impl Image {
     fn find_data(&mut self) -> io::Result<bool> {
         if self.data.is_empty() {
             let start = match lseek(&self.file, self.data.end.cast_signed(), Whence::SeekData) {
+                // There is no data after the offset.
                 Err(Errno::ENXIO) => return Ok(false),
                 start => start?,
             };
@@ -74,11 +75,13 @@ impl Image {
         Ok(true)
     }
 
-    /// Writes the blocks of a segment that are not zeros.
+    /// Writes a segment, but skips blocks that contain only zeros.
     pub(crate) fn write(&self, number: u32, segment: &[u8]) -> Result<(), Error> {
         let start = u64::from(number) * SEGMENT_BYTES as u64;
         let mut offset = start;
-        for run in segment.as_chunks::<BLOCK_BYTES>().0.chunk_by(|first, second| is_zeros(first) == is_zeros(second)) {
+        let (blocks, _) = segment.as_chunks::<BLOCK_BYTES>();
+        // A run is a sequence of blocks that are either all empty or all have data.
+        for run in blocks.chunk_by(|first, second| is_zeros(first) == is_zeros(second)) {
             let bytes = run.as_flattened();
             if !is_zeros(&run[0]) {
                 // The last block may extend past the end of the image.

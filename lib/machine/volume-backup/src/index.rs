@@ -2,8 +2,12 @@
 //! the packs (objects in the bucket) that hold the blocks. The next backup uses the index to upload only the changed
 //! blocks.
 //!
-//! The file is an array of fixed-size records, indexed by segment number. A record has the segment's layers (one for
-//! each pack), the layer that holds each block, the hash of each block, and a keyed checksum.
+//! The file is an array of fixed-size records, indexed by segment number. A record has four parts, in this order:
+//!
+//! 1. The *layers*, each of which names one pack and the number of entries in that pack.
+//! 2. The *owners*: one byte for each block, with the number of the layer that holds the block.
+//! 3. The hash of each block.
+//! 4. A keyed checksum.
 //!
 //! Records do not depend on each other. Each is overwritten as soon as its pack is stored, and the file is never
 //! synced: a record that is torn, outdated or from another volume only causes its segment to be uploaded again.
@@ -21,7 +25,8 @@ use crate::segment::{Layer, MAX_PACKS, Segment};
 
 /// A layer is stored as its pack, followed by its number of entries in two bytes.
 const LAYER_BYTES: usize = Pack::ENCODED_BYTES + 2;
-const RECORD_BYTES: usize = HASH_BYTES + MAX_PACKS * LAYER_BYTES + BLOCKS + BLOCKS * HASH_BYTES;
+/// The sum of the layers, the owners, the hashes and the checksum.
+const RECORD_BYTES: usize = MAX_PACKS * LAYER_BYTES + BLOCKS + BLOCKS * HASH_BYTES + HASH_BYTES;
 /// Stored in place of a layer's number for a block that no pack holds.
 const NO_OWNER: u8 = u8::MAX;
 
@@ -41,6 +46,7 @@ impl Index {
     pub(crate) fn read(&self, number: u32) -> Option<Segment> {
         let mut record = vec![0; RECORD_BYTES];
         self.file.read_exact_at(&mut record, offset(number)).ok()?;
+        // Drop the earlier records from the page cache, so that a large index does not fill it.
         uncache(&self.file, 0..offset(number));
         let (content, checksum) = record.split_last_chunk()?;
         if *checksum != self.keys.checksum(&self.volume_path, number, content) {

@@ -11,8 +11,10 @@ use crate::error::Error;
 
 const VERSION: u8 = 1;
 const FINGERPRINT_BYTES: usize = 8;
+/// The salt follows the version byte and the fingerprint.
 const SALT_OFFSET: usize = 1 + FINGERPRINT_BYTES;
-const HEADER_BYTES: usize = SALT_OFFSET + 32;
+const SALT_BYTES: usize = 32;
+const HEADER_BYTES: usize = SALT_OFFSET + SALT_BYTES;
 const COMPRESSION_LEVEL: i32 = 3;
 pub(crate) const HASH_BYTES: usize = 16;
 
@@ -39,7 +41,7 @@ impl Keys {
         sign(&self.block, &[block])
     }
 
-    /// Authenticates a record of the index, for one segment of one volume.
+    /// Authenticates a record of the index. The checksum is valid only for this segment of this volume.
     pub(crate) fn checksum(&self, volume_path: &str, segment: u32, record: &[u8]) -> Hash {
         sign(&self.index, &[&[VERSION], &segment.to_le_bytes(), record, volume_path.as_bytes()])
     }

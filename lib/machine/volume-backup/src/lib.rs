@@ -15,24 +15,24 @@
 //! - A **pack** has a byte for each block of its segment (0 absent, 1 data, 2 zeros), then the blocks of data in order.
 //! - A **manifest** has the image's size (8 bytes) and format (1 byte: 0 ext4, 1 xfs, 2 block, 3 directory), then for
 //!   each pack its segment (4 bytes), run (8 bytes) and stored size (4 bytes). The packs are ordered by segment, and
-//!   then from old to new. A segment is restored by laying its packs over zeros in that order.
-//! - Both are stored as a version (1 byte, currently 1), the key's fingerprint (8 bytes), a salt (32 bytes), and one
-//!   zstd frame. The frame is encrypted with AES-256-GCM, with a nonce of zeros and the 41 preceding bytes as
-//!   associated data. The object's key is `HMAC(HMAC(encryption_key, "object"), salt + name)`, with SHA-256, so an
+//!   then from old to new. A segment is restored by writing its packs over zeros in that order.
+//! - Each object is stored as a version (1 byte, currently 1), the key's fingerprint (8 bytes), a salt (32 bytes), and
+//!   one zstd frame. The frame is encrypted with AES-256-GCM, with a nonce of zeros and the 41 preceding bytes as
+//!   associated data. The AES key is `HMAC(HMAC(encryption_key, "object"), salt + name)`, with SHA-256, so an
 //!   object cannot be read under another name. The fingerprint is the start of `HMAC(encryption_key, "fingerprint")`.
 //!   Names and sizes are not hidden.
 //!
 //! # Increments
 //! A backup reads all data of the image, and compares keyed hashes of its blocks with those in a local index file,
-//! which takes 0.4 % of the data's size. The index is only a cache. A record in it is used only if its checksum is
-//! valid, and a pack only if the bucket lists it with the expected size. Everything else is uploaded again. An
-//! interrupted backup is resumed in the same way.
+//! which takes 0.4 % of the data's size. The index is only a cache. An index record is used only if its checksum is
+//! valid, and a pack is reused only if the bucket lists the pack with the expected size. All other data is uploaded
+//! again. An interrupted backup is resumed in the same way.
 //!
 //! A segment has at most eight packs, and at least half of the blocks in each are still current. When a pack would
 //! break one of these rules, its current blocks are uploaded again as part of the new pack.
 //!
-//! New objects are read back to verify them. Old packs are not, so damage that leaves their size unchanged is only
-//! noticed by a restore.
+//! New objects are read back to verify them. Old packs are not read again, so damage that leaves their size unchanged
+//! is only noticed by a restore.
 //!
 //! A backup needs memory for three segments, plus about 16 bytes for each pack of the volume.
 

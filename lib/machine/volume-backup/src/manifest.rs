@@ -46,13 +46,13 @@ impl Manifest {
     }
 
     pub(crate) fn decode(content: &[u8]) -> Option<Manifest> {
-        let (bytes, rest) = content.split_first_chunk()?;
+        let (volume_size, rest) = content.split_first_chunk()?;
         let (format, rest) = rest.split_first()?;
         // The format's number is its index in this list, which must agree with `encode`.
         let format = *[Format::Ext4, Format::Xfs, Format::Block, Format::Directory].get(usize::from(*format))?;
         // Bytes that are left over after the last whole pack make the manifest invalid.
         let (packs, []) = rest.as_chunks() else { return None };
-        let about = About { format, bytes: u64::from_le_bytes(*bytes) };
+        let about = About { format, bytes: u64::from_le_bytes(*volume_size) };
         Some(Manifest { about, packs: packs.iter().copied().map(Pack::decode).collect() })
     }
 }

@@ -1,4 +1,6 @@
-//! The name and encoding of a pack, the object in the bucket that holds some blocks of one segment of a volume.
+//! The name and encoding of the objects in which volume backups are stored.
+//!
+//! A volume is divided into *segments* of 16 MiB. A *pack* is an S3 object that holds some blocks of one segment.
 //!
 //! A pack starts with a table of one [`Entry`] for each block of the segment, followed by the blocks that have data. A
 //! segment is restored by applying its packs from old to new.
@@ -7,7 +9,8 @@ pub(crate) const BLOCK_BYTES: usize = 4096;
 /// The number of blocks in a segment.
 pub(crate) const BLOCKS: usize = 4096;
 pub(crate) const SEGMENT_BYTES: usize = BLOCKS * BLOCK_BYTES;
-/// The size limit of a stored pack. Incompressible data grows a little when it is compressed.
+/// The size limit of a stored pack. Incompressible data grows a little when it is compressed, so 1 MiB
+/// is added.
 pub(crate) const MAX_OBJECT_BYTES: usize = SEGMENT_BYTES + (1 << 20);
 
 /// The state of one block in a pack. It is stored as one byte.
@@ -81,6 +84,7 @@ pub(crate) fn apply(content: &[u8], segment: &mut [u8]) -> Option<()> {
     let (entries, data) = content.split_at_checked(BLOCKS)?;
     let mut data = data.chunks_exact(BLOCK_BYTES);
     for (entry, block) in entries.iter().zip(segment.chunks_exact_mut(BLOCK_BYTES)) {
+        // The array converts the byte to an `Entry`, since it lists the variants in the order of their values.
         match [Entry::Absent, Entry::Data, Entry::Zeros].get(usize::from(*entry))? {
             Entry::Absent => {}
             Entry::Data => block.copy_from_slice(data.next()?),
@@ -95,12 +99,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_own_names_are_packs() {
+    fn only_names_in_the_exact_format_are_parsed_as_packs() {
         let pack = Pack { segment: 10, run: 255, bytes: 7 };
         assert_eq!(Pack::decode(pack.encode()), pack);
         for (name, expected) in [
             ("packs/v/0000000a-00000000000000ff", Some(pack)),
+            // The numbers lack their leading zeros.
             ("packs/v/a-ff", None),
+            // The object is in another directory.
             ("packs/v/x/0000000a-00000000000000ff", None),
             ("packs/v/notes", None),
         ] {

@@ -34,7 +34,8 @@ impl Repository {
                 }
                 manifest => manifest?.packs,
             };
-            // Compare without the size, so that a pack is kept even if the listing reports a wrong size for it.
+            // `segment` and `run` identify a pack. Its size is not compared, so that the pack is kept even if the
+            // bucket's listing reports a wrong size. The sort is for the binary search.
             needed.sort_unstable();
             unused.retain(|pack| {
                 needed.binary_search_by_key(&(pack.segment, pack.run), |other| (other.segment, other.run)).is_err()
@@ -60,7 +61,7 @@ mod tests {
     use crate::tests::id;
 
     #[test]
-    fn the_newest_and_later_ones_never_expire() {
+    fn the_newest_backup_and_backups_dated_after_it_never_expire() {
         // Backups are identified by their time in seconds. Each case has the time of `newest`, the retention, and the
         // expected number of expired backups.
         let all = [10, 20, 30, 40].map(id);

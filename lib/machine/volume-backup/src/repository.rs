@@ -71,6 +71,7 @@ impl Repository {
             Err(error) if error.is_not_found() => return Err(Error::NotFound(id.to_string())),
             object => object?,
         };
+        // Decrypting is CPU-bound, so it runs on a blocking thread.
         let keys = self.keys.clone();
         spawn_blocking(move || Manifest::decode(&keys.open(&name, object)?).ok_or(Error::Damaged(name))).await?
     }

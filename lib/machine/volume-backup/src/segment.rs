@@ -1,8 +1,8 @@
 //! Decides which blocks of a segment go into its next pack, and which older packs that pack replaces.
 //!
-//! A segment is 16 MiB of a volume. It is backed up as a stack of *layers*, each stored as one pack in the bucket. A
-//! newer layer hides the blocks of older ones, and a block that is neither hidden nor changed is called *live*. This
-//! module does no I/O.
+//! A segment is 16 MiB of a volume. It is backed up as a stack of *layers*, each stored as one object (a *pack*) in the
+//! bucket. A newer layer hides the blocks of older ones, and a block that is neither hidden nor changed is called
+//! *live*. This module does no I/O.
 
 use crate::keys::{HASH_BYTES, Hash};
 use crate::pack::{BLOCKS, Entry, Pack};
@@ -16,7 +16,7 @@ pub(crate) const ZEROS: Hash = [0; HASH_BYTES];
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Layer {
     pub(crate) pack: Pack,
-    /// The number of blocks that are not absent from the pack.
+    /// The number of blocks for which the pack has an entry, either with data or for zeros.
     pub(crate) entries: u16,
 }
 
@@ -62,12 +62,13 @@ impl Segment {
                 && let Some(old) = old
                 && let Ok(layer) = kept.binary_search(&usize::from(*old))
             {
+                // The block stays in its layer, whose index shifts if older layers are dropped.
                 owners[block] = Some(layer as u8);
             } else if hashes[block] != ZEROS {
                 owners[block] = Some(new_layer);
                 entries[block] = Entry::Data;
             } else if old.is_some() && !kept.is_empty() {
-                // One of the kept layers may still have data for this block.
+                // The block is all zeros now, and needs an entry to hide any data that a kept layer has for it.
                 owners[block] = Some(new_layer);
                 entries[block] = Entry::Zeros;
             }
@@ -131,6 +132,7 @@ mod tests {
         let layers = [Layer { pack: Pack::default(), entries: 100 }; MAX_PACKS];
         for &(live, changed, expected) in table {
             assert_eq!(layers_to_keep(&layers[..live.len()], live, changed, |_| true), expected, "{live:?}");
+            // If the bucket has lost all packs, no layer is kept.
             assert!(layers_to_keep(&layers[..live.len()], live, changed, |_| false).is_empty());
         }
     }
@@ -152,8 +154,8 @@ mod tests {
             if with_faults {
                 bucket.retain(|_, _| random.random_bool(0.98));
             }
-            let entries;
-            (segment, entries) = segment.next(hashes.clone(), |pack| bucket.contains_key(&pack.run));
+            let (next, entries) = segment.next(hashes.clone(), |pack| bucket.contains_key(&pack.run));
+            segment = next;
             segment.layers.last_mut().unwrap().pack.run = run;
             let stored = |(block, entry)| match entry {
                 Entry::Absent => None,
@@ -167,6 +169,7 @@ mod tests {
             let all: Vec<_> = segment.layers.iter().flat_map(|layer| &bucket[&layer.pack.run]).collect();
             all.iter().for_each(|(block, hash)| restored[*block] = *hash);
             assert!(restored == hashes, "{run}");
+            // At least half of each kept layer is live, so a restore reads at most twice the segment.
             assert!(segment.layers.len() <= MAX_PACKS && all.len() <= 2 * BLOCKS, "{run}");
         }
         sent - BLOCKS
@@ -174,13 +177,15 @@ mod tests {
 
     #[test]
     fn hundreds_of_backups_stay_small() {
+        let with_faults = false;
         // The share of the segment that each of the 499 incremental backups uploads.
-        let percent = simulate(500, false) as f64 * 100.0 / (499 * BLOCKS) as f64;
+        let percent = simulate(500, with_faults) as f64 * 100.0 / (499 * BLOCKS) as f64;
         assert!(percent < 5.0, "{percent} % on average");
     }
 
     #[test]
     fn zeros_and_lost_packs_never_bring_old_data_back() {
-        simulate(300, true);
+        let with_faults = true;
+        simulate(300, with_faults);
     }
 }

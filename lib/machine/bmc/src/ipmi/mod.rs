@@ -54,7 +54,7 @@ impl Ipmi {
 
     pub async fn boot_from_network(&self) -> Result<(), Error> {
         let mut session = Session::open(self).await?;
-        // The completion code is ignored. If the BMC rejects this option, the server still has a minute to start.
+        // The completion code is ignored. If the BMC rejects this option, the boot flags still last for 60 s.
         session.call(Command::SET_SYSTEM_BOOT_OPTIONS, &KEEP_BOOT_FLAGS).await?;
         let response = session.call(Command::SET_SYSTEM_BOOT_OPTIONS, &NETWORK_BOOT_FLAGS).await?;
         match response.code {

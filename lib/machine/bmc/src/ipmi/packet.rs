@@ -39,13 +39,15 @@ impl Command {
     /// bytes hold a logical unit number, which is always 0 here.
     pub fn request(self, sequence: u8, data: &[u8]) -> Vec<u8> {
         let checksum = |bytes: &[u8]| [bytes.iter().fold(0_u8, |sum, byte| sum.wrapping_sub(*byte))];
-        let (head, rest) = ([BMC, self.network_function << 2], [&[CONSOLE, sequence << 2, self.number], data].concat());
+        let head = [BMC, self.network_function << 2];
+        let rest = [&[CONSOLE, sequence << 2, self.number], data].concat();
         [&head[..], &checksum(&head), &rest, &checksum(&rest)].concat()
     }
 
     /// Decodes the response to this command, or returns `None` if the message is not that response. The message's
     /// checksums are not verified, because the datagram's HMAC already covers it.
     pub fn response(self, sequence: u8, message: &[u8]) -> Option<Response> {
+        // The skipped bytes are our address, the first checksum, the BMC's address and the last checksum.
         let [_, function, _, _, their_sequence, command, code, data @ .., _] = message else { return None };
         // The network function of a response is that of the request plus one.
         let is_ours =
@@ -65,6 +67,7 @@ impl Response {
     pub fn success(self) -> Result<Vec<u8>, Error> {
         let meaning = match self.code {
             0 => return Ok(self.data),
+            // These codes mean that the user lacks the required privilege level.
             0x80 | 0x81 | 0xd4 => return Err(Error::Unauthorized),
             0xc0 => "it is busy",
             0xc1 | 0xcc => "it lacks the command",
@@ -99,6 +102,7 @@ pub fn payload(kind: u8, datagram: &[u8]) -> Option<&[u8]> {
 pub struct Keys {
     integrity: hmac::Key,
     confidentiality: hmac::Tag,
+    /// The number of bytes of the HMAC that are appended to each datagram.
     auth_code_length: usize,
 }
 
@@ -142,6 +146,7 @@ impl Keys {
         Some(text)
     }
 
+    /// Returns the AES key, which is the first 16 bytes of the confidentiality key.
     fn cipher(&self) -> Option<UnboundCipherKey> {
         UnboundCipherKey::new(&AES_128, &self.confidentiality.as_ref()[..16]).ok()
     }
@@ -167,6 +172,7 @@ mod tests {
     fn fuzz_datagrams() {
         let keys = Keys::new(&hmac::Key::new(hmac::HMAC_SHA256, b"key"), 16);
         let sealed = keys.seal([1; 4], 1, OFF).unwrap();
+        // A datagram of the payload type 0 is neither encrypted nor signed, and must be rejected.
         assert_eq!(keys.unseal(&frame(0, [1; 4], 1, OFF)), None);
         fuzzing::check(10_000, &[&sealed], |input| {
             assert_eq!(keys.unseal(input).as_deref(), (input == sealed).then_some(OFF));

@@ -38,6 +38,7 @@ impl Suite {
         // Each record has its kind at byte 0, its length at byte 3 and the algorithm at byte 4.
         let algorithms = [(0, self.authentication), (1, self.integrity), (2, AES_CBC_128)];
         let algorithms = algorithms.map(|(kind, algorithm)| [kind, 0, 0, 8, algorithm, 0, 0, 0]);
+        // The request starts with the privilege level and two reserved bytes.
         [&[OPERATOR, 0, 0][..], &console_id, algorithms.as_flattened()].concat()
     }
 
@@ -45,8 +46,7 @@ impl Suite {
     /// wrong.
     pub fn parse_open_session_response(self, response: &[u8]) -> Result<[u8; 4], Error> {
         let (id, rest) = body(response)?.split_first_chunk().ok_or(TRUNCATED)?;
-        // The same three records follow as in the request. The algorithm is in the low six bits of each record's byte
-        // 4.
+        // The same three records follow as in the request. Byte 4 of each record has the algorithm in its low six bits.
         let chosen = [4, 12, 20].map(|at| rest.get(at).map(|algorithm| algorithm & 0x3f));
         if chosen != [Some(self.authentication), Some(self.integrity), Some(AES_CBC_128)] {
             return Err(Error::Malformed("names a cipher suite that was not offered"));
@@ -70,6 +70,7 @@ fn body(response: &[u8]) -> Result<&[u8], Error> {
     Err(Error::Refused(format!("{meaning} (RMCP+ status {status:#04x})")))
 }
 
+/// The inputs of the RAKP messages. The specification calls our side the *console*, so `console_id` is our session ID.
 pub struct Handshake<'a> {
     pub suite: Suite,
     pub username: &'a [u8],
@@ -107,6 +108,7 @@ impl Handshake<'_> {
         let session_key = hmac::Key::new(*self.suite.hmac, session_key.as_ref());
         let expected = hmac::sign(&session_key, &[&self.nonce[..], &self.bmc_id, guid].concat());
         Ok(VerifiedBmc {
+            // RAKP 3 starts with the status 0 (success) and two reserved bytes.
             rakp3: [&[0; 3][..], &self.bmc_id, proof.as_ref()].concat(),
             expected: expected.as_ref()[..self.suite.auth_code_length].to_vec(),
             keys: Keys::new(&session_key, self.suite.auth_code_length),
@@ -120,6 +122,7 @@ impl Handshake<'_> {
 }
 
 impl VerifiedBmc {
+    /// Verifies RAKP 4, and returns the keys of the session.
     pub fn rakp4(self, response: &[u8]) -> Result<Keys, Error> {
         let code = body(response)?.get(..self.expected.len()).ok_or(TRUNCATED)?;
         if verify_slices_are_equal(&self.expected, code).is_err() {
@@ -137,17 +140,19 @@ mod tests {
     fn fuzz_handshake() {
         let (suite, id) = (SUITE_17, [0; 4]);
         let handshake = Handshake { suite, username: b"u", password: b"p", console_id: id, bmc_id: id, nonce: [0; 16] };
-        // Build a valid response for each step, with zeros for all IDs, nonces and the GUID (56 signed bytes). Each
-        // response starts with a header of 7 bytes, followed in RAKP 2 by nonce and GUID (39 in all), and in the Open
-        // Session response by the BMC's ID (11 in all).
+        // Build a valid response for each step, with zeros for all IDs, nonces and the GUID. Each response starts with
+        // a header of 7 bytes. The HMAC in RAKP 2 covers both IDs, both nonces and the GUID (56 bytes), and the user.
         let code = hmac::sign(&hmac::Key::new(*suite.hmac, b"p"), &[&[0; 56][..], &[ROLE, 1, b'u']].concat());
+        // The 39 bytes are the header, the BMC's nonce and its GUID.
         let rakp2 = [&[0; 39], code.as_ref()].concat();
         let rakp4 = [vec![0; 7], handshake.rakp2(&rakp2).unwrap().expected].concat();
+        // The 11 bytes are the header and the BMC's ID. The algorithm records are copied from the request.
         let opened = [&[0; 11], &suite.open_session_request(id)[7..]].concat();
         assert!(SUITE_3.parse_open_session_response(&opened).is_err());
         fuzzing::check(5_000, &[&opened, &rakp2, &rakp4], |input| {
             let is_proven = handshake.rakp2(input).is_ok();
             let is_confirmed = handshake.rakp2(&rakp2).unwrap().rakp4(input).is_ok();
+            // If an input is accepted, it must match the valid response in everything after the header.
             assert!(!is_proven || input[7..] == rakp2[7..]);
             assert!(!is_confirmed || input[7..].starts_with(&rakp4[7..]));
             suite.parse_open_session_response(input).is_ok() || is_proven || is_confirmed

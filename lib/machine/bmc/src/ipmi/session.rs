@@ -20,14 +20,16 @@ const RAKP_1: u8 = 0x12;
 const RAKP_3: u8 = 0x14;
 
 const RETRANSMISSION: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(8));
-/// A BMC that has not accepted cipher suite 17 within this time is offered suite 3. Some never send a rejection.
+/// A BMC that has not accepted cipher suite 17 (SHA-256) within this time is offered suite 3 (SHA-1). The timeout is
+/// needed because some BMCs never send a rejection.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The channel number that means "the channel of this request", with the bit that asks for IPMI 2.0 data.
 const THIS_CHANNEL: u8 = 0x8e;
 
 struct Transport {
     socket: UdpSocket,
-    /// The number of the last datagram sent: its tag in the handshake, then its session sequence number.
+    /// The number of the last datagram sent. During the handshake it serves as the message tag, which the response
+    /// echoes. Afterwards it serves as the session sequence number.
     sent: u32,
 }
 
@@ -66,6 +68,7 @@ impl Transport {
 
     /// Sends one handshake message without retransmitting it, and waits up to `limit` for the response.
     async fn step(&mut self, kind: u8, payload: &[u8], limit: Duration) -> Result<Vec<u8>, Error> {
+        // `attempt` increments `sent`, so this is the tag of the message that it is about to send.
         let tag = [(self.sent + 1) as u8];
         let read = |datagram: &[u8]| Some(packet::payload(kind + 1, datagram)?.strip_prefix(&tag)?.to_vec());
         timeout(limit, self.attempt(|sent| Some(tagged(kind, sent, payload)), read))
@@ -75,7 +78,9 @@ impl Transport {
 
     /// Sends Open Session requests for a cipher suite until the BMC responds.
     async fn offer<'a>(&mut self, suite: Suite, bmc: &'a Ipmi) -> Result<Handshake<'a>, Error> {
-        let (mut backoff, console_id) = (RETRANSMISSION, rand::random_range(1..=u32::MAX).to_le_bytes());
+        let mut backoff = RETRANSMISSION;
+        // Each side picks its own ID for the session. IPMI calls our side the console, and reserves the ID 0.
+        let console_id = rand::random_range(1..=u32::MAX).to_le_bytes();
         let bmc_id = loop {
             match self.step(OPEN_SESSION, &suite.open_session_request(console_id), backoff.next_delay()).await {
                 Err(Error::Timeout) => {}
@@ -86,11 +91,14 @@ impl Transport {
         Ok(Handshake { suite, username, password, console_id, bmc_id, nonce: rand::random() })
     }
 
+    /// Exchanges the four RAKP messages, in which both sides prove that they know the password. Returns the session
+    /// keys.
     async fn authenticate(&mut self, handshake: &Handshake<'_>, limit: Duration) -> Result<Keys, Error> {
         let response = self.step(RAKP_1, &handshake.rakp1(), limit).await;
         let verified = match response.and_then(|response| handshake.rakp2(&response)) {
             Ok(verified) => verified,
             Err(error) => {
+                // Tell the BMC to discard the half-open session.
                 let _ = self.socket.try_send(&tagged(RAKP_3, self.sent, &handshake.abort()));
                 return Err(error);
             }

@@ -1,4 +1,5 @@
-//! The HTTPS connection to a Redfish service, for the duration of one operation. It trusts only the pinned certificate.
+//! The HTTPS connection to a Redfish service, for the duration of one operation. It trusts only the pinned certificate,
+//! which is the one whose fingerprint is configured for the BMC.
 
 use std::sync::{Arc, OnceLock};
 
@@ -17,7 +18,7 @@ const JSON: &str = "application/json";
 pub struct Connection<'a> {
     bmc: &'a Redfish,
     client: web::Client,
-    /// The fingerprint of the BMC's certificate, if a handshake failed because it is not the pinned one.
+    /// The fingerprint of the BMC's certificate, if a handshake failed because that certificate is not pinned.
     rejected_fingerprint: Arc<OnceLock<String>>,
 }
 
@@ -83,8 +84,8 @@ impl<'a> Connection<'a> {
 
     async fn exchange(&self, head: request::Builder, path: &str, body: Bytes) -> Result<Response, Error> {
         const INVALID: Error = Error::Malformed("has an invalid link or ETag");
-        // `path` comes from the BMC. Anything but a path could redirect the credentials to another host, and the pin
-        // would not prevent that, because whole series of BMCs share one certificate.
+        // `path` comes from the BMC. Without a leading slash, it could change the host of the URL and send the
+        // credentials elsewhere. Pinning would not prevent that, because many BMCs of one model share a certificate.
         if !path.starts_with('/') {
             return Err(INVALID);
         }

@@ -33,6 +33,7 @@ impl Redfish {
         if username.is_empty() || username.contains(':') {
             return Err(Error::Invalid { field: "username", reason: "must not be empty or hold a colon" });
         }
+        // The fingerprint is optional, but must be valid if it is given.
         let fingerprint = identity::hex_digits(&settings.fingerprint, 64).unwrap_or_default();
         if fingerprint.is_empty() && !settings.fingerprint.is_empty() {
             return Err(Error::Invalid { field: "fingerprint", reason: "must be a SHA-256: 64 hexadecimal digits" });
@@ -72,6 +73,7 @@ impl Redfish {
     /// Connects, and fetches the server's ComputerSystem resource.
     async fn system(&self) -> Result<(Connection<'_>, Response), Error> {
         let connection = Connection::new(self);
+        // Without a path in the BMC's address, the BMC must manage exactly one system.
         let system = if self.address.path.is_empty() {
             let systems = connection.get("/redfish/v1/Systems").await?.success()?;
             connection.get(resource::only_system(&systems.body)?).await?

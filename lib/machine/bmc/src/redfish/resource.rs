@@ -52,7 +52,8 @@ pub fn reset(system: &Value, action: Action) -> Result<(&str, &'static str), Err
     Ok((reset["target"].as_str().ok_or(Error::Malformed("has no action ComputerSystem.Reset"))?, kind))
 }
 
-/// Returns the values of `If-Match` to try, in order. No single value works with every vendor.
+/// Returns the values of `If-Match` to try, in order. No single value works with every vendor, so a weak ETag
+/// is also tried without its prefix `W/`.
 pub fn preconditions(etag: Option<&str>) -> Vec<&str> {
     let Some(etag) = etag else { return vec!["*"] };
     match etag.strip_prefix("W/") {
@@ -61,6 +62,7 @@ pub fn preconditions(etag: Option<&str>) -> Vec<&str> {
     }
 }
 
+/// Returns the system's UUID in each byte order that a BMC may have used.
 pub fn uuids(system: &Value) -> Vec<String> {
     let uuid = system["UUID"].as_str().and_then(|text| uuid::Uuid::try_parse(text).ok());
     uuid.map(|uuid| identity::byte_orders(uuid.into_bytes())).unwrap_or_default()

@@ -7,16 +7,22 @@ use serde_json::{Value, json};
 use super::fake::{Fake, Request, SYSTEM, SYSTEMS};
 use super::*;
 
+/// The path of a settings resource to which the system links.
 const SETTINGS: &str = "/elsewhere/Settings";
+/// The path at which AMI's firmware has a settings resource without linking to it.
 const UNLINKED: &str = "/redfish/v1/Systems/1/SD";
 const PROPERTIES: [&str; 3] = ["BootSourceOverrideTarget", "BootSourceOverrideEnabled", "BootSourceOverrideMode"];
 /// The values of [`PROPERTIES`] on a server without a boot override.
 const FRESH: &str = "None Disabled UEFI";
 const BAD: &str = "400 Bad Request";
+/// The indexes of the properties in [`PROPERTIES`] and [`Patch::values`].
+const TARGET: usize = 0;
+const ENABLED: usize = 1;
+const MODE: usize = 2;
 
 /// A PATCH request that the fake BMC has received.
 struct Patch<'a> {
-    /// The target (index 0), enabled (1) and mode (2), or `None` for a property that the request omits.
+    /// The new values of [`PROPERTIES`], with `None` for a property that the request omits.
     values: [Option<&'a str>; 3],
     if_match: Option<&'a str>,
     /// The number of earlier PATCH requests.
@@ -33,9 +39,11 @@ async fn set(writable_path: &'static str, before: &str, quirk: Quirk) -> Result<
     let (stored, mut numbers) = (Arc::clone(&state), 0..);
     let fake = Fake::start(Value::Null, move |request: &Request| {
         let mut stored = stored.lock().unwrap();
+        // `None` leaves the request to the fake's default responses.
         if request.path == SYSTEMS || (request.path != SYSTEM && request.path != writable_path) {
             return None;
         }
+        // A request without a body is a GET.
         if request.body.is_null() {
             let boot: Value =
                 PROPERTIES.into_iter().zip(stored.clone()).filter(|_| request.path == writable_path).collect();
@@ -65,17 +73,24 @@ async fn each_vendor_boots_from_the_network_once() {
         ("set to Legacy", "Hdd Continuous Legacy", |_| None),
         ("Supermicro must be told each time", "Pxe Disabled UEFI", |_| None),
         ("AMI and ASRock want all three", FRESH, |patch| patch.values.contains(&None).then_some(BAD)),
-        ("HPE refuses the mode", FRESH, |patch| patch.values[2].and(Some(BAD))),
+        ("HPE refuses the mode", FRESH, |patch| patch.values[MODE].is_some().then_some(BAD)),
         ("HPE takes only the target", FRESH, |patch| {
-            patch.values[1].replace("Once").or(patch.values[2]).and(Some(BAD))
+            let has_more_than_target = patch.values[ENABLED].is_some() || patch.values[MODE].is_some();
+            // This BMC enables the override by itself.
+            patch.values[ENABLED] = Some("Once");
+            has_more_than_target.then_some(BAD)
         }),
-        ("no Continuous", FRESH, |patch| (patch.values[1] == Some("Continuous")).then_some(BAD)),
+        ("no Continuous", FRESH, |patch| (patch.values[ENABLED] == Some("Continuous")).then_some(BAD)),
         ("a target changes the mode", FRESH, |patch| {
-            patch.values[2] = patch.values[0].and(Some("Legacy")).or(patch.values[2]);
+            if patch.values[TARGET].is_some() {
+                patch.values[MODE] = Some("Legacy");
+            }
             None
         }),
-        // This BMC rejects all four subsets of the first attempt, so only the retry succeeds.
+        // An attempt sends up to four PATCH requests with different subsets of the properties. This BMC rejects the
+        // whole first attempt, so only the retry succeeds.
         ("not during the self-test", FRESH, |patch| (patch.number < 4).then_some(BAD)),
+        // The remaining BMCs differ in the `If-Match` header that they accept.
         ("AMI takes only *", FRESH, |patch| (patch.if_match != Some("*")).then_some("412 Failed")),
         ("iLO takes only its ETag", FRESH, |patch| (patch.if_match != Some("W/\"1\"")).then_some("412 Failed")),
         ("no weak ETag", FRESH, |patch| (patch.if_match != Some("\"1\"")).then_some("428 Required")),
@@ -93,13 +108,14 @@ async fn each_vendor_boots_from_the_network_once() {
 async fn an_override_that_is_not_kept_is_an_error() {
     // Each BMC reports success, but silently drops one of the properties.
     let (target, enabled, mode) = tokio::join!(
-        set(SYSTEM, FRESH, |patch| patch.values[0].take().and(None)),
-        set(SYSTEM, FRESH, |patch| patch.values[1].take().and(None)),
-        set(SYSTEM, "None Disabled Legacy", |patch| patch.values[2].take().and(None)),
+        set(SYSTEM, FRESH, |patch| patch.values[TARGET].take().and(None)),
+        set(SYSTEM, FRESH, |patch| patch.values[ENABLED].take().and(None)),
+        set(SYSTEM, "None Disabled Legacy", |patch| patch.values[MODE].take().and(None)),
     );
     for outcome in [target, enabled, mode] {
         assert!(outcome.unwrap_err().to_string().contains("does not keep"));
     }
+    // A denied request is not retried, although a second request would succeed here.
     assert_eq!(
         set(SYSTEM, FRESH, |patch| (patch.number == 0).then_some("403 Forbidden")).await,
         Err(Error::Unauthorized)

@@ -37,6 +37,7 @@ pub fn collection(paths: &[&str]) -> Value {
 }
 
 impl Fake {
+    /// Starts a server that serves `system` as its only ComputerSystem resource.
     pub fn start(system: Value, quirk: impl FnMut(&Request) -> Option<Reply> + Send + 'static) -> Self {
         Self::with_key(daemon::tls::certified_key(&certificate().0).unwrap(), system, quirk)
     }
@@ -71,7 +72,7 @@ impl Fake {
         Self { settings, requests }
     }
 
-    /// Returns each `ResetType` since the last call.
+    /// Returns the `ResetType` of each reset request that has arrived since the last call.
     pub fn reset_types(&self) -> Vec<String> {
         self.requests.try_iter().filter_map(|request| Some(request.body["ResetType"].as_str()?.to_owned())).collect()
     }

@@ -34,7 +34,7 @@ fn certificate() -> (String, String) {
 }
 
 #[test]
-fn addresses_have_one_spelling() {
+fn addresses_are_normalized() {
     let cases = [
         ("redfish://BMC.example/", "redfish://bmc.example:443"),
         ("redfish://[FD00:0::1]:8443/redfish/v1/Systems/A.1/", "redfish://[fd00::1]:8443/redfish/v1/Systems/A.1"),
@@ -44,6 +44,7 @@ fn addresses_have_one_spelling() {
     for (text, canonical) in cases {
         let address: Address = text.parse().unwrap();
         assert_eq!(address.to_string(), canonical);
+        // Fencing means forcing a server off, which Wake-on-LAN cannot do.
         assert_eq!(address.can_fence(), !text.starts_with("wol"));
     }
     fuzzing::check_text(10_000, &cases.map(|(text, _)| text), |text| {
@@ -54,6 +55,9 @@ fn addresses_have_one_spelling() {
 #[test]
 fn invalid_settings_name_their_field() {
     let urls = ["", "a", "https://a", "ipmi://", "ipmi://u:p@a", "ipmi://a/redfish/v1/Systems/1", "redfish://a?b"];
+    // Each row has the field that the error must name. A fingerprint must have 32 bytes and is only for Redfish. A
+    // Redfish user name must not contain a colon. IPMI limits user names to 16 bytes and passwords to 20. Wake-on-LAN
+    // needs at least one complete MAC address.
     let others = [
         ("fingerprint", Settings { fingerprint: "ab".repeat(20), ..settings("redfish://a") }),
         ("fingerprint", Settings { fingerprint: "ab".repeat(32), ..settings("ipmi://a") }),
@@ -70,19 +74,20 @@ fn invalid_settings_name_their_field() {
 }
 
 #[test]
-fn a_uuid_is_found_in_each_byte_order_and_a_placeholder_in_none() {
+fn a_uuid_is_recognized_in_any_byte_order_and_placeholders_are_ignored() {
     let read = |text: &str| identity::byte_orders(uuid::Uuid::parse_str(text).unwrap().into_bytes());
+    // BMCs send the same UUID in network byte order, in SMBIOS byte order, or completely reversed.
     for sent in [UUID, "33221100554477668899aabbccddeeff", "ffeeddccbbaa99887766554433221100"] {
         assert!(read(sent).contains(&UUID.to_owned()), "{sent}");
     }
-    // The last_mac_byte value is AMI's placeholder in SMBIOS byte order.
+    // These are placeholders, not real UUIDs. The last value is the default of AMI's firmware, in SMBIOS byte order.
     for sent in ["0".repeat(32), "f".repeat(32), "00020003000400050006000700080009".to_owned()] {
         assert!(read(&sent).is_empty(), "{sent}");
     }
 }
 
 #[tokio::test]
-async fn wake_on_lan_wakes_each_nic_and_confirms_nothing() {
+async fn wake_on_lan_sends_a_packet_for_each_nic_and_supports_only_power_on() {
     let nics = UdpSocket::bind("127.255.255.255:0").await.unwrap();
     let url = format!("wol://{}", nics.local_addr().unwrap());
     let bmc = bmc(&Settings { url, macs: vec![MAC.into(), "52-54-00-AB-CD-01".into()], ..Settings::default() });
@@ -100,7 +105,7 @@ async fn wake_on_lan_wakes_each_nic_and_confirms_nothing() {
 }
 
 #[tokio::test]
-async fn silence_ends_at_the_deadline() {
+async fn requests_to_a_silent_bmc_time_out() {
     daemon::tls::install_provider();
     let udp = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let tcp = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

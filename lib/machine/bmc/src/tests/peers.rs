@@ -34,6 +34,7 @@ struct Peer {
 }
 
 impl Peer {
+    /// Starts the emulator `name`. `pem` is the TLS certificate for Redfish, and is empty for the IPMI emulators.
     fn start(name: &str, pem: &str) -> Self {
         let host = Ipv4Addr::new(127, 62, rand::random(), rand::random()).to_string();
         let folder = tempfile::tempdir().unwrap();
@@ -58,7 +59,8 @@ impl Peer {
 
     /// Polls until the server has the power state `wanted`.
     async fn reaches(&mut self, bmc: &Bmc, wanted: Power) {
-        let (start, mut ticks) = (Instant::now(), tokio::time::interval(Duration::from_millis(250)));
+        let start = Instant::now();
+        let mut ticks = tokio::time::interval(Duration::from_millis(250));
         loop {
             ticks.tick().await;
             match bmc.power().await {
@@ -66,6 +68,7 @@ impl Peer {
                 Ok(_) | Err(Error::Unreachable(_)) if start.elapsed() < DEADLINE => {}
                 other => panic!("{other:?} instead of {wanted:?}"),
             }
+            // The emulator must still be running.
             assert_eq!(self.process.try_wait().unwrap(), None);
         }
     }
@@ -90,6 +93,7 @@ impl Peer {
     /// others. Returns the settings to connect through the relay, and the authentication algorithms that the client
     /// offers.
     async fn relay(&self, mut loses: impl FnMut(&[u8]) -> bool + Send + 'static) -> (Settings, mpsc::Receiver<u8>) {
+        // `front` faces the client, and `back` faces the emulator.
         let front = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let back = UdpSocket::bind("127.0.0.2:0").await.unwrap();
         back.connect(&self.address).await.unwrap();
@@ -107,7 +111,8 @@ impl Peer {
                         let _ = back.send(&request[..length]).await;
                     }
                     Ok(length) = back.recv(&mut answer) => if !loses(&answer[..length]) {
-                        let _ = (front.send(&answer[..length]).await, front.send(&answer[..length]).await);
+                        let _ = front.send(&answer[..length]).await;
+                        let _ = front.send(&answer[..length]).await;
                     },
                     else => break,
                 }
@@ -141,8 +146,8 @@ async fn sushy_tools() {
 async fn pyghmi() {
     let mut peer = Peer::start("pyghmi", "");
     peer.exercise(&settings(&format!("ipmi://{}", peer.address)), &[Action::ForceOff, Action::SoftOff]).await;
-    // No emulator reports the UEFI bit or expires the boot flags, so check the raw bytes of both boot options:
-    // `KEEP_BOOT_FLAGS` and `NETWORK_BOOT_FLAGS`.
+    // No emulator reports the UEFI bit or expires the boot flags, so check the raw bytes of both boot options.
+    // `03 08` keeps the boot flags from expiring, and `05 a0 04 ...` selects a UEFI network boot.
     assert_eq!(peer.orders(), ["03 08", "05 a0 04 00 00 00", "network"]);
     // pyghmi supports suite 3 too. Drop the responses that accept it, to prove that suite 17 is used.
     let (settings, offers) = peer
@@ -174,14 +179,15 @@ async fn ipmi_sim() {
 async fn ipmi_sim_with_lost_answers() {
     let mut peer = Peer::start("ipmi_sim", "");
     peer.reaches(&bmc(&settings(&format!("ipmi://{}", peer.address))), Power::Off).await;
-    let mut kinds = std::collections::BTreeSet::new();
+    let mut seen_types = std::collections::BTreeSet::new();
     // Drop every refusal of suite 17, and the first response of each payload type.
     let (settings, offers) = peer
         .relay(move |answer| {
-            (answer[PAYLOAD_TYPE_AT] == OPEN_SESSION_RESPONSE && answer[STATUS_AT] != 0)
-                || kinds.insert(answer[PAYLOAD_TYPE_AT])
+            let is_refusal = answer[PAYLOAD_TYPE_AT] == OPEN_SESSION_RESPONSE && answer[STATUS_AT] != 0;
+            is_refusal || seen_types.insert(answer[PAYLOAD_TYPE_AT])
         })
         .await;
     assert_eq!(bmc(&settings).power().await, Ok(Power::Off));
+    // The client offers suite 17 first, and falls back to suite 3 although it never sees the refusal.
     assert_eq!((offers.try_recv(), offers.try_iter().last()), (Ok(SUITE_17_ALGORITHM), Some(SUITE_3_ALGORITHM)));
 }

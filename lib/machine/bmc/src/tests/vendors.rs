@@ -1,4 +1,7 @@
 //! Tests against a fake Redfish service that imitates the reported quirks of real vendors, and a hostile BMC.
+//!
+//! `Fake::start` takes the system's JSON and a closure that may override the reply to a request. If the closure returns
+//! `None`, the fake replies normally.
 
 use serde_json::{Value, json};
 
@@ -11,10 +14,11 @@ fn answering(power: &str, path: &'static str, reply: Reply) -> Fake {
 }
 
 #[tokio::test]
-async fn nothing_is_sent_before_the_pin_matches() {
+async fn nothing_is_sent_unless_the_certificate_fingerprint_matches() {
     let fake = Fake::start(system("On"), |_| None);
     let seen = fake.settings.fingerprint.clone();
     let pinned = |fingerprint| bmc(&Settings { fingerprint, ..fake.settings.clone() });
+    // A fingerprint has 64 hex digits. Try an empty fingerprint, and a wrong one of the right length.
     for wrong in [String::new(), seen[..32].repeat(2)] {
         assert_eq!(pinned(wrong).power().await, Err(Error::Fingerprint { seen: seen.clone() }));
     }
@@ -26,8 +30,9 @@ async fn nothing_is_sent_before_the_pin_matches() {
 
 #[tokio::test]
 async fn a_copy_of_the_certificate_without_its_key_gets_nothing() {
-    let [real, own] = [(); 2].map(|()| daemon::tls::certified_key(&certificate().0).unwrap());
-    let fake = Fake::with_key(rustls::sign::CertifiedKey::new(real.cert, own.key), system("Off"), |_| None);
+    // The fake presents the real certificate, but signs with an unrelated key.
+    let [real, unrelated] = [(); 2].map(|()| daemon::tls::certified_key(&certificate().0).unwrap());
+    let fake = Fake::with_key(rustls::sign::CertifiedKey::new(real.cert, unrelated.key), system("Off"), |_| None);
     assert!(matches!(bmc(&fake.settings).power().await, Err(Error::Unreachable(_))));
     assert_eq!(fake.requests.try_iter().count(), 0);
 }
@@ -57,7 +62,8 @@ async fn error_replies_count_as_success_if_the_power_state_is_reached() {
 }
 
 #[tokio::test]
-async fn idrac_10_is_asked_again_just_after_a_power_off() {
+async fn power_on_is_retried_after_a_conflict() {
+    // Just after a power-off, iDRAC 10 rejects the first request to power on.
     let mut error_reply = Some(("409 Conflict", Value::Null));
     let fake = Fake::start(system("Off"), move |request| error_reply.take_if(|_| request.path == RESET));
     assert_eq!(bmc(&fake.settings).set_power(Action::On).await, Ok(()));
@@ -81,7 +87,7 @@ async fn a_wrong_password_is_tried_once() {
 }
 
 #[tokio::test]
-async fn each_vendor_gets_the_precondition_that_it_wants() {
+async fn if_match_values_are_tried_until_the_bmc_accepts_one() {
     // The values of `If-Match` are in the order in which the client tries them.
     for (tries, wanted) in (1..).zip([None, Some("W/\"1\""), Some("\"1\""), Some("*")]) {
         let fake = Fake::start(system("On"), move |request| {
@@ -94,7 +100,7 @@ async fn each_vendor_gets_the_precondition_that_it_wants() {
 }
 
 #[tokio::test]
-async fn force_on_stands_in_for_on() {
+async fn force_on_is_used_if_on_is_not_allowed() {
     let mut system = system("Off");
     system["Actions"]["#ComputerSystem.Reset"]["ResetType@Redfish.AllowableValues"] = json!(["ForceOn"]);
     let fake = Fake::start(system, |_| None);
@@ -122,7 +128,7 @@ async fn unusable_answers_are_errors() {
 }
 
 #[tokio::test]
-async fn an_identity_has_what_the_bmc_tells() {
+async fn the_identity_has_the_uuid_and_macs_that_the_bmc_reports() {
     let bare = Fake::start(json!({"UUID": ""}), |_| None);
     assert_eq!(bmc(&bare.settings).identity().await, Ok(Identity::default()));
     // Columns: the reply for the collection of NICs, and the MAC addresses found (`None` is an error).
@@ -143,7 +149,7 @@ async fn an_identity_has_what_the_bmc_tells() {
         let identity = bmc(&fake.settings).identity().await.ok();
         assert!(identity.iter().all(|identity| identity.uuids[0] == UUID));
         assert_eq!(identity.map(|identity| identity.macs.concat()).as_deref(), macs);
-        // At most 32 NICs are read, even if the BMC lists 1,000.
+        // At most 32 NICs are read, even if the BMC lists 1,000. The bound allows for a few other requests.
         assert!(fake.requests.try_iter().count() < 40);
     }
 }

@@ -15,6 +15,7 @@ use zeroize::Zeroizing;
 use super::{KEY_BYTES, MAX_ITERATIONS, STRIPES, VolumeKey};
 use crate::Secret;
 
+/// Returns the parameters of a key derivation function (KDF) with a new random salt, in the JSON format of LUKS2.
 pub(super) fn new_kdf(hash: &str, iterations: u32) -> Value {
     let salt = STANDARD.encode(rand::random::<[u8; 32]>());
     json!({"type": "pbkdf2", "hash": hash, "iterations": iterations, "salt": salt})
@@ -52,7 +53,7 @@ pub(super) fn split(key: &VolumeKey, stripes: &mut [u8]) {
     xor(&mut stripes[(STRIPES - 1) * KEY_BYTES..], &difference);
 }
 
-/// Combines the stripes by XOR, hashing the sum between any two of them.
+/// Recovers the key by XORing the stripes into a sum. The sum is hashed before each stripe but the first.
 pub(super) fn merge(stripes: &[u8]) -> VolumeKey {
     let mut sum = Secret::zeroed(KEY_BYTES);
     for (index, stripe) in stripes.chunks(KEY_BYTES).enumerate() {
@@ -77,10 +78,12 @@ pub(super) enum Direction {
 /// Applies AES-XTS (IEEE 1619) to sectors of 512 bytes, numbered from zero. aws-lc-rs lacks this mode.
 pub(super) fn xts(key: &Secret, direction: Direction, sectors: &mut [u8]) -> Result<(), Unspecified> {
     // XTS is ECB with a mask XORed in before and after. The mask of each 16-byte block is called its tweak.
+    // The first half of `key` encrypts the data, and the second half encrypts the tweaks.
     let data_key = UnboundCipherKey::new(&AES_256, &key[..32])?;
     let tweak_key = EncryptingKey::ecb(UnboundCipherKey::new(&AES_256, &key[32..])?)?;
     let mut mask = Zeroizing::new(Vec::with_capacity(sectors.len()));
     for number in 0..(sectors.len() / 512) as u128 {
+        // The tweak of a sector's first block is the encrypted sector number.
         let mut first = number.to_le_bytes();
         tweak_key.encrypt(&mut first)?;
         // Each block's tweak is the previous tweak times 2 in GF(2^128), whose reduction polynomial is 0x87.

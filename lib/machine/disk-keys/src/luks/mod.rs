@@ -98,7 +98,9 @@ pub fn format(device: File, label: &str, key: &VolumeKey, slots: &[Slot]) -> io:
     let mut json = metadata(key, slots.len());
     for (number, slot) in slots.iter().enumerate() {
         let name = number.to_string();
+        // The slots follow the two copies of the metadata.
         let offset = 2 * COPY_BYTES + number * SLOT_BYTES;
+        // A slot with a token has a random secret. Only a passphrase can be guessed, and needs a slow derivation.
         let iterations = if slot.token.is_some() { MIN_ITERATIONS } else { PASSPHRASE_ITERATIONS };
         let kdf = new_kdf("sha512", iterations);
         let mut stripes = Secret::zeroed(STRIPES * KEY_BYTES);

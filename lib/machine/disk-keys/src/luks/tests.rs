@@ -7,6 +7,8 @@ fn key() -> VolumeKey {
     vec![0x1E; KEY_BYTES].into()
 }
 
+/// Creates a volume with two slots: the secret `random` with a token of the type `test`, and the passphrase
+/// `passphrase`.
 fn formatted() -> File {
     let device = tempfile::tempfile().unwrap();
     let random = Slot { secret: b"random".to_vec().into(), token: Some(json!({"type": "test", "blob": "old"})) };
@@ -38,10 +40,12 @@ fn each_secret_opens_only_its_own_slot() {
 fn a_replaced_token_survives_the_loss_of_one_copy() {
     let device = formatted();
     read(&device).unwrap().replace_token(json!({"type": "test", "blob": "new"})).unwrap();
+    // Damage the first copy of the metadata.
     device.write_all_at(b"torn", LABEL as u64).unwrap();
     let header = read(&device).unwrap();
     assert_eq!(header.token("test").unwrap()["blob"], "new");
     assert_eq!(header.open(Some("test"), b"random"), Some(key()));
+    // Damage the second copy too.
     device.write_all_at(b"torn", (COPY_BYTES + LABEL) as u64).unwrap();
     assert!(read(&device).is_err());
 }
@@ -64,6 +68,7 @@ fn cryptsetup_opens_our_slot_and_adds_one_that_we_open() {
 #[test]
 fn the_mapping_has_the_key_in_hexadecimal() {
     let (sectors, parameters) = mapping("/dev/vda2", LUKS_HEADER_BYTES + 4096, &key());
+    // The 4096 bytes after the header are 8 sectors of 512 bytes.
     assert_eq!(sectors, 8);
     let offset = LUKS_HEADER_BYTES / 512;
     assert_eq!(*parameters, format!("aes-xts-plain64 {} 0 /dev/vda2 {offset} 1 sector_size:4096", "1e".repeat(64)));
@@ -92,7 +97,8 @@ fn fuzz_luks_header() {
         "digests": {"0": kdf},
     });
     seed["digests"]["0"]["digest"] = STANDARD.encode(&*derive(&kdf, &key(), DIGEST_BYTES).unwrap()).into();
-    // The device ends before the slot, whose decryption is slow and parses nothing.
+    // The device is too short to contain the key slot. This skips the slot's decryption, which is slow and has no
+    // parser to test.
     let device = tempfile::tempfile().unwrap();
     fuzzing::check(1000, &[seed.to_string()], |json| {
         let mut copy = vec![0; COPY_BYTES];
@@ -103,7 +109,7 @@ fn fuzz_luks_header() {
         device.write_all_at(&copy, 0).unwrap();
         let Ok(header) = read(&device) else { return false };
         assert_eq!(header.open(Some("test"), b"secret"), None);
-        // A header may ask for enough iterations to take seconds.
+        // The key is verified only if that is quick, since a header may ask for enough iterations to take seconds.
         let is_quick = header.json["digests"]["0"]["iterations"].as_u64() <= Some(MIN_ITERATIONS.into());
         is_quick && header.is_volume_key(&key()) && header.token("test").is_some()
     });

@@ -23,7 +23,7 @@ pub(super) fn parse(jwk: &Value) -> Option<PublicKey> {
     PublicKey::from_sec1_bytes(&uncompressed).ok()
 }
 
-/// Encodes a key for Tang's exchange algorithm, ECMR.
+/// Encodes a key for Tang's key exchange algorithm, ECMR (elliptic-curve McCallum-Relyea).
 pub(super) fn of(key: &PublicKey) -> Value {
     let [x, y] = coordinates(key);
     json!({"alg": "ECMR", "crv": "P-521", "kty": "EC", "x": x, "y": y})

@@ -32,7 +32,8 @@ pub enum Error {
     Random(#[from] std::io::Error),
 }
 
-/// Makes a new secret of 66 bytes and its token, from the server's answer to `GET /adv`.
+/// Makes a new secret of 66 bytes from the server's *advertisement*, its answer to `GET /adv`. Also returns the LUKS2
+/// token, which holds the public keys that are needed to recover the secret.
 ///
 /// # Errors
 /// The key with this SHA-256 `thumbprint` has not signed the advertisement.
@@ -78,7 +79,8 @@ impl Recovery {
     }
 }
 
-/// Finds the key for exchanges in an advertisement, a JWS (RFC 7515), if the pinned key has signed it.
+/// Returns the server's key for the exchange (algorithm `ECMR`) from its advertisement, which is a key set in a JWS
+/// (RFC 7515). Returns `None` unless the key with this `thumbprint` has signed the advertisement.
 fn exchange_key(advertisement: &Value, thumbprint: &str) -> Option<PublicKey> {
     let payload = advertisement["payload"].as_str()?;
     let set: Value = serde_json::from_slice(&decode(&advertisement["payload"])?).ok()?;

@@ -5,6 +5,8 @@ use std::fs;
 use super::*;
 use crate::testing::{Trace, shell};
 
+/// A directory with the two keys of a Tang server: `signing` signs the advertisement (the list of public keys), and
+/// `exchange` is used for the key exchange.
 struct Tangd(tempfile::TempDir);
 
 impl Tangd {
@@ -14,6 +16,7 @@ impl Tangd {
         Tangd(folder)
     }
 
+    /// Runs a shell script, which finds `input` in a file of that name. Returns the script's output.
     fn run(&self, input: &str, script: &str) -> String {
         fs::write(self.0.path().join("input"), input).unwrap();
         String::from_utf8(shell(self.0.path(), script)).unwrap()
@@ -29,6 +32,8 @@ impl Tangd {
         self.run("", &format!("jose jwk thp -a S256 -i keys/{key}.jwk")).trim().to_owned()
     }
 
+    /// Returns a new secret, and the LUKS token from which it can be recovered. The server's URL is left empty, so that
+    /// a recovery's URL is only a path.
     fn bind(&self) -> (Secret, Value) {
         bind(&self.ask("GET", "/adv", ""), "", &self.thumbprint("signing")).unwrap()
     }
@@ -56,7 +61,7 @@ fn an_advertisement_needs_the_signature_of_the_pinned_key() {
 /// The derivation of the secret must never change, because disks that earlier releases have encrypted depend on it.
 #[test]
 #[ignore = "needs Tang and jose"]
-fn the_secret_is_the_x_of_ecdh_between_the_keys_of_the_token() {
+fn the_secret_is_the_x_coordinate_of_the_ecdh_result() {
     let server = Tangd::new();
     let json = |input: &Value, script| serde_json::from_str::<Value>(&server.run(&input.to_string(), script)).unwrap();
     let ecdh = |token: &Value| {
@@ -65,6 +70,7 @@ fn the_secret_is_the_x_of_ecdh_between_the_keys_of_the_token() {
     };
     let (secret, mut token) = server.bind();
     assert_eq!(secret, ecdh(&token));
+    // Recovery must also work for a client key that jose has generated.
     token["client"] = json(&json!({"alg": "ECMR", "crv": "P-521"}), "jose jwk gen -i input | jose jwk pub -i -");
     assert_eq!(server.recover(&token), ecdh(&token));
 }
@@ -74,6 +80,7 @@ fn the_secret_is_the_x_of_ecdh_between_the_keys_of_the_token() {
 fn requests_are_blinded_and_answers_must_lie_on_the_curve() {
     let (_, token) = Tangd::new().bind();
     let [first, second] = [(); 2].map(|()| Recovery::new(&token).unwrap());
+    // Blinding mixes a random key into each request, so two requests for the same token differ.
     assert_ne!(first.request, second.request);
     let mut answer = second.request;
     // With the y of another key, the point is no longer on the curve.
@@ -85,6 +92,7 @@ fn requests_are_blinded_and_answers_must_lie_on_the_curve() {
 #[ignore = "needs Tang and jose"]
 fn a_recovered_secret_does_not_stay_in_memory() {
     let server = Tangd::new();
+    // A `Trace` can search the process's memory for the secret after the secret has been dropped.
     let trace = crate::wiping_stack(|| {
         let (secret, token) = server.bind();
         assert_eq!(server.recover(&token), secret);

@@ -25,6 +25,7 @@ use wire::{
 /// The type of the LUKS2 token.
 pub const TOKEN: &str = "corten-tpm2";
 
+/// The handle of PCR 15.
 const LOCK_PCR: Handle = [0, 0, 0, 15];
 /// Removes the bits of a response code that say which handle, session or parameter is at fault.
 const ERROR_MASK: u32 = 0xBF;
@@ -47,6 +48,7 @@ const STORAGE_KEY: &[&[u8]] = &[
     &[0, 0x03], // P-256
     NO_ALGORITHM,
 ];
+/// The object type TPM_ALG_KEYEDHASH, which is used for sealed data.
 const KEYED_HASH: &[u8] = &[0, 0x08];
 /// fixedTPM, fixedParent, adminWithPolicy and noDA. Without userWithAuth, only the policy gives access.
 const SEALED_ATTRIBUTES: &[u8] = &[0, 0, 0x04, 0x92];
@@ -71,10 +73,12 @@ pub enum Error {
 
 /// Explains the response codes that an owner can expect to see.
 fn hint(code: u32) -> &'static str {
-    // The codes are TPM_RC_POLICY_FAIL, TPM_RC_INTEGRITY, and TPM_RC_AUTH_FAIL or TPM_RC_BAD_AUTH.
     match code & ERROR_MASK {
+        // TPM_RC_POLICY_FAIL
         0x9D => ": the state or the keys of Secure Boot have changed",
+        // TPM_RC_INTEGRITY
         0x9F => ": it has been cleared or replaced",
+        // TPM_RC_AUTH_FAIL or TPM_RC_BAD_AUTH
         0x8E | 0xA2 => ": it has an owner password; clear it in the firmware",
         _ => "",
     }
@@ -117,7 +121,7 @@ impl<T: Read + Write> Tpm<T> {
         if read.get(4..4 + PCRS.len()) != Some(PCRS) {
             return Err(Error::NoBank);
         }
-        // The response ends with the value of PCR 15.
+        // The response ends with the 32 bytes of PCR 15, which are zero until the TPM is locked.
         if !read.ends_with(&[0; 32]) {
             return Err(Error::Locked);
         }
@@ -125,7 +129,9 @@ impl<T: Read + Write> Tpm<T> {
         let session = self.policy_session(&parent)?.handle;
         let policy = self.call(POLICY_GET_DIGEST, &[session], None, &[])?;
         self.call(FLUSH_CONTEXT, &[session], None, &[])?;
+        // The sensitive area holds an empty password, and the secret with its length.
         let sensitive = Secret::from([EMPTY, &(secret.len() as u16).to_be_bytes(), secret].concat());
+        // The public area holds the type, name algorithm, attributes and policy, with no scheme and no unique value.
         let public = sized(&[KEYED_HASH, SHA256, SEALED_ATTRIBUTES, &policy, NO_ALGORITHM, EMPTY]);
         let session = self.start_session(Kind::Hmac, &parent)?;
         let rest = [&public, NO_CREATION_DATA].concat();
@@ -150,7 +156,7 @@ impl<T: Read + Write> Tpm<T> {
     /// Makes the TPM refuse to unseal until the next boot.
     ///
     /// # Errors
-    /// The TPM may still unseal.
+    /// The command has failed, so the TPM may still unseal.
     pub fn lock(mut self) -> Result<(), Error> {
         // A list with one SHA-256 digest. Any value will do, since the PCR only has to change.
         let one_digest = [&1u32.to_be_bytes(), SHA256, &[0xFF; 32]];

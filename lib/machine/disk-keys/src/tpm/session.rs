@@ -1,8 +1,11 @@
 //! A salted session, which authorizes one command and encrypts its secret (TPM 2.0 Library, part 1: "Authorizations
 //! and Acknowledgments", "Session-based encryption" and the annex on ECC).
 //!
-//! The salt comes from ECDH with the storage key, so a listener on the bus cannot derive the session's key. No object
-//! here has a password, so the session key is used alone, without an appended password.
+//! The salt comes from ECDH with the TPM's storage key (the parent of the sealed objects), so
+//! a listener on the bus cannot derive the session's key. The specification appends an object's password to that key,
+//! but no object here has a password.
+//!
+//! [`sized`] encodes a TPM2B, which is a buffer that is preceded by its length.
 
 use std::io::{Read, Write};
 
@@ -47,6 +50,7 @@ impl<T: Read + Write> Tpm<T> {
     pub(super) fn start_session(&mut self, kind: Kind, parent: &StorageKey) -> Result<Session, Error> {
         let (salt, our_point) = salt(parent)?;
         let nonce: [u8; BYTES] = rand::random();
+        // The parameters are nonceCaller, encryptedSalt, sessionType, symmetric and authHash.
         let parameters: [&[u8]; 5] = [&sized(&[&nonce]), &our_point, &[kind as u8], AES_128_CFB, SHA256];
         let response = self.call(START_AUTH_SESSION, &[parent.object.handle, NO_HANDLE], None, &parameters)?;
         let mut response = Reader(&response);
@@ -54,6 +58,7 @@ impl<T: Read + Write> Tpm<T> {
         let nonce_tpm = response.sized()?.to_vec();
         Ok(Session {
             handle,
+            // "ATH" is the label that the specification prescribes for a session key.
             key: kdf_a(&salt, b"ATH\0", &nonce_tpm, &nonce)?,
             nonce_tpm,
             nonce_caller: rand::random(),
@@ -123,6 +128,7 @@ impl Session {
     /// Derives the key and the IV for one parameter, from the nonces of its sender and its receiver.
     fn cipher(&self, sender: &[u8], receiver: &[u8]) -> Result<(UnboundCipherKey, FixedLength<16>), Unspecified> {
         let derived = kdf_a(&self.key, b"CFB\0", sender, receiver)?;
+        // An AES-128 key and its IV have 16 bytes each.
         let (key, iv) = derived.split_at(16);
         Ok((UnboundCipherKey::new(&AES_128, key)?, iv.try_into()?))
     }
@@ -134,6 +140,7 @@ fn salt(parent: &StorageKey) -> Result<(Secret, Vec<u8>), Unspecified> {
     let public = private.compute_public_key()?;
     // An uncompressed point (SEC 1) is the byte 4, followed by x and y.
     let (x, y) = public.as_ref()[1..].split_at(BYTES);
+    // Pads a coordinate with leading zeros to its full length.
     let padded = |number: &[u8]| [&[0; BYTES][number.len().min(BYTES)..], number].concat();
     let theirs = UnparsedPublicKey::new(&ECDH_P256, [vec![4], padded(&parent.x), padded(&parent.y)].concat());
     // The TPM's KDFe is the one-step function of NIST SP 800-56C.

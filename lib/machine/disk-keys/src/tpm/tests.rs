@@ -1,4 +1,7 @@
 //! Tests of sealing against the TPM emulator swtpm, including compatibility with tpm2-tools.
+//!
+//! A secret is sealed to PCR 7 (the Secure Boot state) and PCR 15. *Locking* extends PCR 15, so that the TPM refuses to
+//! unseal until the next boot. The *bus* is the connection to the TPM, which an attacker could read or alter.
 
 use std::fs;
 use std::os::unix::net::UnixStream;
@@ -60,7 +63,9 @@ impl Read for Bus<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = self.stream.read(buffer)?;
         // The secret follows the header (10 bytes), the size of the parameters (4) and its own size (2).
-        buffer[16] ^= u8::from(self.is_noisy && is_command(self.traffic.last().unwrap(), UNSEAL));
+        if self.is_noisy && is_command(self.traffic.last().unwrap(), UNSEAL) {
+            buffer[16] ^= 1;
+        }
         self.traffic.push(buffer[..length].to_vec());
         Ok(length)
     }
@@ -81,12 +86,14 @@ impl Write for Bus<'_> {
 #[ignore = "needs swtpm and tpm2-tools"]
 fn the_secret_is_neither_on_the_bus_nor_left_in_memory() {
     let mut tpm = Swtpm::start();
+    // A `Trace` is an excerpt of a value, disguised so that a search of memory does not find the excerpt itself.
     let (secret, blob) = crate::wiping_stack(|| {
         let secret = secret_for(&Secret::random(64).unwrap());
         let blob = tpm.connect().seal(&secret).unwrap();
         assert_eq!(tpm.connect().unseal(&blob).unwrap(), secret);
         (Trace::of(&secret), Trace::of(&blob))
     });
+    // The sealed blob does cross the bus, which proves that the search works.
     assert!(blob.is_in(&tpm.traffic.concat()));
     assert!(!secret.is_in(&tpm.traffic.concat()));
     assert!(!secret.is_in_memory());
@@ -102,6 +109,7 @@ fn the_secret_is_neither_on_the_bus_nor_left_in_memory() {
 fn tpm2_tools_unseal_our_blob_and_seal_one_that_we_unseal() {
     let mut tpm = Swtpm::start();
     let folder = tpm.folder.path().to_owned();
+    // Give PCR 7 an arbitrary value, so that it differs from PCR 15.
     tpm.tool(&format!("pcrextend 7:sha256={}", "7".repeat(64)));
     let ours = tpm.connect().seal(b"ours").unwrap();
     // The blob is two sized buffers, each of which starts with a length of 2 bytes.
@@ -123,7 +131,7 @@ fn tpm2_tools_unseal_our_blob_and_seal_one_that_we_unseal() {
 
 #[test]
 #[ignore = "needs swtpm and tpm2-tools"]
-fn noise_the_lock_and_another_tpm_yield_no_secret() {
+fn unsealing_fails_with_an_altered_response_after_locking_and_on_another_tpm() {
     let mut tpm = Swtpm::start();
     let blob = tpm.connect().seal(b"secret").unwrap();
     let refuses = |tpm: Tpm<Bus<'_>>, reason: &str| {
@@ -157,17 +165,23 @@ impl Write for Answering {
 }
 
 #[test]
-fn sealing_needs_both_pcrs_and_an_untouched_lock() {
+fn sealing_fails_if_the_pcrs_are_missing_already_extended_or_unreadable() {
+    // A response has a tag and a size (6 bytes, left as zeros), the response code, and then the parameters.
     let response = |code: u32, rest: &[&[u8]]| [&[0; 6][..], &code.to_be_bytes(), &rest.concat()].concat();
     // Like `PCRS`, but with no PCR selected.
     let no_pcrs = [0, 0, 0, 1, 0, 0x0B, 3, 0, 0, 0];
-    // The responses to PCR_Read, in order: no PCR values, nonzero PCR values, TPM_RC_POLICY_FAIL, TPM_RC_INTEGRITY, and
-    // an incomplete header.
+    // Each row has a response to PCR_Read and a part of the expected error. The parameters of a successful response are
+    // an update counter of 4 bytes, the selected PCRs, and their values.
     for (response, reason) in [
+        // The TPM returns no PCR values.
         (response(0, &[&[0; 4], &no_pcrs, &[0; 4]]), "no SHA-256 bank"),
+        // PCR 15 is not zero, so the TPM is already locked.
         (response(0, &[&[0; 4], PCRS, &[1; 72]]), "extended already"),
+        // TPM_RC_POLICY_FAIL.
         (response(0x99D, &[]), "code 0x99d: the state or the keys of Secure Boot"),
+        // TPM_RC_INTEGRITY.
         (response(0x1DF, &[]), "cleared or replaced"),
+        // The header of 10 bytes is incomplete.
         (vec![0; 9], "too short"),
     ] {
         let error = Tpm(Answering(response)).seal(b"secret").unwrap_err().to_string();
@@ -176,8 +190,9 @@ fn sealing_needs_both_pcrs_and_an_untouched_lock() {
 }
 
 #[test]
-fn only_a_tpm_without_sha256_may_stay_unlocked() {
-    // The codes are success, TPM_RC_HASH, TPM_RC_FAILURE and TPM_RC_LOCALITY.
+fn locking_ignores_only_the_error_of_a_tpm_without_sha256() {
+    // The codes are success, TPM_RC_HASH, TPM_RC_FAILURE and TPM_RC_LOCALITY. TPM_RC_HASH is harmless, because a TPM
+    // without SHA-256 PCRs cannot unseal the secret anyway.
     for (code, is_safe) in [(0_u32, true), (0x1C3, true), (0x101, false), (0x907, false)] {
         assert_eq!(Tpm(Answering([&[0; 6][..], &code.to_be_bytes()].concat())).lock().is_ok(), is_safe, "{code:#x}");
     }
@@ -211,6 +226,7 @@ fn fuzz_tpm_responses() {
     let blob = tpm.connect().seal(b"secret").unwrap();
     tpm.traffic.clear();
     tpm.connect().unseal(&blob).unwrap();
+    // Commands and responses alternate in `traffic`, so this takes only the responses.
     let seed: Vec<u8> = tpm.traffic.iter().skip(1).step_by(2).flat_map(|it| sized(&[it.as_slice()])).collect();
     fuzzing::check(500, &[seed], |responses| {
         matches!(Tpm(Replay(Reader(responses))).unseal(&blob).unwrap_err(), Error::Altered)

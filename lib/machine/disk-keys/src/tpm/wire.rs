@@ -25,7 +25,9 @@ pub(super) const PCR_EXTEND: Command = ("PCR_Extend", 0x182);
 pub(super) const POLICY_GET_DIGEST: Command = ("PolicyGetDigest", 0x189);
 
 pub(super) type Handle = [u8; 4];
+/// TPM_RH_OWNER, the owner hierarchy.
 pub(super) const OWNER: Handle = [0x40, 0, 0, 1];
+/// TPM_RH_NULL.
 pub(super) const NO_HANDLE: Handle = [0x40, 0, 0, 7];
 /// The authorization with an empty password: TPM_RS_PW, no nonce, no attributes and no HMAC.
 pub(super) const PASSWORD: &[u8] = &[0x40, 0, 0, 9, 0, 0, 0, 0, 0];
@@ -46,6 +48,7 @@ impl<T: Read + Write> Tpm<T> {
         authorization: Option<&[u8]>,
         parameters: &[&[u8]],
     ) -> Result<Vec<u8>, Error> {
+        // The authorization area is preceded by its length.
         let authorization = authorization.map(|area| [&(area.len() as u32).to_be_bytes()[..], area].concat());
         let tag = if authorization.is_some() { TAG_SESSIONS } else { TAG_NO_SESSIONS };
         let body = [handles.concat(), authorization.unwrap_or_default(), parameters.concat()].concat();

@@ -109,9 +109,10 @@ fn paused_spec(spec: &Value) -> MachineSpec {
 /// Returns the parts of a status that can be decoded. `controlPlane` is kept even if the fleet controller's other
 /// fields cannot be decoded.
 fn partial_status(status: &Value) -> MachineStatus {
-    let only_role = || FleetStatus { control_plane: status["controlPlane"] == true, ..FleetStatus::default() };
+    let only_control_plane_flag =
+        || FleetStatus { control_plane: status["controlPlane"] == true, ..FleetStatus::default() };
     MachineStatus {
-        fleet: decode_part(status).unwrap_or_else(|_| only_role()),
+        fleet: decode_part(status).unwrap_or_else(|_| only_control_plane_flag()),
         provisioning: decode_part(&status["provisioning"]).unwrap_or_default(),
         inventory: decode_part(&status["inventory"]).unwrap_or_default(),
         autoscaler: decode_part(&status["autoscaler"]).unwrap_or_default(),
@@ -156,7 +157,8 @@ impl Machine {
         self.status.autoscaler.as_ref().is_some_and(|autoscaler| autoscaler.sleep)
     }
 
-    /// Returns true if the autoscaler has ended the server's sleep and is waiting for its Node.
+    /// Returns true if the autoscaler has ended the server's sleep and is waiting for its Node. `status.lastNode` is
+    /// the sign that the server has slept.
     pub fn should_wake(&self) -> bool {
         !self.should_sleep() && self.status.last_node.is_some()
     }

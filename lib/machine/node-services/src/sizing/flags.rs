@@ -6,6 +6,10 @@ use std::ops::RangeInclusive;
 use super::MIN_MEMORY_LIMIT;
 use crate::Spec;
 
+const MIB: u64 = 1 << 20;
+const GIB: u64 = 1 << 30;
+const TIB: u64 = 1 << 40;
+
 /// The fields of [`super::Size`] that the administrator has set explicitly.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Overrides {
@@ -54,7 +58,7 @@ pub const FLAGS: &[Flag] = &[
         name: "--cache-bytes",
         field: "cache",
         help: "Size of the cache",
-        range: 1 << 20..=64 << 30,
+        range: MIB..=64 * GIB,
         is_bytes: true,
         applies_to: |spec| spec.cache.is_some(),
         value: |overrides| &mut overrides.cache,
@@ -72,7 +76,7 @@ pub const FLAGS: &[Flag] = &[
         name: "--memory-limit-bytes",
         field: "memoryLimit",
         help: "Memory at which the service is killed, applied by PID 1",
-        range: MIN_MEMORY_LIMIT..=64 << 40,
+        range: MIN_MEMORY_LIMIT..=64 * TIB,
         is_bytes: true,
         applies_to: |spec| spec.memory_percent.is_some(),
         value: |overrides| &mut overrides.memory_limit,

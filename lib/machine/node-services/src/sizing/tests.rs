@@ -1,3 +1,6 @@
+//! Tests how the threads, caches and limits of each service follow from the machine's size and from flags, and that
+//! the guide `docs/sizing.md` shows the same values.
+
 use super::*;
 
 const GUIDE: &str = include_str!("../../../../../docs/sizing.md");
@@ -6,6 +9,7 @@ fn spec(name: &str) -> &'static Spec {
     SERVICES.iter().find(|spec| spec.name == name).unwrap()
 }
 
+/// Sizes the service `name` for a machine with these CPU cores and this memory. `args` has space-separated flags.
 fn size(name: &str, cores: u64, gibibytes: u64, args: &str) -> Size {
     let (overrides, _) = Overrides::parse(spec(name), args.split(' ')).unwrap();
     spec(name).size(Capacity { cores, memory: gibibytes << 30 }, overrides)
@@ -44,16 +48,21 @@ fn memory_limits_grow_with_the_machine() {
 }
 
 #[test]
-fn flags_win_over_the_machine_and_arenas_follow_threads() {
+fn flags_override_computed_sizes_and_malloc_arenas_default_to_the_thread_count() {
     let store = size("store", 2, 2, "--worker-threads=9 --cache-bytes=2097152 --memory-limit-bytes=1073741824");
-    let (cache, quota, memory_limit) = (2 << 20, 2 << 30, Some(1 << 30));
+    let cache = 2 << 20;
+    let memory_limit = Some(1 << 30);
+    // No flag sets the quota, so it has the default for this machine.
+    let quota = 2 << 30;
     assert_eq!(store, Size { threads: 9, arenas: 9, cache, connections: 0, open_files: 0, quota, memory_limit });
+    // No flag sets the threads, so the 32 threads follow from the 64 cores.
     let gateway = size("gateway", 64, 256, "--malloc-arenas=3 --max-connections=2000");
     assert_eq!([gateway.threads, gateway.arenas, gateway.connections], [32, 3, 2000]);
 }
 
 #[test]
 fn other_arguments_are_left_to_the_service_and_bad_values_are_refused() {
+    // The kubelet has no cache to size, so `--cache-bytes` is passed on like any other argument.
     let (overrides, others) =
         Overrides::parse(spec("kubelet"), ["-v", "--worker-threads=3", "--cache-bytes=1"]).unwrap();
     assert_eq!(overrides.to_args(), ["--worker-threads=3"]);

@@ -2,7 +2,8 @@
 //!
 //! A volume is divided into 16 MiB *segments*. A *pack* is an object with blocks of one segment, and a *manifest* lists
 //! the packs of a backup. The *index* is a local file that records what has been uploaded. The tests identify each
-//! backup by its time in seconds.
+//! backup by its time in seconds. `prune(newest, count)` keeps `count` backups of a volume, up to and including
+//! `newest`, and also any that are dated later.
 //!
 //! Debian has no small S3 server, so these tests implement one. `S3_SERVER=HOST:PORT` runs them against a real server
 //! that has a bucket `backups` for the access key `corten` and the secret `corten-secret`, over plain HTTP.
@@ -37,6 +38,8 @@ struct Volume {
     directory: tempfile::TempDir,
     image: File,
     settings: Backups,
+    /// A TCP proxy in front of the server. `relay.fail(bytes, connections)` starts an outage after that many more
+    /// bytes, and ends the outage once it has broken that many connections.
     relay: Arc<Relay>,
     repository: Repository,
 }
@@ -131,7 +134,7 @@ impl Volume {
 #[tokio::test]
 async fn only_changed_data_is_sent() {
     let volume = Volume::new().await;
-    // Once a preallocated range has been read, `SEEK_DATA` reports it as data.
+    // Once a preallocated range has been read, `SEEK_DATA` reports it as data. Its zeros must not be uploaded.
     fallocate(&volume.image, FallocateFlags::empty(), PART as i64, 1 << 20).unwrap();
     let first = volume.content();
     volume.round_trip(1, 2 * PART).await;
@@ -180,7 +183,7 @@ async fn a_whole_segment_that_does_not_compress_fits_into_a_pack() {
 }
 
 #[tokio::test]
-async fn a_bad_index_costs_only_an_upload() {
+async fn an_outdated_damaged_or_missing_index_only_causes_data_to_be_uploaded_again() {
     let volume = Volume::new().await;
     volume.round_trip(1, 2 * PART).await;
     let mut index = fs::read(volume.path("index")).unwrap();
@@ -191,10 +194,11 @@ async fn a_bad_index_costs_only_an_upload() {
     fs::write(volume.path("index"), &index).unwrap();
     volume.round_trip(3, PART).await;
     index = fs::read(volume.path("index")).unwrap();
-    // Damage the index, and after the next backup remove it.
+    // One flipped bit in the index causes one of the two segments to be uploaded again.
     index[5000] ^= 1;
     fs::write(volume.path("index"), &index).unwrap();
     volume.round_trip(4, PART).await;
+    // Without an index, both segments are uploaded again.
     fs::remove_file(volume.path("index")).unwrap();
     volume.round_trip(5, 2 * PART).await;
 }
@@ -243,6 +247,7 @@ async fn a_backup_fails_if_the_server_corrupts_an_object() {
 #[tokio::test]
 async fn pruning_leaves_what_the_kept_backups_of_all_volumes_need() {
     let volume = Volume::new().await;
+    // The name of this other volume starts with `pvc-1`, the name of the volume that is pruned.
     volume.back_up(&BackupId { volume: "pvc-10".to_owned(), ..id(0) }).await.unwrap();
     let mut before = Vec::new();
     for second in 1..=12 {
@@ -256,8 +261,9 @@ async fn pruning_leaves_what_the_kept_backups_of_all_volumes_need() {
     // The first segment has five packs: the original, a merged pack and three new packs. The second segment and the two
     // segments of the other volume have one pack each.
     assert_eq!(volume.packs().await.len(), 5 + 3);
+    // Pruning fails if the backup that is named as the newest does not exist.
     assert!(volume.repository.prune(&id(13), 1).await.unwrap_err().is_not_found());
-    // The clock is set back.
+    // The clock is set back to second 5. Pruning must then keep backup 12, which seems to be in the future.
     volume.write_random(0, PART);
     volume.round_trip(5, PART).await;
     volume.repository.prune(&id(5), 1).await.unwrap();
@@ -294,6 +300,7 @@ async fn a_backup_outlasts_a_short_outage_and_is_resumed_after_a_long_one() {
         volume.relay.fail(0, 0);
     }
     assert_eq!(volume.times().await, [1]);
+    // The pack that was complete before the outage is not uploaded again.
     volume.round_trip(4, PART).await;
     // Interrupt pruning later and later, in steps smaller than a request. Every listed backup must stay restorable.
     volume.set_retries(0);

@@ -34,6 +34,7 @@ async fn listen() -> (TcpListener, String) {
     (listener, address)
 }
 
+/// Serves S3's ListObjectsV2. The continuation token is the first key of the next page, or empty on the last page.
 async fn list(State(objects): State<Objects>, Query(query): Query<BTreeMap<String, String>>) -> String {
     let objects = objects.lock().unwrap();
     let first = query.get("continuation-token").cloned().unwrap_or_default();
@@ -47,6 +48,7 @@ async fn list(State(objects): State<Objects>, Query(query): Query<BTreeMap<Strin
     format!("<ListBucketResult>{page}<NextContinuationToken>{next}</NextContinuationToken></ListBucketResult>")
 }
 
+/// Serves GET and PUT for one object, and treats any other method as DELETE.
 async fn object(
     State(objects): State<Objects>,
     Path(key): Path<String>,
@@ -72,7 +74,7 @@ async fn object(
 pub(super) struct Relay {
     /// The bytes that may pass to the server before the outage.
     until_outage: AtomicI64,
-    /// The number of connections that the outage breaks.
+    /// The number of connections that the outage has yet to break. Data passes freely if this is zero or negative.
     to_break: AtomicI64,
 }
 
@@ -105,6 +107,8 @@ impl Relay {
                 let bytes = from_client.read(&mut buffer).await?;
                 // `fetch_sub` returns the previous value, so this is true if fewer than `bytes` were still allowed.
                 let is_outage = self.until_outage.fetch_sub(bytes as i64, Ordering::SeqCst) < bytes as i64;
+                // Close the connection if the client has closed its end, or if the outage still has connections to
+                // break.
                 if bytes == 0 || (is_outage && self.to_break.fetch_sub(1, Ordering::SeqCst) > 0) {
                     return Ok(());
                 }
