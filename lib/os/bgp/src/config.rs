@@ -53,7 +53,7 @@ impl fmt::Display for Remote {
 }
 
 /// The settings of single-hop BFD (RFC 5881). The peer declares us dead after `multiplier` intervals without a packet.
-/// The peer uses its own interval instead if ours is shorter.
+/// If the peer is configured with a longer interval, that interval applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bfd {
     /// The interval for both sending and receiving, from 10 ms to 60 s.

@@ -25,19 +25,21 @@ use crate::socket;
 use crate::status::{Shared, State};
 
 const PORT: u16 = 179;
-/// The backoff is short, because only we can start a new session: we do not listen. A router rejects a rebooted node
-/// until the old session has timed out, and we should reconnect soon afterwards.
+/// The delay between connection attempts. A router rejects a rebooted node until the old session has timed out. This
+/// side does not listen, so the router cannot connect once it is ready, and attempts must be frequent.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_millis(1300));
-/// The timeout for connecting and for finding an unnumbered peer. A router may delay its advertisement by 3.5 s.
+/// The timeout for connecting, and for finding an *unnumbered* peer. Such a peer is configured by interface, and its
+/// address is learned from its IPv6 router advertisement, which may be delayed by 3.5 s.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(1500);
 
 pub struct Task {
     pub peering: Peering,
+    /// The routes to announce.
     pub table: watch::Receiver<Table>,
     pub status: Shared,
-    /// The BFD session. It is kept across reconnects, because some routers, such as FRR 10.3, accept no connection
-    /// until BFD is up.
+    /// The session of Bidirectional Forwarding Detection (BFD). It is kept across reconnects, because some routers,
+    /// such as FRR 10.3, accept no connection until BFD is up.
     pub bfd: Option<Monitor>,
 }
 
@@ -49,6 +51,8 @@ struct Connection {
 }
 
 impl Task {
+    /// Runs until `stop` arrives. With `Stop::Restart` the peer keeps our routes (a graceful restart), and with
+    /// `Stop::Shutdown` they are withdrawn.
     pub async fn run(mut self, stop: oneshot::Receiver<Stop>) {
         let mut connection = None;
         let stop_mode = tokio::select! {
@@ -57,8 +61,8 @@ impl Task {
         };
         let is_clean_stop = match (stop_mode, &mut connection) {
             (Ok(Stop::Restart), None) => true,
-            // Close the connection before stopping BFD. Otherwise FRR 10.3 answers even AdminDown with a Cease
-            // notification, which drops the routes.
+            // Close the connection before stopping BFD. Otherwise FRR 10.3 answers even an orderly BFD stop (AdminDown)
+            // with a Cease notification, which drops the routes.
             (Ok(Stop::Restart), Some(connection)) => {
                 let _ = connection.stream.shutdown().await;
                 connection.flush().await;
@@ -68,6 +72,7 @@ impl Task {
                 connection.session.shut_down();
                 connection.flush().await
             }
+            // There is no connection over which to withdraw the routes, or the sender of `stop` was dropped.
             _ => false,
         };
         // After an unclean stop, BFD just goes silent, so that the peer drops the routes that we could not withdraw.
@@ -79,7 +84,8 @@ impl Task {
     /// Connects and reconnects forever. The connection is kept in `slot`, so that the caller can still close it
     /// properly after cancelling this future.
     async fn keep_connected(&mut self, slot: &mut Option<Connection>) -> Infallible {
-        let (mut backoff, mut cause) = (RETRY, None);
+        let mut backoff = RETRY;
+        let mut cause = None;
         loop {
             let Err(error) = match self.connect().await {
                 Ok(connection) => self.drive(slot.insert(connection)).await,
@@ -99,6 +105,7 @@ impl Task {
     fn record_error(&self, error: &Error, cause: &mut Option<String>) {
         let mut status = self.status.lock();
         let mut text = error.to_string();
+        // An error is a cause if it ends an established session, or is a wrong AS number or a BGP notification.
         if status.state == State::Established
             || matches!(error, Error::PeerAs { .. } | Error::Sent(_) | Error::Received(_))
         {
@@ -134,6 +141,7 @@ impl Task {
     async fn drive(&mut self, connection: &mut Connection) -> Result<Infallible, Error> {
         let Connection { stream, local, session, discovery } = connection;
         let mut links = LinkMonitor::new()?;
+        // Routes of the other IP family need a next hop of that family: the "other address" of the local interface.
         let scope = if let SocketAddr::V6(local) = local { local.scope_id() } else { 0 };
         session.set_other_address(other_address(local.ip(), scope, &Handle::new()?.address_entries().await?));
         session.set_table(self.table.borrow_and_update().clone());

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
+/// A tag on a route, by which routers apply policies: a standard community (RFC 1997) or a large one (RFC 8092).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Community {
     Standard(u16, u16),
@@ -90,6 +91,7 @@ impl Table {
     }
 }
 
+/// Looks up a prefix, and returns the index of its list of communities.
 fn find<P: Ord>(sorted: &[(P, u32)], prefix: P) -> Option<u32> {
     Some(sorted[sorted.binary_search_by(|(other, _)| other.cmp(&prefix)).ok()?].1)
 }

@@ -25,6 +25,7 @@ nix::setsockopt_impl!(TcpMd5, libc::IPPROTO_TCP, libc::TCP_MD5SIG, Md5Key, SetSt
 /// Builds a `tcp_md5sig`. The address family is at offset 0, followed by the IP address at 4 (`sockaddr_in`) or 8
 /// (`sockaddr_in6`). `tcpm_keylen` is at offset 130, and `tcpm_key` at 136.
 fn md5_key(remote: IpAddr, password: &str) -> io::Result<Md5Key> {
+    // The upper limit is the kernel's `TCP_MD5SIG_MAXKEYLEN`.
     if !(1..=80).contains(&password.len()) {
         return Err(io::Error::other("the password must have 1 to 80 bytes"));
     }
@@ -69,8 +70,8 @@ pub async fn connect(remote: SocketAddr, password: Option<&str>) -> io::Result<T
         setsockopt(&socket, TcpMd5, &md5_key(remote.ip(), password)?)?;
     }
     socket.set_tcp_nodelay(true)?;
-    // These two timeouts cover what BGP's hold timer does not: a hold time of zero, and a peer that sends but does not
-    // read.
+    // BGP's hold timer misses two failures. TCP keepalives detect a dead peer if the hold time is zero, and the user
+    // timeout detects a peer that sends but does not read.
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(Duration::from_secs(60)))?;
     socket.set_tcp_user_timeout(Some(Duration::from_secs(480)))?;
     TcpSocket::from_std_stream(socket.into()).connect(remote).await

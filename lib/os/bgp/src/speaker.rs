@@ -34,6 +34,7 @@ impl Speaker {
     /// Shuts down the sessions of removed peers, restarts those whose settings have changed, and keeps the rest.
     pub async fn configure(&self, config: &Config) {
         let mut wanted: Vec<Peering> = Vec::new();
+        // If a remote address is listed twice, the first entry wins.
         for peer in &config.peers {
             if wanted.iter().all(|other| other.peer.remote != peer.remote) {
                 wanted.push(Peering { asn: config.asn, router_id: config.router_id, peer: peer.clone() });
@@ -43,11 +44,12 @@ impl Speaker {
     }
 
     /// Replaces all routes. Pass `is_complete` as false while routes are still being collected after a start. Once it
-    /// is true, peers are sent End-of-RIB, and drop the routes that they have kept from before a restart.
+    /// is true, peers are sent the End-of-RIB marker, and drop the routes that they have kept from before a restart.
     ///
     /// The next hop is the session's local address. Routes of the other IP family use another address of the same
     /// interface, unless the peer accepts IPv4 routes with an IPv6 next hop.
     pub fn announce(&self, routes: Vec<Route>, is_complete: bool) {
+        // Once the table has been complete, it stays complete.
         let table = Table::new(routes, is_complete || self.table.borrow().is_complete);
         if *self.table.borrow() != table {
             self.table.send_replace(table);
@@ -84,6 +86,7 @@ impl Speaker {
                 running.push(self.start(peering.clone()));
             }
         }
+        // `status` reports the sessions in the order of the configuration.
         running.sort_by_key(wanted_index);
         *self.statuses.lock() = running.iter().map(|session| session.status.clone()).collect();
     }

@@ -13,7 +13,7 @@ pub type Shared = Arc<Mutex<Status>>;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     pub remote: Remote,
-    /// The peer's address. It is `None` for an unnumbered peer that has not been found yet.
+    /// The peer's address. It is `None` for an unnumbered peer (configured only by its link) that is not found yet.
     pub address: Option<IpAddr>,
     /// The peer's AS number.
     pub asn: u32,
@@ -54,7 +54,9 @@ impl Status {
             self.since = SystemTime::now();
         }
         if !is_up {
-            (self.advertised, self.withheld, self.graceful_restart) = (0, None, false);
+            self.advertised = 0;
+            self.withheld = None;
+            self.graceful_restart = false;
         }
         self.state = state;
     }

@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn both_sides_follow_their_files_but_never_use_half_a_pair() {
+    async fn client_and_server_reload_their_certificate_only_once_the_key_matches() {
         let dir = tempfile::tempdir().unwrap();
         let ca = Ca::generate("ca").unwrap();
         let authority = dir.path().join("ca.crt");
@@ -207,6 +207,7 @@ mod tests {
             let of_server = name(&stream.get_ref().1.peer_certificates().unwrap()[0]);
             assert_eq!((of_server, stream.read_u8().await.unwrap()), (expected, expected));
         }
+        // The client has reloaded its files exactly once.
         assert_eq!(client.generation(), 1);
     }
 
@@ -241,8 +242,10 @@ mod tests {
         assert_eq!(client.read_u8().await.unwrap(), b'a');
         assert!(client.read_u8().await.is_err(), "an idle connection");
         let lasted = begun.elapsed().as_secs_f64();
+        // The bounds are wide, because the expiry is in whole seconds and the host may be slow.
         assert!((1.5..6.0).contains(&lasted), "{lasted} s");
 
+        // A resumed session skips the verification of the certificate, but must be cut off as well.
         let mut again = connect(address, &tls).await;
         assert_eq!(again.get_ref().1.handshake_kind(), Some(HandshakeKind::Resumed));
         let _ = again.write_all(b"a").await;

@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_child_ends_with_its_handle_and_not_with_the_calling_thread() {
+    fn a_child_is_killed_when_its_handle_is_dropped_but_outlives_the_calling_thread() {
         // If the handle is dropped, the child gets SIGKILL (9). If it is kept, the child exits normally, although the
         // thread that called `start` is gone.
         for (seconds, is_kept, signal) in [("60", false, Some(9)), ("0.1", true, None)] {
@@ -127,16 +127,17 @@ mod tests {
             let call = move || start(sleep(seconds), Vec::new(), on_start, move |output| drop(sender.send(output)));
             std::thread::spawn(call).join().unwrap().unwrap();
             let handle = started.recv().unwrap().unwrap();
+            // If `is_kept` is false, `then_some` drops the handle right here.
             let _kept = is_kept.then_some(handle);
             assert_eq!(receiver.recv().unwrap().unwrap().status.signal(), signal);
         }
     }
 
     #[test]
-    fn a_child_ends_with_its_parent() {
+    fn a_child_is_killed_when_the_thread_that_spawned_it_exits() {
         let mut command = sleep("60");
         end_with_thread(&mut command);
         let mut child = std::thread::spawn(move || command.spawn()).join().unwrap().unwrap();
-        assert_eq!(child.wait().unwrap().signal(), Some(9));
+        assert_eq!(child.wait().unwrap().signal(), Some(Signal::SIGKILL as i32));
     }
 }

@@ -71,8 +71,8 @@ impl<const N: usize> SecureServing<N> {
         }
         // The handshake advertises the CAs that were loaded at startup, even after a reload. That is only a hint that
         // helps a client choose its certificate.
-        let first: Vec<Roots> = client_cas.iter().flatten().map(Reloading::current).collect();
-        let verifier = pki::possession_verifier(&first);
+        let initial_cas: Vec<Roots> = client_cas.iter().flatten().map(Reloading::current).collect();
+        let verifier = pki::possession_verifier(&initial_cas);
         let mut config = options.builder()?.with_client_cert_verifier(verifier).with_cert_resolver(certificate);
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Ok(Self { config: Arc::new(config), client_cas })
@@ -81,8 +81,8 @@ impl<const N: usize> SecureServing<N> {
     /// Accepts connections until `shutdown`, and runs `serve` in one task per connection. `serve` receives the result
     /// of verifying the client against each CA file.
     ///
-    /// A client without a valid certificate stays subject to its [`PreAuthLimits`](crate::socket::PreAuthLimits) until
-    /// `serve` lifts them.
+    /// A client without a valid certificate stays subject to its [`PreAuthLimits`](crate::socket::PreAuthLimits), the
+    /// limits for unauthenticated connections, until `serve` lifts them.
     pub async fn accept<S, F>(self, listener: impl Into<Listener>, shutdown: Shutdown, serve: S)
     where
         S: Fn(Connection, SocketAddr, [ClientCertificate; N]) -> F + Clone + Send + 'static,
@@ -146,7 +146,10 @@ mod tests {
             path
         };
         let [own, other] = ["own", "other"].map(|name| pki::Ca::generate(name).unwrap());
-        let (common_name, ips, usage) = ("a".to_owned(), vec!["127.0.0.1".parse().unwrap()], pki::Usage::Both);
+        // The server and the client share one certificate, which the CA `own` has issued.
+        let common_name = "a".to_owned();
+        let ips = vec!["127.0.0.1".parse().unwrap()];
+        let usage = pki::Usage::Both;
         let issued =
             own.issue(pki::IssueRequest { common_name, ips, usage, valid_for_days: 1, ..Default::default() }).unwrap();
         let (cert, key) = (write("crt", &issued.cert_pem), write("key", &issued.key_pem));
@@ -164,7 +167,7 @@ mod tests {
             stream.write_u8(verdict.verified().is_some().into()).await.unwrap();
             stream.shutdown().await.unwrap();
         }));
-        // The server replies with 1 if it has verified the client, whose certificate is from the CA `own`.
+        // Each round replaces the server's client CA. The server replies with 1 if it has verified the client, else 0.
         for (ca, expected) in [(&other, 0), (&own, 1), (&other, 0)] {
             write("clients", ca.cert_pem());
             let connector = tokio_rustls::TlsConnector::from(Arc::clone(&client));

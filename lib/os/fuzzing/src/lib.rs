@@ -41,6 +41,7 @@ fn run(rounds: usize, seeds: &[&[u8]], target: &mut dyn FnMut(&[u8]) -> bool) {
     for seed in seeds {
         assert!(accepts(seed), "the target rejects its seed b\"{}\"", seed.escape_ascii());
     }
+    // From here on the target may reject an input, but it must not panic.
     accepts(&[]);
     let mut random = Random(0x5eed);
     for seed in seeds.iter().cycle().take(rounds) {
@@ -76,6 +77,7 @@ mod tests {
     #[test]
     #[should_panic(expected = "the target panicked on b\"")]
     fn an_unchecked_length_is_found() {
+        // The first byte is the length of the rest, and this parser trusts it without a bounds check.
         check(100, &[b"\x03abc"], |input| {
             input.split_first().is_some_and(|(length, rest)| rest[..usize::from(*length)].is_ascii())
         });

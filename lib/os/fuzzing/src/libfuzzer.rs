@@ -19,6 +19,7 @@ pub fn run(seeds: &[&[u8]], target: &mut dyn FnMut(&[u8]) -> bool) -> io::Result
     Ok(())
 }
 
+/// Runs libFuzzer through the crate `bolero`. The target's result, whether it has accepted the input, is not needed.
 fn start(mut target: AssertUnwindSafe<&mut dyn FnMut(&[u8]) -> bool>) {
     bolero::check!().for_each(move |input: &[u8]| {
         (*target)(input);

@@ -71,7 +71,7 @@ fn program_range() -> Range<usize> {
             let base = (*object).dlpi_addr as usize;
             *range.cast::<Range<usize>>() = base..base + size as usize;
         }
-        // Stop: the program comes before its libraries (dl_iterate_phdr(3)).
+        // A nonzero result stops the iteration. The first object is the program itself (dl_iterate_phdr(3)).
         1
     }
     let mut range: Range<usize> = Range::default();
@@ -106,6 +106,7 @@ mod tests {
         let child = Command::new(&program).args(["--nocapture", "addr2line_names", CHILD]).output().unwrap();
         let log = String::from_utf8(child.stderr).unwrap();
         let traces: Vec<&str> = log.lines().filter_map(|line| line.strip_prefix("backtrace of test 1: ")).collect();
+        // All three panics print their message, but the rate limit allows only one backtrace.
         assert_eq!((log.matches("a bug").count(), traces.len()), (3, 1), "{log}");
         let names = Command::new("addr2line").arg("-Cfe").arg(program).args(traces[0].split(' ')).output().unwrap();
         let names = String::from_utf8(names.stdout).unwrap();
@@ -116,6 +117,7 @@ mod tests {
     fn each_location_gets_one_backtrace_a_minute() {
         let mut limiter = RateLimiter::default();
         let start = Instant::now();
+        // Each row has the location of a panic, its time in seconds, and whether it gets a backtrace.
         for (location, second, want) in [("a", 0, true), ("b", 1, true), ("a", 59, false), ("a", 60, true)] {
             assert_eq!(limiter.allows(location.to_owned(), start + Duration::from_secs(second)), want, "{second}");
         }

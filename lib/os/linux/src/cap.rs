@@ -24,10 +24,12 @@ struct Data {
 const VERSION_3: u32 = 0x2008_0522;
 
 /// Permanently restricts this process to the capabilities in `mask`: in the bounding, permitted, effective and
-/// inheritable sets. Clears the ambient set. Async-signal-safe, because it is called between fork and exec.
+/// inheritable sets. The kernel removes the other capabilities from the ambient set too. Bit N of `mask` stands for
+/// capability N. The function is async-signal-safe, because it is called between fork and exec.
 pub fn restrict_to(mask: u64) -> std::io::Result<()> {
     for cap in 0..=LAST_POSSIBLE {
-        if mask >> cap & 1 == 1 {
+        let is_kept = (mask >> cap) & 1 == 1;
+        if is_kept {
             continue;
         }
         // SAFETY: prctl with PR_CAPBSET_DROP takes a plain number.

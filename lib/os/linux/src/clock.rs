@@ -83,10 +83,10 @@ pub fn accuracy() -> Result<Accuracy> {
     let (state, timex) = adjtimex(|_| {})?;
     // The offset is in nanoseconds with `STA_NANO`, and otherwise in microseconds. `maxerror` is always in
     // microseconds.
-    let unit = if timex.status & libc::STA_NANO == 0 { 1e6 } else { 1e9 };
+    let units_per_second = if timex.status & libc::STA_NANO == 0 { 1e6 } else { 1e9 };
     Ok(Accuracy {
         is_synchronized: state != libc::TIME_ERROR,
-        offset_seconds: timex.offset as f64 / unit,
+        offset_seconds: timex.offset as f64 / units_per_second,
         max_error_seconds: timex.maxerror as f64 / 1e6,
     })
 }

@@ -37,6 +37,7 @@ struct Request {
     padding: u32,
     dev: u64,
     name: [u8; 128],
+    // The kernel's 129 bytes of `uuid` and 7 bytes of `data`, which end struct dm_ioctl.
     uuid: [u8; 136],
     sector_start: u64,
     length: u64,
@@ -143,7 +144,7 @@ mod tests {
     #[test]
     fn a_request_has_the_layout_of_the_kernels_header() {
         let offsets = [offset_of!(Request, dev), offset_of!(Request, sector_start), offset_of!(Request, parameters)];
-        // struct dm_ioctl has 312 bytes, and struct dm_target_spec has 40.
+        // struct dm_ioctl has `dev` at offset 40 and is 312 bytes long. struct dm_target_spec adds 40 bytes.
         assert_eq!(offsets, [40, 312, 352]);
         // Bits 16 to 29 of an ioctl number hold the size of its argument.
         assert_eq!((TABLE_LOAD.1 >> 16) & 0x3FFF, 312);

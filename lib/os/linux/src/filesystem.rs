@@ -46,6 +46,7 @@ struct FiemapExtent {
 struct XfsGeometry {
     block_size: u32,
     unused: [u32; 6],
+    /// `imaxpct`, the maximum share of the space that inodes may use. Growing the file system passes it on unchanged.
     inode_percent: u32,
     blocks: u64,
     rest: [u64; 9],
@@ -86,6 +87,7 @@ pub fn freeze(path: &Path) -> Result<()> {
 pub fn thaw(path: &Path) -> Result<()> {
     // SAFETY: the request ignores its argument.
     match unsafe { request(&open(path)?, FITHAW, &mut 0) } {
+        // EINVAL means that the file system is not frozen.
         Ok(()) | Err(Errno::EINVAL) => Ok(()),
         Err(e) => Err(Error::at("thaw", path, e)),
     }

@@ -22,6 +22,9 @@ const LOOP_CTL_GET_FREE: libc::Ioctl = 0x4C82;
 const LO_FLAGS_READ_ONLY: u32 = 1;
 const LO_FLAGS_AUTOCLEAR: u32 = 4;
 const LO_FLAGS_DIRECT_IO: u32 = 16;
+// The values for the `write` argument of `open`.
+const READ_ONLY: bool = false;
+const READ_WRITE: bool = true;
 
 /// The layout of struct loop_info64 (linux/loop.h).
 #[repr(C)]
@@ -90,7 +93,7 @@ pub struct Status {
 /// free device 16 times in a row.
 pub fn attach_read_only(backing: &Path, direct: bool) -> Result<LoopDevice> {
     let options = Options { read_only: true, autoclear: true, direct, sector_size: 0 };
-    // Another process may take or remove the free device between the two calls.
+    // Another process may take or remove the free device between `LOOP_CTL_GET_FREE` and the attachment.
     for _ in 0..16 {
         match attach(control("LOOP_CTL_GET_FREE", LOOP_CTL_GET_FREE, 0)?, backing, options) {
             Err(error) if error.is(Errno::EBUSY) || error.is(Errno::ENXIO) => {}
@@ -233,10 +236,6 @@ fn request(device: &Path, name: &'static str, request: libc::Ioctl) -> Result<()
         .map(drop)
         .map_err(|e| Error::at(name, device, e))
 }
-
-// The values for the `write` argument of `open`.
-const READ_ONLY: bool = false;
-const READ_WRITE: bool = true;
 
 fn open(path: &Path, write: bool) -> Result<File> {
     OpenOptions::new().read(true).write(write).open(path).map_err(|e| Error::at("open", path, e))

@@ -87,9 +87,11 @@ pub fn bind_with(from: &Path, to: &Path, flags: MsFlags) -> Result<()> {
         unsafe {
             let tree = libc::syscall(libc::SYS_open_tree, cwd, from.as_ptr(), OPEN_TREE_CLONE | libc::O_CLOEXEC);
             let tree = OwnedFd::from_raw_fd(Errno::result(tree)? as RawFd);
-            let (fd, size) = (tree.as_raw_fd(), size_of_val(&attributes));
-            let set = libc::syscall(libc::SYS_mount_setattr, fd, empty, libc::AT_EMPTY_PATH, attributes.as_ptr(), size);
-            Errno::result(set)?;
+            let fd = tree.as_raw_fd();
+            let size = size_of_val(&attributes);
+            let status =
+                libc::syscall(libc::SYS_mount_setattr, fd, empty, libc::AT_EMPTY_PATH, attributes.as_ptr(), size);
+            Errno::result(status)?;
             Errno::result(libc::syscall(libc::SYS_move_mount, fd, empty, cwd, to.as_ptr(), MOVE_MOUNT_F_EMPTY_PATH))
         }
     };
@@ -188,7 +190,8 @@ fn parse_mountinfo(line: &[u8]) -> Option<Mounted> {
     let mut fields = line.split(|byte| *byte == b' ');
     // A line starts with the mount ID, the parent's ID, the device number, the root and the mount point. After a
     // variable number of fields come `-`, the file system type and the source.
-    let (root, target) = (fields.nth(3)?, fields.next()?);
+    let root = fields.nth(3)?;
+    let target = fields.next()?;
     fields.find(|field| matches!(field, [b'-']))?;
     Some(Mounted {
         target: PathBuf::from(OsString::from_vec(unescape(target))),

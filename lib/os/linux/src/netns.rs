@@ -48,6 +48,7 @@ pub fn create(path: &Path) -> Result<()> {
 /// ENOENT if `path` is missing. A file with nothing mounted on it is removed too.
 pub fn remove(path: &Path) -> Result<()> {
     let detach = true;
+    // EINVAL means that nothing is mounted on the file.
     mount::unmount(path, detach).or_else(|e| if e.is(Errno::EINVAL) { Ok(()) } else { Err(e) })?;
     std::fs::remove_file(path).map_err(|e| Error::at("remove", path, e))
 }

@@ -11,8 +11,8 @@ use nix::errno::Errno;
 use crate::mount::{self, MsFlags};
 
 const PORT: u16 = 2049;
-/// Versions tried if the options specify none. NFSv3 must be requested explicitly because it has no cross-client
-/// locking here.
+/// Versions tried if the options specify none. NFSv3 must be requested explicitly, because its locks would not be
+/// visible to other clients.
 const VERSIONS: [&str; 3] = ["4.2", "4.1", "4.0"];
 
 /// Generic mount(8) options that map to mount flags.

@@ -25,19 +25,24 @@ const LOAD_U8: u16 = 0x30;
 const JUMP_IF_EQUAL: u16 = 0x15;
 const RETURN: u16 = 0x06;
 
+// Offsets into an Ethernet frame that holds an ICMPv6 message.
+const ETHERTYPE_OFFSET: u32 = 12;
+const NEXT_HEADER_OFFSET: u32 = 20;
+const ICMPV6_TYPE_OFFSET: u32 = 54;
+
 /// A classic BPF program that accepts only neighbour solicitations. Each failed comparison skips to the last
 /// instruction, which drops the frame.
 const SOLICITATIONS: [libc::sock_filter; 8] = [
-    // The Ethernet type is IPv6,
-    filter(LOAD_U16, 0, 0, 12),
+    // The Ethernet type is 0x86dd (IPv6),
+    filter(LOAD_U16, 0, 0, ETHERTYPE_OFFSET),
     filter(JUMP_IF_EQUAL, 0, 5, 0x86dd),
-    // the next header is ICMPv6,
-    filter(LOAD_U8, 0, 0, 20),
+    // the next header is 58 (ICMPv6),
+    filter(LOAD_U8, 0, 0, NEXT_HEADER_OFFSET),
     filter(JUMP_IF_EQUAL, 0, 3, 58),
     // and the ICMPv6 type is 135, a neighbour solicitation.
-    filter(LOAD_U8, 0, 0, 54),
+    filter(LOAD_U8, 0, 0, ICMPV6_TYPE_OFFSET),
     filter(JUMP_IF_EQUAL, 0, 1, 135),
-    // The result is the number of bytes to keep: the whole frame, or none.
+    // The result is the number of bytes to keep: 256 KiB, which covers any frame, or none.
     filter(RETURN, 0, 0, 0x40000),
     filter(RETURN, 0, 0, 0),
 ];
@@ -125,9 +130,10 @@ mod tests {
     fn socket_receives_only_its_protocol() {
         assert!(nix::unistd::geteuid().is_root(), "this test needs root");
         // The loopback interface has the index 1 in every network namespace. 0x88b5 is an experimental Ethernet type.
-        let [mut arp, mut ndp, mut own] =
+        let [mut arp, mut ndp, mut experimental] =
             [FrameFilter::Arp, FrameFilter::NeighbourSolicitations, FrameFilter::Type(0x88b5)]
                 .map(|frames| std::fs::File::from(open(1, frames).unwrap()));
+        // 60 bytes is the minimum size of an Ethernet frame.
         let mut frame = [0; 60];
         // Bytes 12 and 13 are the Ethernet type, here ARP.
         frame[12..14].copy_from_slice(&[0x08, 0x06]);
@@ -135,17 +141,19 @@ mod tests {
         let mut buffer = [0; 100];
         assert!(arp.read(&mut buffer).unwrap() >= 60);
         assert_eq!(ndp.read(&mut buffer).unwrap_err().kind(), ErrorKind::WouldBlock);
-        assert_eq!(own.read(&mut buffer).unwrap_err().kind(), ErrorKind::WouldBlock);
+        assert_eq!(experimental.read(&mut buffer).unwrap_err().kind(), ErrorKind::WouldBlock);
         frame[12..14].copy_from_slice(&[0x88, 0xb5]);
-        own.write_all(&frame).unwrap();
-        assert_eq!(own.read(&mut buffer).unwrap(), 60);
-        // Set only the three fields that `SOLICITATIONS` checks.
+        experimental.write_all(&frame).unwrap();
+        assert_eq!(experimental.read(&mut buffer).unwrap(), 60);
+        // Set only the three fields that `SOLICITATIONS` checks: IPv6, ICMPv6 (58) and a solicitation (135).
         let mut solicitation = [0; 86];
         solicitation[12..14].copy_from_slice(&[0x86, 0xdd]);
-        (solicitation[20], solicitation[54]) = (58, 135);
+        solicitation[NEXT_HEADER_OFFSET as usize] = 58;
+        solicitation[ICMPV6_TYPE_OFFSET as usize] = 135;
         ndp.write_all(&solicitation).unwrap();
         assert_eq!(ndp.read(&mut buffer).unwrap(), 86);
-        solicitation[54] = 136;
+        // Type 136 is a neighbour advertisement, which the filter must drop.
+        solicitation[ICMPV6_TYPE_OFFSET as usize] = 136;
         ndp.write_all(&solicitation).unwrap();
         assert_eq!(ndp.read(&mut buffer).unwrap_err().kind(), ErrorKind::WouldBlock, "an advertisement");
     }

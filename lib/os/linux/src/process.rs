@@ -69,7 +69,7 @@ impl Child {
     /// Reaps the child if it has exited, and returns its exit status.
     ///
     /// # Errors
-    /// ECHILD from waitid(2) if it has been reaped already, also by an earlier call.
+    /// ECHILD from waitid(2) if the child has been reaped already, for example by an earlier call.
     pub fn try_wait(&self) -> Result<Option<Exit>> {
         wait_one(libc::P_PIDFD, self.pidfd.0.as_raw_fd().cast_unsigned(), libc::WNOHANG)
     }
@@ -161,14 +161,14 @@ fn prepare(
 /// Makes the kernel kill the command's process when the thread that starts it ends (`PR_SET_PDEATHSIG`).
 pub fn end_with_thread(command: &mut Command) {
     let parent = nix::unistd::getpid();
-    let ask = move || -> std::io::Result<()> {
+    let set_death_signal = move || -> std::io::Result<()> {
         nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?;
         // If the parent exited before the call above, the signal would never come, so fail instead.
         if nix::unistd::getppid() == parent { Ok(()) } else { Err(nix::errno::Errno::ESRCH.into()) }
     };
     // SAFETY: between fork and exec, the closure only makes two system calls.
     unsafe {
-        command.pre_exec(ask);
+        command.pre_exec(set_death_signal);
     }
 }
 
@@ -266,7 +266,7 @@ fn wait_one(kind: libc::idtype_t, id: libc::id_t, flags: i32) -> Result<Option<E
 pub fn reap_orphans(supervised: impl Fn(i32) -> bool) -> usize {
     let mut count = 0;
     loop {
-        // WNOWAIT leaves the exit status in place, which may belong to a supervised child.
+        // Look at an exited child without reaping it (WNOWAIT), because the child may be supervised.
         // SAFETY: as in `wait_one`.
         let mut info: libc::siginfo_t = unsafe { std::mem::zeroed() };
         // SAFETY: `info` outlives the call.
@@ -290,6 +290,7 @@ pub fn reap_orphans(supervised: impl Fn(i32) -> bool) -> usize {
 /// Tells whether this process has children, running or exited. All processes descend from PID 1, so in PID 1 this
 /// tells whether any other process is left.
 pub fn has_children() -> bool {
+    // waitid(2) fails with ECHILD if there are no children.
     wait_one(libc::P_ALL, 0, libc::WNOHANG | libc::WNOWAIT).is_ok()
 }
 
@@ -334,6 +335,7 @@ pub fn run_tool(argv: &[&str]) -> Result<(Exit, String)> {
     let child = spawn.start()?;
     let mut output = Vec::new();
     File::from(read).read_to_end(&mut output).map_err(|e| Error::new("read", subject, e))?;
+    // Without WNOHANG the call blocks until there is an exit status, so the fallback code is never used.
     let exit = wait_one(libc::P_PIDFD, child.pidfd.0.as_raw_fd().cast_unsigned(), 0)?.unwrap_or(Exit::Code(-1));
     Ok((exit, String::from_utf8_lossy(&output).into_owned()))
 }

@@ -104,6 +104,7 @@ impl Ca {
         Self::root(common_name, &key, SerialNumber::from(1), (0, NEVER))
     }
 
+    /// Creates a self-signed CA that is valid between two times in Unix seconds.
     fn root(
         common_name: &str,
         key: &rcgen::KeyPair,
@@ -168,6 +169,7 @@ impl Ca {
     pub(crate) fn sign(&self, params: &CertificateParams, subject: Option<&[u8]>, key: &[u8]) -> Result<String, Error> {
         let draft = params.signed_by(&SubjectPublicKeyInfo::from_der(key)?, &self.issuer)?;
         let fields = tbs_certificate_fields(draft.der());
+        // The two skipped fields are the draft's issuer and public key.
         let [version, serial, algorithm, _, validity, draft_subject, _, extensions] = fields[..] else {
             return Err(Error::Certificate("the draft has unexpected fields".to_owned()));
         };
@@ -194,11 +196,14 @@ impl Ca {
         let mut params = CertificateParams::default();
         params.serial_number = Some(serial());
         set_validity(&mut params, info.not_before, until)?;
+        // The draft serves only to encode the new serial number and validity in DER.
         let draft = params.self_signed(self.issuer.key())?;
         let mut fields = tbs_certificate_fields(&own);
         // Find the serial number, which is the first INTEGER. Only certificates after version 1 have a field before it.
         let start = fields.iter().position(|field| field.first() == Some(&der::INTEGER)).unwrap_or_default();
         // Keep the old certificate's fields, but take the serial number, the algorithm and the validity from the draft.
+        // From `start` on, the fields are: serial number, algorithm, issuer, validity, subject. The draft's fields
+        // begin with the version. A certificate is self-signed if its issuer equals its subject.
         match (&fields[start..], &tbs_certificate_fields(draft.der())[..]) {
             (&[_, _, issuer, _, subject, ..], &[_, serial, algorithm, _, validity, ..]) if issuer == subject => {
                 fields[start..start + 4].copy_from_slice(&[serial, algorithm, issuer, validity]);

@@ -39,9 +39,11 @@ pub fn element(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
     let content = parts.concat();
     let mut encoded = vec![tag];
     if content.len() < 0x80 {
+        // The short form: a length below 128 takes one byte.
         encoded.push(content.len() as u8);
     } else {
-        // The long form: the number of length bytes, then the length without leading zeros.
+        // The long form: one byte with the high bit set and the number of length bytes, then the length without leading
+        // zeros.
         let length: Vec<u8> = content.len().to_be_bytes().into_iter().skip_while(|byte| *byte == 0).collect();
         encoded.push(0x80 | length.len() as u8);
         encoded.extend(length);

@@ -1,5 +1,7 @@
 //! Fuzz targets for certificates and signing requests. Ed25519 signs deterministically and the keys are fixed, so the
-//! seeds are the same in every run.
+//! valid inputs that the fuzzer mutates are the same in every run.
+//!
+//! The first argument of `fuzzing::check` is the number of rounds. A target returns whether the input was accepted.
 
 use rcgen::{BasicConstraints, CertificateParams, DnType, GeneralSubtree, IsCa, Issuer, KeyPair, NameConstraints};
 use rustls_pki_types::ServerName;
@@ -11,6 +13,7 @@ use crate::{CertInfo, Purpose, Requested, Roots, pem_text};
 const NOW: i64 = 1_800_000_000;
 const HOST: &str = "a.example.org";
 
+/// Returns the Ed25519 key whose seed is `byte`, repeated. Key 1 is the root's, and key 2 is the leaf's.
 fn key(byte: u8) -> KeyPair {
     KeyPair::try_from([ED25519_PREFIX, &[byte; 32][..]].concat()).unwrap()
 }
@@ -47,7 +50,7 @@ fn fuzz_peer_certificate() {
     });
 }
 
-/// A root's own signature is not checked, so its mutations reach the constraints.
+/// A root's own signature is not checked, so mutated roots also exercise the code that checks the constraints.
 #[test]
 fn fuzz_root_certificate() {
     let [root, leaf] = root_and_leaf();

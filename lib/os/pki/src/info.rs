@@ -89,7 +89,9 @@ impl CertInfo {
     /// last at most a year, and are backdated by five minutes. In both cases the later of the two estimates is right.
     #[must_use]
     pub fn issued_at(&self) -> i64 {
-        (self.not_after - 365 * 24 * 3600).max(self.not_before + 300)
+        let year_before_expiry = self.not_after - 365 * 24 * 3600;
+        let without_backdating = self.not_before + 5 * 60;
+        year_before_expiry.max(without_backdating)
     }
 
     /// Returns true if less than a third of the lifetime remains, or the certificate is not yet valid.

@@ -107,6 +107,7 @@ pub(crate) fn parse(pem: &str) -> Result<rcgen::KeyPair, Error> {
 fn pkcs8(key: &rcgen::KeyPair) -> Vec<u8> {
     let private = key.serialized_der();
     let public = key.subject_public_key_info();
+    // The public key is a sequence of the algorithm and the key bits, so the algorithm is copied from there.
     match (PrivateKeyDer::try_from(private), der::sequence(&public).as_deref()) {
         (Ok(PrivateKeyDer::Pkcs1(_) | PrivateKeyDer::Sec1(_)), Some([algorithm, _])) => {
             element(SEQUENCE, &[&element(INTEGER, &[&[0]]), algorithm.raw, &element(OCTET_STRING, &[private])])

@@ -11,11 +11,13 @@ use crate::der::{OID, SEQUENCE, SET, UTF8_STRING, element};
 const COMMON_NAME: u8 = 3;
 const ORGANIZATION: u8 = 10;
 
-/// Decodes an attribute in any string type that Go reads. Windows and older OpenSSL write T61String and BMPString.
+/// Decodes an attribute in any string type that Go's `crypto/x509` reads. Windows and older OpenSSL write T61String
+/// and BMPString.
 pub fn text(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
     let bytes = attribute.as_slice();
     match attribute.attr_value().tag() {
         Tag::T61String => Some(bytes.iter().copied().map(char::from).collect()),
+        // A BMPString consists of 16-bit big-endian characters, so an odd byte at the end is invalid.
         Tag::BmpString => {
             let (units, []) = bytes.as_chunks() else { return None };
             units.iter().map(|unit| char::from_u32(u16::from_be_bytes(*unit).into())).collect()
@@ -43,6 +45,7 @@ pub fn subject(common_name: &str, organizations: &[String]) -> Vec<u8> {
     element(SEQUENCE, &[&names])
 }
 
+/// Decodes an IPv4 address from 4 bytes, or an IPv6 address from 16 bytes.
 pub fn address(bytes: &[u8]) -> Option<IpAddr> {
     let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
     v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()

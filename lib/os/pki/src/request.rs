@@ -102,6 +102,7 @@ impl Requested {
     }
 
     fn alternative_names(&self) -> Result<Vec<SanType>, Error> {
+        // X.509 stores these names as IA5String, which allows only ASCII.
         let ia5 = |name: &String| name.as_str().try_into().map_err(|_| Error::Name(name.clone()));
         let dns = self.dns_names.iter().map(|name| ia5(name).map(SanType::DnsName));
         let emails = self.emails.iter().map(|name| ia5(name).map(SanType::Rfc822Name));
@@ -194,6 +195,7 @@ mod tests {
     /// The OID of CN, used to add a second common name: rcgen writes each attribute type once.
     const ANOTHER_COMMON_NAME: [u64; 4] = [2, 5, 4, 3];
 
+    /// Returns a node's CSR in PEM, after `change` has modified its parameters.
     fn request(change: impl FnOnce(&mut CertificateParams)) -> String {
         let mut params = CertificateParams::new(vec!["a.example".to_owned(), "10.0.0.1".to_owned()]).unwrap();
         params.distinguished_name.push(DnType::CommonName, "system:node:a");
@@ -217,6 +219,7 @@ mod tests {
         assert_eq!((signed.dns_names, signed.ips), (requested.dns_names.clone(), requested.ips.clone()));
         assert_eq!(signed.public_key_info, requested.public_key_info);
         assert_eq!(signed.issuer_common_name, "authority");
+        // An expiry in the far future is limited to the expiry of the CA.
         let longest = ca.grant(&requested, CLIENT, i64::from(u32::MAX) * 2).unwrap();
         let authority_ends = CertInfo::from_pem(ca.cert_pem()).unwrap().not_after;
         assert_eq!(CertInfo::from_pem(&longest).unwrap().not_after, authority_ends);
@@ -252,7 +255,8 @@ mod tests {
             params.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
             params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
             params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-            params.custom_extensions.push(CustomExtension::from_oid_content(&uid, vec![5, 0]));
+            let der_null = vec![5, 0];
+            params.custom_extensions.push(CustomExtension::from_oid_content(&uid, der_null));
         });
         let requested = Requested::from_pem(&csr).unwrap();
         assert_eq!(requested.common_name, "system:node:b", "approver and signer must both use the last common name");
@@ -268,8 +272,9 @@ mod tests {
     }
 
     #[test]
-    fn ambiguous_csrs_are_rejected() {
-        // The OID of subjectAltName. The CSR gets a second such extension, with the DNS name `b`.
+    fn ambiguous_or_forged_csrs_are_rejected() {
+        // The OID of subjectAltName. The CSR gets a second such extension, whose bytes are the DER of a list
+        // with the DNS name `b`.
         let alternative = [2, 5, 29, 17];
         let twice = request(|params| {
             params
@@ -285,8 +290,9 @@ mod tests {
         // Change the name to `system:node:b` without signing the CSR again.
         let (_, block) = x509_parser::pem::parse_x509_pem(own.as_bytes()).unwrap();
         let mut forged = block.contents;
-        let at = forged.windows(13).position(|part| part == b"system:node:a").unwrap();
-        forged[at + 12] = b'b';
+        let name = b"system:node:a";
+        let at = forged.windows(name.len()).position(|part| part == name).unwrap();
+        forged[at + name.len() - 1] = b'b';
         let forged = pem::encode(&pem::Pem::new("CERTIFICATE REQUEST", forged));
         for (csr, part) in [(twice, "duplicate"), (wide, "organization"), (forged, "signature")] {
             let error = Requested::from_pem(&csr).unwrap_err().to_string();

@@ -1,3 +1,5 @@
+//! Tests of issuing, renewing and verifying certificates.
+
 use crate::{
     Ca, CertInfo, Error, IssueRequest, KeyPair, Purpose, Roots, Usage, VerifyError, certificates_from_pem, csr,
     fingerprint, is_renewal, now, peer_identity, service_account_key,
@@ -17,12 +19,12 @@ fn request() -> IssueRequest {
 
 #[test]
 fn issued_certificate_matches_request() {
-    let ca = Ca::from_pem(Ca::generate("kubernetes").unwrap().cert_pem(), "").err().map(|e| matches!(e, Error::Key(_)));
-    assert_eq!(ca, Some(true), "an authority without its key is refused");
+    let without_key = Ca::from_pem(Ca::generate("kubernetes").unwrap().cert_pem(), "");
+    assert!(matches!(without_key, Err(Error::Key(_))), "an authority without its key is refused");
 
     let ca = Ca::generate("kubernetes").unwrap();
-    let again = Ca::from_pem(ca.cert_pem(), ca.key_pem()).unwrap();
-    let issued = again.issue(request()).unwrap();
+    let reloaded = Ca::from_pem(ca.cert_pem(), ca.key_pem()).unwrap();
+    let issued = reloaded.issue(request()).unwrap();
     let info = CertInfo::from_pem(&issued.cert_pem).unwrap();
     assert_eq!(info.common_name, "system:node:n1");
     assert_eq!(info.organizations, ["system:nodes"]);
@@ -32,6 +34,7 @@ fn issued_certificate_matches_request() {
     assert!(!info.is_ca);
     let der = &certificates_from_pem(&issued.cert_pem).unwrap()[0];
     assert_eq!(peer_identity(der).unwrap().organizations, ["system:nodes"]);
+    // A SHA-256 has 64 hexadecimal digits.
     assert_eq!(fingerprint(der).len(), 64);
     KeyPair::from_pem(&issued.key_pem).unwrap();
 }
@@ -41,6 +44,7 @@ fn renewal_is_due_in_the_last_third() {
     let issued = Ca::generate("ca").unwrap().issue(request()).unwrap();
     let info = CertInfo::from_pem(&issued.cert_pem).unwrap();
     let lifetime = info.not_after - info.not_before;
+    // `passed` is the certificate's age in seconds. A certificate that is not valid yet (-1) is due too.
     for (passed, due) in [(lifetime / 2, false), (lifetime * 3 / 4, true), (lifetime * 2, true), (-1, true)] {
         assert_eq!(info.needs_renewal(info.not_before + passed), due, "{passed} of {lifetime} passed");
     }
@@ -62,6 +66,7 @@ fn mismatched_key_pairs_are_rejected() {
     assert!(matches!(Ca::from_pem(a.cert_pem(), b.key_pem()), Err(Error::Mismatch(n)) if n == "a"));
     let leaf = a.issue(request()).unwrap();
     assert!(matches!(Ca::from_pem(&leaf.cert_pem, &leaf.key_pem), Err(Error::NotAnAuthority(_))));
+    // A request may name at most one organization.
     let two = IssueRequest { organizations: vec!["x".into(), "y".into()], ..request() };
     assert!(matches!(a.issue(two), Err(Error::Organizations(2))));
 }
@@ -101,16 +106,18 @@ fn the_search_for_an_issuer_is_bounded() {
 }
 
 #[test]
-fn a_path_is_valid_between_its_own_dates() {
+fn a_chain_is_valid_only_within_the_dates_of_the_certificates_that_it_needs() {
     let ca = Ca::generate("ca").unwrap();
     // The bundle also has a damaged block, a key and CRLF line endings, none of which may matter.
     let bundle = format!("-----BEGIN CERTIFICATE-----\ndamaged\n{}{}", ca.key_pem(), ca.cert_pem());
     let roots = Roots::from_pem(bundle.replace('\n', "\r\n").as_bytes()).unwrap();
     let leaf = ca.issue(request()).unwrap().cert_pem;
     let CertInfo { not_before: from, not_after: until, .. } = CertInfo::from_pem(&leaf).unwrap();
+    // The client also presents a certificate that is not part of the chain, and whose dates must not matter.
     let unneeded = ca.issue(IssueRequest::default()).unwrap().cert_pem;
     let presented = chain(&[&leaf, &unneeded, ca.cert_pem()].concat());
     let verify = |now| roots.verify(&presented, Purpose::Client, now);
+    // On success, `verify` returns the time at which the chain expires.
     assert_eq!([from, until - 1].map(verify), [Ok(until), Ok(until)]);
     assert_eq!(verify(from - 1), Err(VerifyError::NotYetValid { now: from - 1, from }));
     assert_eq!(verify(until), Err(VerifyError::Expired { now: until, until }));
@@ -132,6 +139,7 @@ fn a_certificate_with_a_changed_byte_is_refused() {
 #[test]
 fn an_unusable_key_is_refused_with_the_reason() {
     let ca = Ca::generate("ca").unwrap();
+    // A derived CA has an Ed25519 key, which neither matches `ca` nor can sign service account tokens.
     let ed25519 = Ca::derive("other", ca.key_pem()).unwrap();
     let error = |key: &str| crate::certified_key(ca.cert_pem().as_bytes(), key.as_bytes()).unwrap_err().to_string();
     assert!(error(&ca.key_pem().replace("PRIVATE", "ENCRYPTED PRIVATE")).contains("passphrase"));
@@ -140,27 +148,32 @@ fn an_unusable_key_is_refused_with_the_reason() {
 }
 
 #[test]
-fn only_owners_outlast_the_signer_until_it_is_renewed() {
+fn an_expired_signing_ca_admits_only_owners_until_it_is_renewed() {
+    // Clients in the group `owners` keep their access after `signer` has expired, so that they can replace that CA.
     let [signer, other] = ["ca", "ca"].map(|name| Ca::generate(name).unwrap());
-    let [expired, accepted] = [&signer, &other].map(|ca| ca.renewed(now() - 1).unwrap());
+    // `Ca::renewed` reissues a CA's certificate with the given expiry time, which here is in the past.
+    let expired = signer.renewed(now() - 1).unwrap();
+    let other_expired = other.renewed(now() - 1).unwrap();
     let renewed = Ca::from_pem(&expired, signer.key_pem()).unwrap().renewed(now() + 3600).unwrap();
-    assert!(is_renewal(&expired, &renewed) && !is_renewal(&renewed, &expired) && !is_renewal(&accepted, &renewed));
+    assert!(is_renewal(&expired, &renewed) && !is_renewal(&renewed, &expired));
+    assert!(!is_renewal(&other_expired, &renewed));
     let roots = |pem: &str| Roots::from_pem(pem.as_bytes()).unwrap();
     // Each row has the signer's certificate as the server knows it, the CA that issues the client's certificate, the
     // client's group, the lifetime of its certificate in days, and whether the client is accepted. The server also
-    // trusts the expired certificate of `other`, which gets no exception.
-    for (current, ca, group, valid_for_days, is_good) in [
+    // trusts the expired certificate of `other`, whose clients are rejected even if they are owners.
+    for (current, ca, group, valid_for_days, is_accepted) in [
         (&expired, &signer, "owners", 1, true),
         (&expired, &signer, "owners", 0, false),
         (&expired, &signer, "readers", 1, false),
         (&expired, &other, "owners", 1, false),
         (&renewed, &signer, "readers", 1, true),
     ] {
-        let (trusted, is_mandatory) = (roots(&format!("{current}{accepted}")), true);
+        let trusted = roots(&format!("{current}{other_expired}"));
+        let is_mandatory = true;
         let verifier = trusted.client_verifier_with_recovery(is_mandatory, &roots(current), "owners");
         let request = IssueRequest { organizations: vec![group.to_owned()], valid_for_days, ..IssueRequest::default() };
         let leaf = certificates_from_pem(&ca.issue(request).unwrap().cert_pem).unwrap().remove(0);
         let verdict = verifier.verify_client_cert(&leaf.into(), &[], rustls_pki_types::UnixTime::now());
-        assert_eq!(verdict.is_ok(), is_good, "{group} {valid_for_days}");
+        assert_eq!(verdict.is_ok(), is_accepted, "{group} {valid_for_days}");
     }
 }

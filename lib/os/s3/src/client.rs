@@ -38,7 +38,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// Trusts the bucket's `ca`, or else the authorities in the file `public_roots`.
+    /// Creates a client that trusts the bucket's `ca`, or else the CAs in the file `public_roots`.
     ///
     /// # Errors
     /// The `ca` is invalid.
@@ -141,6 +141,7 @@ impl Client {
         }
     }
 
+    /// Sends a body of `bytes` bytes once. `limit` is the timeout for the whole upload.
     async fn upload(&self, operation: Operation<'_>, bytes: u64, body: Body, limit: Duration) -> Result<(), Error> {
         let request = signed(&self.bucket, operation)?.header(CONTENT_LENGTH, bytes).body(body)?;
         collect(&Method::PUT, self.send(request, limit).await?, MAX_RESPONSE_BYTES).await?;
@@ -242,6 +243,7 @@ mod tests {
             ("HTTP/1.1 307 Elsewhere\r\nLocation: URL\r\n\r\n", "307"),
             ("HTTP/1.1 200 OK\r\n\r\nURL", "not a whole list"),
             ("HTTP/1.1 200 OK\r\nContent-Length: 9999\r\n\r\nURL", "broke off"),
+            // The last two responses are not HTTP, so the error is that of a failed exchange with the server.
             ("URL", "Exchange"),
             ("", "Exchange"),
         ] {

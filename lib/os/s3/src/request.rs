@@ -146,6 +146,7 @@ pub(crate) mod tests {
     #[test]
     fn a_listing_names_its_region_prefix_and_page() {
         let url = url(&example(), Operation::List { start: "b c", continuation_token: Some("t+=") });
+        // The region is part of the credential's scope. All three values are percent-encoded.
         for part in ["%2Feu-west-1%2Fs3%2F", "&prefix=a%2Fb%20c&", "&continuation-token=t%2B%3D&"] {
             assert!(url.contains(part), "{part} in {url}");
         }

@@ -69,6 +69,7 @@ mod tests {
             ("</ListBucketResult>", Some(None)),
             ("<NextContinuationToken></NextContinuationToken></ListBucketResult>", Some(None)),
             ("<NextContinuationToken>t</NextContinuationToken></ListBucketResult>", Some(Some("t"))),
+            // A truncated listing needs a token, and the XML needs its end tag.
             ("<IsTruncated>true</IsTruncated></ListBucketResult>", None),
             ("", None),
         ] {
@@ -87,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_no_empty_listing() {
+    fn an_unreadable_response_or_entry_invalidates_the_page() {
         for xml in ["", "<html>Welcome</html>", "<Error><Code>x</Code></Error>", "<ListAllMyBucketsResult/>"] {
             assert_eq!(keys(xml), None, "{xml}");
         }

@@ -21,7 +21,7 @@ use crate::head::MINUTE;
 use crate::section::Summary;
 
 /// The retention of frames that are only in memory.
-const MEMORY: Retention = Retention { seconds: 3600, bytes: 2 << 20 };
+const MEMORY_RETENTION: Retention = Retention { seconds: 3600, bytes: 2 << 20 };
 /// The bounds on a block's duration. Every block repeats the labels of its series, so short blocks waste space.
 const MIN_BLOCK_DURATION: i64 = 5 * MINUTE;
 const MAX_BLOCK_DURATION: i64 = 60 * MINUTE;
@@ -154,13 +154,14 @@ pub struct Blocks {
 }
 
 impl Blocks {
+    /// Finds the existing blocks in the directory. Without a `disk`, all frames are kept in memory.
     pub fn open(disk: Option<(&Path, Retention)>) -> Blocks {
         let mut blocks = Blocks {
             directory: disk.map(|(directory, _)| directory.to_owned()),
             disk_errors: 0,
             torn_files: 0,
             lost: 0,
-            retention: disk.map_or(MEMORY, |(_, retention)| retention),
+            retention: disk.map_or(MEMORY_RETENTION, |(_, retention)| retention),
             closed: VecDeque::new(),
             open: Block::new(0),
             is_failing: false,
@@ -180,11 +181,13 @@ impl Blocks {
         blocks
     }
 
+    /// Adds an existing file as a closed block, and gives the open block the next number.
     fn recover(&mut self, directory: &Path, number: u64) {
         let mut block = Block::new(number);
         let path = block.path(directory);
         match block.recover(&path) {
             Ok(false) => {}
+            // An incomplete frame was cut off the end of the file.
             Ok(true) => {
                 self.torn_files += 1;
                 tracing::warn!("history: {} was torn, as by a power cut; its end is cut off", path.display());
@@ -271,9 +274,10 @@ impl Blocks {
     /// Begins a new block if the open block is old or large enough. Returns true if it did.
     pub fn rotate(&mut self) -> bool {
         let Block { number, summary: Summary { duration, .. }, .. } = self.open;
-        // Only closed blocks can be deleted or dropped from memory, so the open block must stay a small part of both
-        // limits.
-        let is_large = self.open.bytes() > self.retention.bytes / 8 || self.open.unwritten_bytes() > MEMORY.bytes / 4;
+        // Only closed blocks can be deleted or dropped from memory. So the open block is closed early once it exceeds
+        // an eighth of the size limit, or a quarter of the memory limit.
+        let is_large =
+            self.open.bytes() > self.retention.bytes / 8 || self.open.unwritten_bytes() > MEMORY_RETENTION.bytes / 4;
         let min_duration = if is_large { MIN_BLOCK_DURATION } else { self.block_duration() };
         let is_due = duration >= min_duration;
         if is_due {
@@ -282,7 +286,8 @@ impl Blocks {
         is_due
     }
 
-    /// Deletes the oldest closed blocks while the size or the age exceeds the retention.
+    /// Deletes the oldest closed block while the size limit is exceeded, or while the other blocks alone cover the
+    /// retention time.
     fn trim(&mut self) {
         let mut bytes: u64 = self.all().map(Block::bytes).sum();
         let mut duration: i64 = self.all().map(|block| block.summary.duration).sum();
@@ -304,7 +309,7 @@ impl Blocks {
     fn bound_memory(&mut self) {
         let mut bytes: u64 = self.all().map(Block::unwritten_bytes).sum();
         for block in &mut self.closed {
-            if bytes > MEMORY.bytes {
+            if bytes > MEMORY_RETENTION.bytes {
                 bytes -= block.unwritten_bytes();
                 self.lost += block.unwritten.drain(..).map(|frame| frame.samples).sum::<u64>();
             }

@@ -9,14 +9,17 @@
 //!
 //! In memory, NaN represents an absent series.
 
+/// The number of low bits in a cell that hold its tag.
+const TAG_BITS: u32 = 3;
+const TAG_MASK: u64 = (1 << TAG_BITS) - 1;
 const RUN: u64 = 0;
 /// Factors that turn most values into integers: memory comes in pages, and times in ticks or in milli-, micro- or
 /// nanoseconds.
 const SCALES: [f64; 6] = [1.0 / 4096.0, 1.0, 1e2, 1e3, 1e6, 1e9];
 const SPECIAL: u64 = 7;
 const ABSENT: u64 = SPECIAL;
-/// The eight bytes of the value follow.
-const VERBATIM: u64 = 1 << 3 | SPECIAL;
+/// The cell that is followed by the eight bytes of an `f64`.
+const VERBATIM: u64 = 1 << TAG_BITS | SPECIAL;
 /// An `f64` represents every integer up to this value exactly.
 const EXACT: f64 = (1_u64 << 53) as f64;
 
@@ -47,20 +50,20 @@ pub fn put_cells(out: &mut Vec<u8>, values: impl Iterator<Item = (f64, f64)>) {
             continue;
         }
         if run > 0 {
-            put(out, run << 3 | RUN);
+            put(out, run << TAG_BITS | RUN);
             run = 0;
         }
         if now.is_nan() {
             put(out, ABSENT);
         } else if let Some((tag, scale)) = exact_scale(now) {
-            put(out, zigzag(scaled(now, scale) - scaled(before, scale)) << 3 | tag);
+            put(out, zigzag(scaled(now, scale) - scaled(before, scale)) << TAG_BITS | tag);
         } else {
             put(out, VERBATIM);
             out.extend(now.to_le_bytes());
         }
     }
     if run > 0 {
-        put(out, run << 3 | RUN);
+        put(out, run << TAG_BITS | RUN);
     }
 }
 
@@ -143,8 +146,12 @@ impl<'a> Reader<'a> {
         Some(match self.number()? {
             ABSENT => Cell::Value(f64::NAN),
             VERBATIM => Cell::Value(f64::from_le_bytes(self.0.split_off(..8)?.try_into().ok()?)),
-            cell if cell & 7 == RUN => Cell::Run((cell >> 3) as usize),
-            cell => Cell::Difference { by: unzigzag(cell >> 3), scale: *SCALES.get((cell & 7) as usize - 1)? },
+            cell if cell & TAG_MASK == RUN => Cell::Run((cell >> TAG_BITS) as usize),
+            cell => {
+                // Tag 1 stands for the first scale.
+                let scale = *SCALES.get((cell & TAG_MASK) as usize - 1)?;
+                Cell::Difference { by: unzigzag(cell >> TAG_BITS), scale }
+            }
         })
     }
 }
@@ -165,11 +172,16 @@ mod tests {
     fn usual_changes_take_few_bytes() {
         // Each row has the previous value, the new value, and the size of the encoded cell.
         for (before, now, bytes) in [
+            // A counter.
             (7.0, 8.0, 1),
+            // Memory that shrinks by 100 pages.
             (1e9 * 4096.0, (1e9 - 100.0) * 4096.0, 2),
+            // Seconds with a resolution of 10 ms, and of 1 microsecond.
             (81_234.56, 81_264.55, 3),
             (12.345_678, 12.346_001, 2),
+            // A series that disappears.
             (3.0, f64::NAN, 1),
+            // No scale fits, so the value is stored verbatim.
             (0.0, std::f64::consts::PI, 9),
         ] {
             assert_eq!(row(&[(before, now)]).len(), bytes, "{before} to {now}");

@@ -37,7 +37,9 @@ pub fn read(file: &File, offset: &mut u64, end: u64) -> io::Result<Option<Vec<u8
     let mut header = [0; HEADER];
     file.read_exact_at(&mut header, *offset)?;
     let header = u64::from_le_bytes(header);
-    let (length, sum) = (header as u32, (header >> 32) as u32);
+    // The length is the low half of the header, and the checksum is the high half.
+    let length = header as u32;
+    let sum = (header >> 32) as u32;
     if u64::from(length) > remaining {
         return Ok(None);
     }

@@ -31,7 +31,8 @@ pub struct Head {
     quota: Quota,
     /// The bytes of rows that one namespace may write into each block.
     row_quota: usize,
-    /// The number of targets whose labels have been written to the open block. It is also the next target's number.
+    /// A block stores a target's labels once, and then refers to the target by a number. This is the next free number
+    /// in the open block.
     numbered_targets: u64,
     /// Summarizes the rows that are not in a frame yet.
     pending: Summary,
@@ -56,6 +57,7 @@ impl Head {
         }
     }
 
+    /// Records one scrape of the target with these `labels`.
     pub fn append(&mut self, labels: &Labels, time: i64, samples: &[Sample]) {
         let (clock, duration) = advance(self.clock.unwrap_or(time), time);
         self.clock = Some(clock);
@@ -114,7 +116,9 @@ impl Head {
             }
             !is_gone
         });
-        (summary.earliest <= summary.latest).then(|| (summary, frame::encode(&[&payload])))
+        // The time range of `Summary::EMPTY` is inverted, so this is false if nothing has been appended.
+        let has_scrapes = summary.earliest <= summary.latest;
+        has_scrapes.then(|| (summary, frame::encode(&[&payload])))
     }
 
     /// Returns the pending rows of the `wanted` targets as the payload of a frame, without removing them.
@@ -124,8 +128,8 @@ impl Head {
         let targets = self.targets.iter().filter(|(labels, _)| wanted(labels));
         // A target without a number gets a temporary number that no other target has.
         for ((labels, target), unused) in targets.zip(self.numbered_targets..) {
-            let new = target.number.is_none().then_some(labels);
-            Section::put(&mut payload, target.number.unwrap_or(unused), new, target.rows.len(), &target.rows);
+            let new_labels = target.number.is_none().then_some(labels);
+            Section::put(&mut payload, target.number.unwrap_or(unused), new_labels, target.rows.len(), &target.rows);
         }
         payload
     }

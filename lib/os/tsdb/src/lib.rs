@@ -47,6 +47,7 @@ pub struct Db {
 }
 
 struct State {
+    /// The part in memory: the series of all targets, and the rows that are not in a frame yet.
     head: Head,
     blocks: Blocks,
 }
@@ -55,11 +56,11 @@ impl Db {
     /// Opens the database in a directory, with a retention. Without a directory, or while the disk fails, the database
     /// keeps up to an hour in memory. A disk failure is logged as a warning.
     ///
-    /// Data ages only while the database is recording, so neither a jump of the clock nor
-    /// a time without power causes data to expire.
+    /// Data ages only while the database is recording, so neither a jump of the clock nor a time without power causes
+    /// data to expire.
     pub fn open(disk: Option<(&Path, Retention)>) -> Db {
         let blocks = Blocks::open(disk);
-        // One namespace may fill at most half of a block.
+        // The targets of one Kubernetes namespace may fill at most half of a block.
         let head = Head::new((blocks.block_bytes() / 2) as usize);
         Db { state: Mutex::new(State { head, blocks }), scanning: Mutex::new(()) }
     }

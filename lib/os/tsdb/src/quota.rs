@@ -7,7 +7,7 @@ use telemetry_api::exposition;
 use telemetry_api::series::Labels;
 
 /// The memory for the series of one namespace: enough for about 30,000 series with typical labels. A series that has
-/// ended still counts until its target or the block ends.
+/// ended still counts until its page is no longer scraped, or the block ends.
 pub const SERIES_BYTES: usize = 4 << 20;
 
 #[derive(Default)]
@@ -57,7 +57,7 @@ pub struct Quota {
 }
 
 impl Quota {
-    /// `row_bytes` is what the pods of one namespace may write into the block.
+    /// `row_bytes` is the number of bytes that the pods of one namespace may write into the block.
     pub fn new(row_bytes: usize) -> Self {
         Quota {
             own_series: Limit::new(SERIES_BYTES, "these pods have too many series; new ones are dropped"),
@@ -69,7 +69,8 @@ impl Quota {
         }
     }
 
-    /// Charges the memory of a new series. Returns false if the series must be dropped.
+    /// Charges the memory of a new series. Returns false if the series must be dropped. `target` has the labels of the
+    /// scraped page, which include a namespace only if a pod serves the page.
     pub fn take_series(&mut self, target: &Labels, series: &str, bytes: usize) -> bool {
         if let Some(namespace) = target.get("namespace") {
             return self.own_series.take(namespace, bytes);
@@ -86,7 +87,7 @@ impl Quota {
         }
     }
 
-    /// Charges the size of a row. Returns false if the row must be dropped.
+    /// Charges the size of a row, which is one scrape of a page. Returns false if the row must be dropped.
     pub fn take_row(&mut self, target: &Labels, bytes: usize) -> bool {
         match target.get("namespace") {
             Some(namespace) => self.rows.take(namespace, bytes),

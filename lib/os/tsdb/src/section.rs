@@ -85,6 +85,7 @@ impl Deflater {
 }
 
 impl<'a> Section<'a> {
+    /// Appends a section to `out`. `stored` is the result of [`Deflater::deflate`] for rows of `length` bytes.
     pub fn put(out: &mut Vec<u8>, target: u64, labels: Option<&Labels>, length: usize, stored: &[u8]) {
         put(out, target);
         // 0 stands for no labels. Otherwise, the number is one more than the count of labels.
@@ -101,9 +102,9 @@ impl<'a> Section<'a> {
         let target = reader.number()?;
         let labels = match reader.number()? {
             0 => None,
-            count => {
+            count_plus_one => {
                 let mut labels = Labels::new();
-                for _ in 1..count {
+                for _ in 1..count_plus_one {
                     labels.insert(reader.text()?.to_owned(), reader.text()?.to_owned());
                 }
                 Some(labels)

@@ -53,7 +53,8 @@ pub struct Table {
 const SERIES_BYTES: usize = 64;
 
 impl Table {
-    /// Returns the index of a series. Pages tend to keep their order, so checking `guess` first usually avoids hashing.
+    /// Returns the index of a series. `guess` is the index that the caller expects. Pages tend to keep their order, so
+    /// checking that index first usually avoids hashing.
     pub fn find(&self, series: &str, guess: usize) -> Option<usize> {
         if let Some(key) = self.keys.get(guess)
             && series.strip_prefix(self.symbols.get(key.name)) == Some(self.symbols.get(key.labels))

@@ -1,8 +1,8 @@
-//! One scrape target in memory: its series with their last two values, and its rows that are not in a frame yet.
+//! The in-memory state of one scrape target: its series with their last two values, and its unwritten scrapes.
 //!
 //! A row encodes one scrape. It holds the time since the previous row, the symbols and series that are new, and the
-//! encoded values. A symbol is an interned name or label text. Rows are written in batches, called frames, to files,
-//! called blocks. The first row of a target in a block defines everything anew, so each block can be read by itself.
+//! encoded values. A symbol is an interned name or label text. A batch of rows is a *frame*, and a file of frames is a
+//! *block*. A target's first row in a block repeats all its symbols and series, so each block can be read by itself.
 
 use telemetry_api::exposition::Sample;
 use telemetry_api::series::Labels;
@@ -31,12 +31,13 @@ pub struct Target {
     /// The values of each series, in the order of the table. NaN if a scrape had no finite value.
     pub values: Vec<LastTwo<f64>>,
     pub times: LastTwo<i64>,
+    /// The encoded rows that have not been written to a frame yet.
     pub rows: Vec<u8>,
     /// The target's number in the open block. `None` until a frame has recorded its labels.
     pub number: Option<u64>,
-    /// The memory that its series have been charged in the quota.
+    /// The bytes of memory that this target's series count against the quota.
     pub bytes: usize,
-    /// How many symbols and series its rows in the open block have defined. `None` before its first row there.
+    /// The numbers of symbols and of series already defined in the open block. `None` before the target's first row.
     defined: Option<(u32, usize)>,
     /// True once a row has been dropped. Each row depends on the previous row, so no more rows can be added to this
     /// block.
@@ -50,7 +51,9 @@ impl Target {
         for values in &mut self.values {
             values.push(f64::NAN);
         }
-        let (mut guess, mut dropped) = (0, 0);
+        // Scrapes tend to list their series in the same order, so the index after the last match is tried first.
+        let mut guess = 0;
+        let mut dropped = 0;
         for sample in samples.iter().filter(|sample| sample.value.is_finite()) {
             let found = self.table.find(sample.series, guess);
             match found.or_else(|| self.insert(labels, sample.series, quota)) {
@@ -103,13 +106,15 @@ impl Target {
             put_bytes(out, table.symbols.get(symbol).as_bytes());
         }
         put(out, (table.keys.len() - known_series) as u64);
-        // Keys are written as differences. The differences repeat within a page, so they compress well.
+        // A series' key is the pair of symbols for its name and its labels. Each key is written as the difference from
+        // the previous key, because these differences repeat within a scrape and so compress well.
         let mut previous = Key::default();
         for key in &table.keys[known_series..] {
             put_signed(out, i64::from(key.name) - i64::from(previous.name));
             put_signed(out, i64::from(key.labels) - i64::from(previous.labels));
             previous = *key;
         }
+        // Each value is encoded relative to its previous value, which a block's first row must not rely on.
         let change = |values: &LastTwo<f64>| (if is_first_row { f64::NAN } else { values.previous }, values.last);
         put_cells(out, self.values.iter().map(change));
     }

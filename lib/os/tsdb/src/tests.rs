@@ -1,4 +1,8 @@
 //! Tests the database through its public interface, including disk failures, clock jumps and noisy tenants.
+//!
+//! A *target* is one scraped metrics page. On disk, a *frame* is a checksummed record with a minute of scrapes, and a
+//! *block* is a file with up to an hour of frames. `Db::open(None)` opens a database without a disk. Each namespace has
+//! a *quota* for the memory that its series take.
 
 use std::fs;
 use std::path::PathBuf;
@@ -12,6 +16,7 @@ use super::*;
 const START: i64 = 1_800_000_000_000;
 const MINUTE: i64 = 60_000;
 const HOUR: i64 = 60 * MINUTE;
+/// The time between two scrapes.
 const INTERVAL: i64 = MINUTE / 2;
 
 fn labels(pairs: &[(&str, &str)]) -> Labels {
@@ -50,6 +55,7 @@ fn over(name: &str, start: i64, end: i64, step: i64) -> Query {
     Query { range: Some(Range { start, end, step }), ..named(name) }
 }
 
+/// Runs a query, and returns the values of each series without their times.
 fn values(db: &Db, query: &Query, now: i64) -> Vec<Vec<f64>> {
     let series = db.query(query, now).unwrap();
     series.iter().map(|series| series.points.iter().map(|(_, value)| *value).collect()).collect()
@@ -63,6 +69,7 @@ fn minutes_kept(db: &Db, start: i64, duration: i64) -> i64 {
     points.filter(|(time, value)| *time as f64 == *value).count() as i64 / 2
 }
 
+/// Returns one of the database's own metrics, whose name is given without the prefix `telemetry_history_`.
 fn metric(db: &Db, series: &str) -> f64 {
     let mut page = Page::default();
     db.metrics(&mut page);
@@ -93,11 +100,14 @@ fn latest_points_are_selected_summed_and_go_stale() {
     let in_a = Query { labels: [("namespace".into(), vec!["a".into()])].into(), ..named("n") };
     // The series `new`, `x` and `y` remain. Pod 2 cannot claim the namespace `a` with a label on its page.
     assert_eq!(values(&db, &in_a, now), [[4.0], [20.0], [20.0]]);
+    // In 10 seconds, `x` has risen by 10. `y` has fallen, which counts as a reset followed by a rise of 20.
     let rate = Query { function: Function::Rate, ..in_a.clone() };
     assert_eq!(values(&db, &rate, now), [[1.0], [2.0]], "the second counter was reset");
+    // `not_before` hides the first scrape, and a rate needs two samples.
     assert!(values(&db, &Query { not_before: Some(START + 1), ..rate }, now).is_empty());
     let sums = db.query(&Query { sum_by: Some(vec!["pod".into()]), ..named("n") }, now).unwrap();
     assert_eq!(sums[0], Series { labels: labels(&[("pod", "1")]), points: vec![(now, 44.0)] });
+    // A series goes stale after five minutes, or at once if it is missing from the next page of its target.
     assert!(values(&db, &named("n"), now + 5 * MINUTE).is_empty());
     scrape(&db, &pod("a", "1"), now + 1, "");
     assert_eq!(values(&db, &named("n"), now + 1), [[7.0]]);
@@ -114,6 +124,7 @@ fn ranges_follow_series_that_come_and_go() {
     let all = over("n", START, START + 5 * MINUTE, MINUTE);
     assert_eq!(values(&db, &all, START), [[1.0, 2.0], [10.0, 30.0]]);
     assert_eq!(values(&db, &Query { sum_by: Some(Vec::new()), ..all.clone() }, START), [[1.0, 12.0, 30.0]]);
+    // An empty value selects the series that lack the label.
     let without_c = Query { labels: [("c".into(), vec![String::new()])].into(), ..all.clone() };
     assert_eq!(values(&db, &without_c, START), [[1.0, 2.0]]);
     assert_eq!(values(&db, &Query { not_before: Some(START + 2 * MINUTE), ..all }, START), [[30.0]]);
@@ -122,6 +133,8 @@ fn ranges_follow_series_that_come_and_go() {
 #[test]
 fn a_series_can_end_with_its_block() {
     let (_directory, db) = on_disk();
+    // The last sample is at `START + HOUR`, at the boundary of a block. The empty page then ends the series, so that
+    // sample must not be carried forward.
     record(&db, START, HOUR + INTERVAL, 0);
     scrape(&db, &node(), START + HOUR + INTERVAL, "");
     assert_eq!(values(&db, &over("clock", START + HOUR, START + 2 * HOUR, INTERVAL), START)[0].len(), 1);
@@ -139,6 +152,7 @@ fn sums_that_overflow_are_left_out() {
 #[test]
 fn bad_and_large_queries_are_refused() {
     let db = Db::open(None);
+    // One scrape, with one more `noise` series than a query may return. `want` is a part of the error message.
     record(&db, START, INTERVAL, 5001);
     for (query, want) in [
         (named(""), "name:"),
@@ -172,9 +186,10 @@ fn history_and_rates_span_blocks_and_restarts() {
 }
 
 #[test]
-fn a_power_cut_costs_a_minute_and_a_torn_end_is_cut_off() {
+fn a_power_cut_loses_one_minute_and_a_damaged_end_of_a_file_is_truncated() {
     let (directory, db) = on_disk();
     record(&db, START, 10 * MINUTE, 3);
+    // Dropping the database without `close` simulates a power cut, which loses the last of the ten minutes.
     drop(db);
     let path = files(directory.path()).remove(0);
     let whole = fs::read(&path).unwrap();
@@ -197,6 +212,7 @@ fn a_power_cut_costs_a_minute_and_a_torn_end_is_cut_off() {
         flipped[at] ^= 0x10;
         assert_eq!(reopened(&flipped), (minutes, 1.0), "flipped at {at}");
     }
+    // The last cut has removed only one byte, which loses the ninth frame.
     assert_eq!(kept, 8);
 }
 
@@ -207,6 +223,7 @@ fn the_oldest_blocks_go_by_age_and_by_size() {
     record(&db, START, 10 * HOUR, 0);
     // Four hours are kept, plus up to one block of an hour.
     assert!((240..=300).contains(&minutes_kept(&db, START, 10 * HOUR)));
+    // With 1000 more series, the size limit of 1 MiB deletes blocks before the age limit does.
     for hour in 10..13 {
         record(&db, START + hour * HOUR, HOUR, 1000);
         let bytes: u64 = files(directory.path()).iter().map(|file| file.metadata().unwrap().len()).sum();
@@ -225,7 +242,7 @@ fn without_a_disk_an_hour_is_kept() {
 }
 
 #[test]
-fn a_clock_that_jumps_neither_wipes_nor_blocks() {
+fn clock_jumps_neither_delete_history_nor_stop_recording() {
     let (_directory, db) = on_disk();
     let starts = [START, START + 1000 * 24 * HOUR, 0, START - 3 * HOUR, START + 2 * HOUR];
     for start in starts {
@@ -240,18 +257,20 @@ fn a_clock_that_jumps_neither_wipes_nor_blocks() {
 #[test]
 fn a_full_disk_loses_history_but_no_recent_samples() {
     let (directory, db) = on_disk();
+    // The names of the first 20 block files point to /dev/full, so every write fails with ENOSPC.
     let links: Vec<_> = (0..20).map(|number| directory.path().join(format!("{number:010}.block"))).collect();
     for link in &links {
         std::os::unix::fs::symlink("/dev/full", link).unwrap();
     }
     record(&db, START, 2 * HOUR, 3000);
     let kept = minutes_kept(&db, START, 2 * HOUR);
+    // Only the newest minutes remain, which are those that fit into memory.
     assert!((20..60).contains(&kept), "{kept}");
     assert_eq!(minutes_kept(&db, START + 2 * HOUR - kept * MINUTE, HOUR), kept);
     assert!(metric(&db, "disk_errors_total") > 0.0);
-    // Each of the 240 scrapes has 3001 samples.
-    let lost = metric(&db, "samples_dropped_total{reason=\"disk\"}") / 3001.0;
-    assert_eq!((240 - lost as i64) / 2, kept);
+    // Each of the 240 scrapes has 3001 samples, and there are two scrapes a minute.
+    let lost_scrapes = metric(&db, "samples_dropped_total{reason=\"disk\"}") / 3001.0;
+    assert_eq!((240 - lost_scrapes as i64) / 2, kept);
     for link in &links {
         fs::remove_file(link).unwrap();
     }
@@ -264,6 +283,7 @@ fn a_full_disk_loses_history_but_no_recent_samples() {
 fn churn_in_one_namespace_is_bounded_and_harms_no_other() {
     let (_directory, db) = on_disk();
     let padding = "x".repeat(1000);
+    // Returns a page with 100 long series that are new in each round.
     let page = |round: i64, namespace: &str| -> String {
         (0..100).map(|n| format!("n{{namespace=\"{namespace}\",id=\"{round}-{n}-{padding}\"}} 1\n")).collect()
     };
@@ -278,6 +298,7 @@ fn churn_in_one_namespace_is_bounded_and_harms_no_other() {
     // other 120 series are the two that `quiet` gets in each round.
     assert!(metric(&db, "series") < (2 * quota::SERIES_BYTES / 1000 + 120) as f64);
     assert!(metric(&db, "samples_dropped_total{reason=\"namespace_series\"}") > 4000.0);
+    // The latest series of `quiet` (`m`, `q`) and the old series `steady` exist. The latest `n` were all over quota.
     assert_eq!(["steady", "m", "q", "n"].map(|name| values(&db, &named(name), now).len()), [1, 1, 1, 0]);
     record(&db, now, 32 * MINUTE, 0);
     assert_eq!(metric(&db, "series"), 1.0, "ended series and silent targets are forgotten");
@@ -288,7 +309,7 @@ fn churn_in_one_namespace_is_bounded_and_harms_no_other() {
 #[test]
 fn pods_that_replace_others_get_their_quota() {
     let db = Db::open(None);
-    // Each pod has 1 MB of series, so ten pods would exceed the quota unless the pods that have ended are refunded.
+    // Each pod has 1 MB of series, so ten pods would exceed the quota unless ended pods give their share back.
     let page: String = (0..1000).map(|n| format!("n{{n=\"{n:01000}\"}} 1\n")).collect();
     for round in 0..10 {
         scrape(&db, &pod("a", &round.to_string()), START + round * MINUTE, &page);

@@ -54,12 +54,14 @@ struct Report {
 impl Monitor {
     /// Makes sure that `slot` holds a session with `remote`. An existing session is kept unless an address changed.
     pub async fn ensure(slot: &mut Option<Self>, config: Bfd, remote: SocketAddr, status: &Shared) -> io::Result<()> {
-        let addresses = (socket::source_for(remote)?, remote);
+        let local = socket::source_for(remote)?;
+        let addresses = (local, remote);
         if slot.as_ref().is_some_and(|monitor| monitor.addresses == addresses) {
             return Ok(());
         }
         *slot = None;
-        let (sockets, status) = (Sockets::open(addresses.0, remote)?, status.clone());
+        let sockets = Sockets::open(local, remote)?;
+        let status = status.clone();
         let (reader, stop_pipe) = io::pipe()?;
         let (reporter, reports) = watch::channel(Report { state: BfdState::Down, failures: 0 });
         thread::Builder::new().name("bfd".into()).spawn(task::thread("bfd", move |fault_point| {
@@ -106,6 +108,7 @@ fn run(config: Bfd, sockets: Sockets, mut stop_pipe: PipeReader, report: impl Fn
     loop {
         let mut events = [stop_pipe.as_fd(), sockets.receiver.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
         let timeout = session.deadline().map(|time| time.saturating_duration_since(Instant::now()).into());
+        // The first entry of `events` is the stop pipe.
         if ppoll(&mut events, timeout, None).is_ok() && events[0].any() == Some(true) {
             if stop_pipe.read_exact(&mut [0]).is_ok() {
                 sockets.send_repeatedly(session.admin_down());
@@ -119,6 +122,7 @@ fn run(config: Bfd, sockets: Sockets, mut stop_pipe: PipeReader, report: impl Fn
                 sockets.send(reply);
             }
         }
+        // The random number adds jitter to the interval between packets.
         if let Some(packet) = session.advance(now, rand::random()) {
             sockets.send(packet);
         }

@@ -47,6 +47,7 @@ impl Packet {
     /// Returns `None` for a packet that must be discarded according to section 6.8.6.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         use BfdState::{AdminDown, Down, Init, Up};
+        // The words and bit fields are laid out as in `encode`.
         let &[[first, second, multiplier, length], my, your, tx, rx, ..] = bytes.as_chunks::<4>().0 else {
             return None;
         };
@@ -60,11 +61,13 @@ impl Packet {
             desired_tx: Duration::from_micros(u32::from_be_bytes(tx).into()),
             required_rx: Duration::from_micros(u32::from_be_bytes(rx).into()),
         };
-        let is_valid = first >> 5 == VERSION
+        let version = first >> 5;
+        let is_valid = version == VERSION
             && (LENGTH..=bytes.len()).contains(&usize::from(length))
             && multiplier != 0
             && packet.flags & (AUTHENTICATION | MULTIPOINT) == 0
             && packet.my_discriminator != 0
+            // Only a sender whose session is down may not know the receiver's ID yet.
             && (packet.your_discriminator != 0 || matches!(packet.state, AdminDown | Down));
         is_valid.then_some(packet)
     }

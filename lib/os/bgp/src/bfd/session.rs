@@ -9,9 +9,9 @@ use crate::status::BfdState::{self, AdminDown, Down, Init, Up};
 
 /// The shortest transmit interval that RFC 5880 allows for a session that is not up.
 const MIN_INTERVAL_WHILE_DOWN: Duration = Duration::from_secs(1);
-/// How long to stay silent after sending `AdminDown` for the session of a crashed previous process, as a fraction of
-/// the transmit interval. The BIRD router reads the session's last state in another thread. If our `Down` has replaced
-/// the `AdminDown` by then, BIRD may drop our routes.
+/// After a crash, this process ends its predecessor's session by sending `AdminDown`. It then stays silent for this
+/// fraction of the transmit interval, because the BIRD routing daemon reads a session's state later, in another thread.
+/// If our new session's `Down` has replaced the `AdminDown` by then, BIRD may drop our routes.
 const PAUSE_AFTER_ADMIN_DOWN: f64 = 0.25;
 
 // The diagnostic codes, which tell the peer why the state last changed.
@@ -62,6 +62,7 @@ impl Session {
 
     /// Processes a packet from the peer, and returns the reply if one is needed at once.
     pub fn receive(&mut self, packet: Packet, now: Instant) -> Option<Packet> {
+        // A peer that does not know our discriminator yet sends 0.
         if ![0, self.discriminator].contains(&packet.your_discriminator) {
             // The packet belongs to the session of a previous process of ours that has crashed. BIRD ignores our new
             // session while the old session is up, so end the old session by answering with its discriminators.
@@ -93,7 +94,8 @@ impl Session {
 
     /// Handles a timeout of the peer, and returns the periodic packet if it is due. `random` must be between 0 and 1.
     pub fn advance(&mut self, now: Instant, random: f64) -> Option<Packet> {
-        if self.received.take_if(|received| received.expires <= now).is_some() && self.state != Down {
+        let has_timed_out = self.received.take_if(|received| received.expires <= now).is_some();
+        if has_timed_out && self.state != Down {
             self.has_failed |= self.state == Up;
             self.enter(Down, TIME_EXPIRED);
         }
@@ -101,7 +103,7 @@ impl Session {
             return None;
         }
         self.last_sent = now;
-        // The RFC requires jitter. Waiting 75 to 90 % of the interval is allowed with every multiplier.
+        // The RFC requires jitter. Waiting 75 to 90 % of the interval is allowed with every detection multiplier.
         self.delay_factor = 0.75 + 0.15 * random;
         Some(self.packet(if self.is_polling { POLL } else { 0 }))
     }

@@ -13,6 +13,8 @@ pub struct Notification {
 }
 
 impl Notification {
+    // The codes are 1 for a header error, 2 for an OPEN error, 4 for an expired hold timer, 5 for a state machine
+    // error, and 6 for a deliberate end of the session ("cease").
     pub const NOT_SYNCHRONIZED: Self = Self::new(1, 1);
     pub const BAD_LENGTH: Self = Self::new(1, 2);
     pub const BAD_TYPE: Self = Self::new(1, 3);

@@ -21,6 +21,7 @@ const FOUR_BYTE_AS: u8 = 65;
 const IPV4_OVER_IPV6: [u8; 6] = [0, Family::IPv4 as u8, 0, UNICAST, 0, Family::IPv6 as u8];
 /// The restart time is the low 12 bits of its field. The high 4 bits are the restart flags.
 const RESTART_TIME_MAX: u16 = 0xfff;
+/// The graceful restart flag which says that a family's traffic is still forwarded during the restart.
 const FORWARDING_PRESERVED: u8 = 0x80;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,6 +31,7 @@ pub struct Open {
     pub hold_time: u16,
     pub router_id: Ipv4Addr,
     pub families: Vec<Family>,
+    /// The sender supports AS numbers of four bytes (RFC 6793).
     pub four_byte_as: bool,
     /// IPv4 routes may have an IPv6 next hop (RFC 8950).
     pub extended_next_hop: bool,
@@ -67,6 +69,7 @@ impl Open {
     }
 
     pub fn decode(body: &[u8]) -> Result<Self, Notification> {
+        // `a` to `d` are the bytes of the router ID.
         let &[VERSION, asn_high, asn_low, hold_high, hold_low, a, b, c, d, ref parameters @ ..] = body else {
             return Err(Notification::BAD_VERSION.with(&[0, VERSION]));
         };

@@ -1,4 +1,5 @@
-//! Tests of the BGP wire format. Messages are written in hex from their type on, and `framed` adds the header.
+//! Tests of the BGP wire format. Messages are written in hex, starting at the type byte. `framed` prepends the
+//! marker and the length.
 //!
 //! `01 04 fde8 005a 0a090001` starts an OPEN with version 4, AS 65000, a hold time of 90 s and the router ID 10.9.0.1.
 //! The length of the optional parameters and the parameters follow. `03` starts a NOTIFICATION, which continues with
@@ -16,24 +17,24 @@ use crate::tests::{framed, ip};
 fn malformed_messages_get_their_notification() {
     let header = |length: u16| [&MARKER[..], &length.to_be_bytes(), &[UPDATE]].concat();
     for (bytes, expected) in [
-        // A wrong marker.
+        // A wrong marker: Connection Not Synchronized.
         (vec![0; 19], "03 0101"),
-        // Lengths just outside the allowed range.
+        // Lengths just outside the range 19..=4096: Bad Message Length, with the length as data.
         (header(18), "03 0102 0012"),
         (header(4097), "03 0102 1001"),
-        // A KEEPALIVE with a body.
+        // A KEEPALIVE with a body: Bad Message Length (20).
         (framed("04 00"), "03 0102 0014"),
-        // A truncated OPEN.
+        // A truncated OPEN: Bad Message Length (20).
         (framed("01 04"), "03 0102 0014"),
-        // An unknown message type.
+        // An unknown message type: Bad Message Type, with the type as data.
         (framed("09"), "03 0103 09"),
-        // BGP version 3.
+        // BGP version 3: Unsupported Version Number, with the supported version as data.
         (framed("01 03 fde8 005a 0a090001 00"), "03 0201 0004"),
-        // A parameter that does not hold capabilities.
+        // A parameter that does not hold capabilities: Unsupported Optional Parameter.
         (framed("01 04 fde8 005a 0a090001 02 0100"), "03 0204"),
-        // A capability whose value is missing.
+        // A capability whose value is missing: OPEN Message Error without a subcode.
         (framed("01 04 fde8 005a 0a090001 04 0202 4104"), "03 0200"),
-        // A four-byte AS number of only one byte.
+        // A four-byte AS number of only one byte: OPEN Message Error without a subcode.
         (framed("01 04 fde8 005a 0a090001 05 0203 410100"), "03 0200"),
     ] {
         let mut answer = Vec::new();
@@ -44,6 +45,8 @@ fn malformed_messages_get_their_notification() {
 
 #[test]
 fn capabilities_are_read_in_each_form() {
+    // After the total length, each parameter and each capability in it has a type, a length and a value. Parameter 02
+    // holds capabilities. Capability 01 is an address family (AFI and SAFI), and 41 is a four-byte AS number.
     for (parameters, asn, families) in [
         // Without capabilities, IPv4 is implied.
         ("00", 65000, vec![IPv4]),
@@ -61,16 +64,22 @@ fn capabilities_are_read_in_each_form() {
 }
 
 #[test]
-fn attributes_suit_the_peer() {
-    let external = |asn, four_byte_as| Path::External { asn, four_byte_as };
-    // The expected text has the total length, and then one word for each attribute. A word starts with the flags and
-    // the type: 01 ORIGIN, 02 AS_PATH, 03 NEXT_HOP, 05 LOCAL_PREF, 08 COMMUNITIES, 11 AS4_PATH, 20 large communities.
+fn path_attributes_depend_on_the_kind_of_peer() {
+    let four_byte_peer = |asn| Path::External { asn, four_byte_as: true };
+    let two_byte_peer = |asn| Path::External { asn, four_byte_as: false };
+    // The expected text has the total length, and then one hex group for each attribute: flags, type, length and value.
+    // The types are 01 ORIGIN, 02 AS_PATH, 03 NEXT_HOP, 05 LOCAL_PREF, 08 COMMUNITIES, 11 AS4_PATH and 20
+    // LARGE_COMMUNITY.
     for (path, communities, expected) in [
+        // An internal peer gets an empty AS_PATH and a LOCAL_PREF of 100.
         (Path::Internal, vec![], "0015 40010100 400200 4003040a090002 40050400000064"),
-        (external(65536, true), vec![], "0014 40010100 400206020100010000 4003040a090002"),
-        (external(65536, false), vec![], "001b 40010100 40020402015ba0 4003040a090002 c01106020100010000"),
+        // An external peer gets our AS number in AS_PATH.
+        (four_byte_peer(65536), vec![], "0014 40010100 400206020100010000 4003040a090002"),
+        // If our AS number does not fit in two bytes, AS_PATH has AS_TRANS (5ba0) and AS4_PATH has the real number.
+        (two_byte_peer(65536), vec![], "001b 40010100 40020402015ba0 4003040a090002 c01106020100010000"),
+        // A small AS number needs no AS4_PATH. The duplicate community is sent once.
         (
-            external(7, false),
+            two_byte_peer(7),
             vec![Large(1, 2, 3), Standard(65535, 0), Large(1, 2, 3)],
             "0028 40010100 40020402010007 4003040a090002 c00804ffff0000 c0200c000000010000000200000003",
         ),
@@ -92,7 +101,8 @@ fn full_messages_are_not_too_long() {
     announce(&mut output, IPv6, &attributes, prefixes.clone());
     withdraw(&mut output, IPv6, prefixes);
     let mut rest = output.as_slice();
-    // The announcements need six messages, and the withdrawals need two.
+    // The communities take 3 KiB of each 4 KiB announcement, so the 5,000 prefixes need six messages. Withdrawals carry
+    // no communities, and need two.
     assert_eq!(std::iter::from_fn(|| take(&mut rest).unwrap()).count(), 6 + 2);
     assert!(rest.is_empty());
 }

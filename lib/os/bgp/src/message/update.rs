@@ -30,11 +30,12 @@ const IGP: u8 = 0;
 const AS_SEQUENCE: u8 = 2;
 const DEFAULT_PREFERENCE: u32 = 100;
 
-/// The space for prefixes and path attributes, after the header, the length fields and the fixed part of
-/// `MP_REACH_NLRI`.
+/// The space for prefixes and path attributes, after the header (19 bytes), the two length fields (4) and the fixed
+/// part of `MP_REACH_NLRI` (25).
 const MAX_CONTENT_BYTES: usize = LENGTH_MAX - 48;
 
-/// Whether the peer is in our own AS (iBGP) or in another (eBGP). `asn` is our AS number.
+/// Whether the peer is in our own AS (iBGP) or in another (eBGP). `asn` is our AS number, and `four_byte_as` is
+/// true if the peer supports AS numbers of four bytes (RFC 6793).
 #[derive(Clone, Copy)]
 pub enum Path {
     Internal,
@@ -59,6 +60,7 @@ impl Attributes<'_> {
             Path::External { asn, four_byte_as: true } => all.push((AS_PATH, sequence(&asn.to_be_bytes()))),
             Path::External { asn, four_byte_as: false } => {
                 all.push((AS_PATH, sequence(&short_asn(asn))));
+                // `AS_PATH` has only a placeholder for a number that exceeds two bytes, so send the real one too.
                 if asn > u32::from(u16::MAX) {
                     all.push((AS4_PATH, sequence(&asn.to_be_bytes())));
                 }
@@ -96,7 +98,8 @@ pub fn announce(
     pack(prefixes, MAX_CONTENT_BYTES - common.len(), |packed| match attributes.next_hop {
         IpAddr::V4(_) => update(output, &[], &common, packed),
         IpAddr::V6(address) => {
-            // The family, the SAFI, the next hop's length, the next hop, a reserved byte, and the prefixes.
+            // The family (two bytes), the SAFI, the next hop's length, the next hop, a reserved byte, and the
+            // prefixes.
             let reach = attribute(MP_REACH_NLRI, &[&[0, family as u8, UNICAST, 16], &address.octets(), &[0], packed]);
             // `MP_REACH_NLRI` must be the first attribute (RFC 7606).
             update(output, &[], &[reach.as_slice(), &common].concat(), &[]);
@@ -125,6 +128,7 @@ fn update(output: &mut Vec<u8>, withdrawn: &[u8], attributes: &[u8], reachable: 
     frame(output, UPDATE, &[&length(withdrawn), withdrawn, &length(attributes), attributes, reachable]);
 }
 
+/// Encodes one path attribute whose value consists of `parts`. The length takes two bytes only if it exceeds 255.
 fn attribute([flags, kind]: [u8; 2], parts: &[&[u8]]) -> Vec<u8> {
     let value = parts.concat();
     let header = match (value.len() as u16).to_be_bytes() {

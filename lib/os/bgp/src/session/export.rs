@@ -38,6 +38,7 @@ impl Export {
         let sent = self.sent.of(family).map(|(prefix, _)| prefix);
         update::withdraw(output, family, sent.filter(|prefix| wanted.get(*prefix).is_none()));
         if let Some(next_hop) = next_hop {
+            // Group the new and changed prefixes by their communities, since an UPDATE has one set of attributes.
             let mut changed: BTreeMap<_, Vec<_>> = BTreeMap::new();
             for (prefix, communities) in wanted.of(family) {
                 if self.next_hop != Some(next_hop) || self.sent.get(prefix) != Some(communities) {
@@ -52,7 +53,8 @@ impl Export {
             update::end_of_rib(output, family);
             self.has_sent_end = true;
         }
-        (self.sent, self.next_hop) = (wanted, next_hop);
+        self.sent = wanted;
+        self.next_hop = next_hop;
     }
 }
 
@@ -64,6 +66,7 @@ pub fn other_address(local: IpAddr, scope: u32, all: &[AddressEntry]) -> Option<
     let own = all.iter().find(|entry| entry.address.addr() == local && [0, entry.interface].contains(&scope))?;
     let usable = all.iter().filter(|entry| entry.interface == own.interface && entry.global && !entry.tentative);
     let others = usable.map(|entry| entry.address).filter(|net| net.addr().is_ipv4() != local.is_ipv4());
-    // Avoid /32 and /128 addresses. They may be virtual IPs, which move between machines.
+    // Choose the lowest address, but rank /32 and /128 addresses last: they may be virtual IPs, which move between
+    // machines.
     others.min_by_key(|net| (net.prefix_len() == net.max_prefix_len(), *net)).map(|net| net.addr())
 }

@@ -31,6 +31,7 @@ pub struct Session {
     local: IpAddr,
     /// The next hop for IPv6 routes if `local` is an IPv4 address, and vice versa.
     other_family_address: Option<IpAddr>,
+    /// The routes to advertise.
     table: Table,
     /// What the peer has been sent, for each family. The indexes are those of `theirs.families`.
     exports: [Export; 2],
@@ -93,6 +94,7 @@ impl Session {
                 (_, Message::Notification(notification)) => return Err(Error::Received(notification)),
                 (State::OpenSent, Message::Open(open)) => self.accept(open, now)?,
                 (State::OpenConfirm, Message::Keepalive) => self.state = State::Established,
+                // This speaker only advertises routes, so the peer's updates merely restart the hold timer.
                 (State::Established, Message::Keepalive | Message::Update) => {}
                 (State::Established, Message::RouteRefresh) => {
                     for export in &mut self.exports {
@@ -114,6 +116,7 @@ impl Session {
         if open.asn != self.peer_asn {
             return Err(Error::PeerAs { found: open.asn, expected: self.peer_asn });
         }
+        // A router ID must not be zero, and must be unique within an AS (RFC 6286).
         if open.router_id.is_unspecified() || (open.asn, open.router_id) == (self.ours.asn, self.ours.router_id) {
             return Err(Error::Sent(Notification::BAD_ROUTER_ID));
         }
@@ -125,7 +128,8 @@ impl Session {
         self.hold_time = (seconds > 0).then(|| Duration::from_secs(seconds.into()));
         self.next_keepalive = self.hold_time.map(|time| now + time / 3);
         message::keepalive(&mut self.output);
-        (self.state, self.theirs) = (State::OpenConfirm, Some(open));
+        self.state = State::OpenConfirm;
+        self.theirs = Some(open);
         Ok(())
     }
 

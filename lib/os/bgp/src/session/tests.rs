@@ -18,10 +18,12 @@ const HANDSHAKE: &str = "01 04 fde8 0009 0a090001 00, 04";
 /// ORIGIN, an empty AS_PATH, NEXT_HOP 10.9.0.2 and LOCAL_PREF 100.
 const ATTRIBUTES: &str = "40010100 400200 4003040a090002 40050400000064";
 
+/// Starts a session from the address `local`, in AS 65000 with the router ID 10.9.0.2 (`0a090002`).
 fn session(local: &str, now: Instant) -> Session {
     Session::new(&Peering { asn: 65000, router_id: [10, 9, 0, 2].into(), peer: peer("10.9.0.1") }, ip(local), now)
 }
 
+/// Returns a session that has completed the handshake. The handshake arrives byte by byte, to test reassembly.
 fn established(now: Instant) -> Session {
     let mut session = session("10.9.0.2", now);
     framed(HANDSHAKE).chunks(1).for_each(|byte| session.receive(byte, now).unwrap());
@@ -29,16 +31,20 @@ fn established(now: Instant) -> Session {
     session
 }
 
+/// Runs the session's timers, and takes the bytes that it wants to send.
 fn sent(session: &mut Session, now: Instant) -> Vec<u8> {
     session.advance(now).unwrap();
     std::mem::take(&mut session.output)
 }
 
 #[test]
-fn open_offers_both_families_and_restart_with_forwarding_but_without_the_n_bit() {
-    // IPv4, IPv6, route refresh, extended next hop, graceful restart (300 s, with the forwarding bit `80` for both
-    // families), and the four-byte AS number. The N bit would be set in the restart time, `012c`.
+fn open_offers_ipv4_ipv6_and_graceful_restart() {
+    // Each capability starts with its code and length: IPv4 and IPv6 (`0104`), route refresh (`0200`), extended next
+    // hop (`0506`), graceful restart (`400a`) and the four-byte AS number (`4104`). Graceful restart has a time of 300
+    // s (`012c`) and the forwarding bit (`80`) for both families. Its N bit (RFC 8538) is not set.
     let capabilities = "0104 00010001 0104 00020001 0200 0506 000100010002 400a 012c 00010180 00020180 4104 0000fde8";
+    // The hold time is 180 s (`00b4`). `2a` is the length of the parameters, and `0228` starts 40 bytes of
+    // capabilities.
     let expected = framed(&format!("01 04 fde8 00b4 0a090002 2a 0228 {capabilities}"));
     assert_eq!(session("fd09::2", Instant::now()).output, expected);
 }
@@ -47,12 +53,16 @@ fn open_offers_both_families_and_restart_with_forwarding_but_without_the_n_bit()
 fn bad_handshakes_fail() {
     for (messages, expected) in [
         ("01 04 0007 0009 0a090001 00", "the peer has AS 7, not 65000"),
+        // A hold time must be zero or at least 3 s.
         ("01 04 fde8 0002 0a090001 00", "unacceptable hold time"),
         ("01 04 fde8 0009 00000000 00", "bad router ID"),
         // The peer has our own router ID.
         ("01 04 fde8 0009 0a090002 00", "bad router ID"),
+        // A KEEPALIVE arrives before the OPEN.
         ("04", "unexpected message"),
+        // An UPDATE arrives before the KEEPALIVE.
         ("01 04 fde8 0009 0a090001 00, 02 00000000", "unexpected message"),
+        // The peer shuts down with a two-byte message, whose control character must be escaped.
         ("03 0602 02 411b", r#"administrative shutdown (6/2): "A\u{1b}""#),
     ] {
         let now = Instant::now();
@@ -85,7 +95,9 @@ fn timers_follow_the_shorter_hold_time() {
 fn only_differences_are_sent_and_end_of_rib_once() {
     let now = Instant::now();
     let mut session = established(now);
+    // An UPDATE for 2.0.0.0/8 with the additional attribute COMMUNITIES (`c00804`) and the value 1:2.
     let tagged = format!("02 0000 001c {ATTRIBUTES} c0080400010002 0802");
+    // Each row has the new routing table, whether that table is complete, and the messages that must be sent.
     for (routes, is_complete, expected) in [
         // 1.2.3.4/8 is a duplicate of 1.0.0.0/8.
         (routes("2.0.0.0/8 1.0.0.0/8 1.2.3.4/8", &[]), false, format!("02 0000 0015 {ATTRIBUTES} 0801 0802")),
@@ -102,16 +114,19 @@ fn only_differences_are_sent_and_end_of_rib_once() {
     let mut status = Status::new(&peer("10.9.0.1"));
     session.report(&mut status);
     assert_eq!((status.advertised, status.withheld.as_deref()), (1, Some("the peer has not enabled IPv6 routes")));
+    // A ROUTE-REFRESH for IPv4 makes the session send its route again.
     session.receive(&framed("05 00010001"), now).unwrap();
     assert_eq!(sent(&mut session, now), framed(&tagged));
+    // A shutdown withdraws the route, and then sends the NOTIFICATION for an administrative shutdown.
     session.shut_down();
     assert_eq!(session.output, framed("02 0002 0802 0000, 03 0602"));
 }
 
 #[test]
-fn a_peer_that_does_not_read_skips_versions() {
+fn a_slow_peer_gets_only_the_first_and_the_latest_table() {
     let now = Instant::now();
     let mut session = established(now);
+    // The table changes nine times while the first UPDATE is still unsent.
     for n in 1..=9 {
         session.set_table(Table::new(routes(&format!("{n}.0.0.0/8"), &[]), false));
         session.advance(now).unwrap();
@@ -121,7 +136,8 @@ fn a_peer_that_does_not_read_skips_versions() {
 }
 
 #[test]
-fn the_other_next_hop_is_on_the_same_link() {
+fn the_next_hop_of_the_other_ip_family_is_on_the_same_interface() {
+    // The addresses of the interfaces 1 and 2.
     let links = ["10.1.0.2/24 fe80::2/64 fd01::1/128 fd01::2/64", "10.2.0.2/32 fe80::2/64"];
     let mut all = Vec::new();
     for (interface, addresses) in (1..).zip(links) {
@@ -130,6 +146,8 @@ fn the_other_next_hop_is_on_the_same_link() {
             all.push(AddressEntry { interface, address: text.parse().unwrap(), global, tentative: false });
         }
     }
+    // Each row has the session's local address, its interface if the address is link-local (else 0), and the expected
+    // address of the other family. fd01::1/128 is avoided, because a /128 may be a virtual IP.
     for (local, scope, other) in
         [("10.1.0.2", 0, Some("fd01::2")), ("10.2.0.2", 0, None), ("fe80::2", 2, Some("10.2.0.2"))]
     {
@@ -140,10 +158,11 @@ fn the_other_next_hop_is_on_the_same_link() {
 #[test]
 fn fuzz_messages() {
     let now = Instant::now();
-    let mut capable = Vec::new();
-    Open { router_id: [10, 9, 0, 1].into(), ..session("fd09::1", now).ours }.encode(&mut capable);
-    capable.extend(framed("04, 02 00000000, 05 00010001"));
-    let seeds = [capable, framed("01 04 fde8 0009 0a090001 ffff0005 020002 0200"), framed("03 0602 02 4142")];
+    let mut full_session = Vec::new();
+    Open { router_id: [10, 9, 0, 1].into(), ..session("fd09::1", now).ours }.encode(&mut full_session);
+    full_session.extend(framed("04, 02 00000000, 05 00010001"));
+    // The seeds are a session with all capabilities, an OPEN with extended parameters (RFC 9072), and a shutdown.
+    let seeds = [full_session, framed("01 04 fde8 0009 0a090001 ffff0005 020002 0200"), framed("03 0602 02 4142")];
     fuzzing::check(10_000, &seeds, |input| {
         let mut session = session("fd09::2", now);
         session.set_table(Table::new(routes("1.0.0.0/8 fd00::/8", &[]), true));
@@ -152,6 +171,7 @@ fn fuzz_messages() {
         sent(&mut session, now);
         sent(&mut session, now);
         assert!(session.input.len() < message::LENGTH_MAX);
+        // An input counts as valid if it causes no error, or is a NOTIFICATION from the peer.
         error.is_none_or(|error| error.to_string().starts_with("received"))
     });
 }

@@ -21,6 +21,7 @@ async fn mistakes_are_named() {
     let mut lab = Lab::new(Bird, 65001, right.clone()).await;
     lab.start_speaker().await;
     lab.until_status("a session", |status| status.state == State::Established).await;
+    // The reason that the router's operator gives for a shutdown must appear in the error.
     lab.on_router(r#"birdc 'disable node "for repairs"'"#).await;
     lab.until_error(r#"before that, received notification: administrative shutdown (6/2): "for repairs""#).await;
     lab.on_router("birdc enable node").await;
@@ -30,20 +31,24 @@ async fn mistakes_are_named() {
         (65001, Peer { password: Some("wrong".into()), ..right.clone() }, "the password is wrong"),
         (65002, right, "received notification: bad peer AS"),
     ] {
-        (lab.config.asn, lab.config.peers[0]) = (asn, peer);
+        lab.config.asn = asn;
+        lab.config.peers[0] = peer;
         lab.speaker.configure(&lab.config).await;
         lab.until_error(error).await;
     }
 }
 
+/// Starts a router and a speaker that announces one route. BFD reports a failure after `multiplier` missed packets.
 async fn lab_with_bfd(router: Router, multiplier: u8) -> Lab {
     let bfd = Some(Bfd { interval: Duration::from_millis(300), multiplier });
     let mut lab = Lab::new(router, 65001, Peer { bfd, ..peer("10.9.0.1") }).await;
     lab.start_speaker().await;
-    lab.speaker.announce(routes("192.0.2.1/32", &[]), true);
+    let is_complete = true;
+    lab.speaker.announce(routes("192.0.2.1/32", &[]), is_complete);
     lab
 }
 
+/// `until_routes(n)` waits until the router has `n` routes, and `until_bfd(is_up)` until both sides report that state.
 #[tokio::test]
 #[ignore = "needs root and the BGP routers that cargo verify unpacks"]
 async fn bfd_ends_a_silent_session_on_both_sides() {

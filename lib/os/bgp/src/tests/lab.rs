@@ -1,5 +1,5 @@
-//! The test environment: our speaker on a node and a real router, each in its own network namespace, joined by a veth
-//! pair. The test's thread runs in the node's namespace.
+//! The test environment: our BGP speaker on a node and a real router, each in its own network namespace, joined by a
+//! veth pair. The test's thread runs in the node's namespace.
 
 use std::fs::{self, File};
 use std::os::fd::AsRawFd;
@@ -39,6 +39,7 @@ pub struct Lab {
 /// Moves this thread to a new network namespace, and returns a handle to the namespace.
 pub fn new_namespace() -> File {
     unshare(CloneFlags::CLONE_NEWNET).expect("this test needs root");
+    // Without duplicate address detection, IPv6 addresses are usable at once.
     linux::sysctl::set("net.ipv6.conf.default.accept_dad", "0").unwrap();
     linux::sysctl::set("net.ipv6.conf.all.forwarding", "1").unwrap();
     File::open("/proc/thread-self/ns/net").unwrap()
@@ -68,6 +69,8 @@ impl Lab {
         new_namespace();
         let namespace = lab.namespace();
         on_node(&format!("ip link add up0 address 02:00:00:00:00:02 type veth peer down0 netns {namespace}")).await;
+        // Each row has the `ip` command for one side, its end of the veth pair, and the last part of its addresses. The
+        // router comes first, and then the node.
         for (ip, link, host) in [(format!("nsenter --net={namespace} ip"), "down0", 1), ("ip".to_owned(), "up0", 2)] {
             on_node(&format!("{ip} link set lo up; {ip} link set {link} up")).await;
             on_node(&format!("{ip} address add 10.9.0.{host}/24 dev {link}")).await;
@@ -85,6 +88,7 @@ impl Lab {
 
     /// Returns a command that runs the shell `line` in the router's network namespace and chroot.
     fn command(&self, line: &str) -> Command {
+        // In this script, `$0` is `line` and `$1` is `PROGRAMS`.
         const ENTER: &str = r#"mount --bind -r "$1" usr && mount --bind /dev dev && chroot . sh -c "$0" 2>&1; exit"#;
         let mut command = Command::new("nsenter");
         command.arg(format!("--net={}", self.namespace())).current_dir(self.root.path()).kill_on_drop(true);
@@ -140,12 +144,14 @@ impl Lab {
 
     /// Polls `condition`. After a minute, panics with the state of both sides and the end of the router's log.
     pub async fn until(&self, what: &str, condition: impl AsyncFn() -> bool) {
-        let (start, mut ticks) = (Instant::now(), tokio::time::interval(Duration::from_millis(200)));
+        let start = Instant::now();
+        let mut ticks = tokio::time::interval(Duration::from_millis(200));
         while !condition().await {
             if start.elapsed() > Duration::from_secs(60) {
                 let log = fs::read_to_string(self.root.path().join("log")).unwrap();
                 let log = Vec::from_iter(log.lines().rev().take(25)).join("\n");
-                let view = self.on_router(&self.router.queries()[1..].join("\n")).await;
+                let [_, show_bfd, show_bgp] = self.router.queries();
+                let view = self.on_router(&[show_bfd, show_bgp].join("\n")).await;
                 let routes = self.routes().await.join(", ");
                 panic!("timed out: {what}\n{:?}\n{routes:.300}\n{view}\nnewest first:\n{log}", self.speaker.status());
             }

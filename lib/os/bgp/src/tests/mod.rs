@@ -14,7 +14,8 @@ pub fn hex(text: &str) -> Vec<u8> {
     hex::decode(text.replace(' ', "")).unwrap()
 }
 
-/// Puts a BGP header before each message. The messages are written in hex from their type on, and separated by commas.
+/// Prepends the BGP marker and length to each message. `messages` is a comma-separated list, in which each message is
+/// written in hex and starts with its type byte.
 pub fn framed(messages: &str) -> Vec<u8> {
     // The length includes the 16-byte marker and the 2-byte length field itself.
     let frame = |body: Vec<u8>| [&[0xff; 16][..], &(body.len() as u16 + 18).to_be_bytes(), &body].concat();
@@ -30,7 +31,8 @@ pub fn routes(prefixes: &str, communities: &[Community]) -> Vec<Route> {
     prefixes.split_whitespace().map(route).collect()
 }
 
-/// Returns a peer whose hold time and restart time are longer than any test waits.
+/// Returns a peer whose hold time and restart time are longer than any test waits. `remote` is an IP address, or
+/// else the name of a network interface.
 pub fn peer(remote: &str) -> Peer {
     Peer {
         remote: remote.parse().map_or_else(|_| Remote::Link(remote.to_owned()), Remote::Address),

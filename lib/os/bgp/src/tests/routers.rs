@@ -10,6 +10,8 @@ pub enum Router {
     OpenBgpd,
 }
 
+// The templates of the configuration files. The speaker under test has the address `$NODE` and the AS number `$ASN`.
+// `$BFD` is the BFD multiplier, and `$IF_BFD` marks a line that is kept only if BFD is on.
 const FRR: &str = "
 bfd
  profile patient
@@ -67,13 +69,19 @@ impl Router {
     /// Returns the router's configuration file, with a session that matches the speaker's first peer.
     pub fn configuration(self, config: &Config) -> String {
         let peer = &config.peers[0];
+        // `down0` is the router's link to the speaker. FRR names an unnumbered peer by that link, and the other routers
+        // by the speaker's link-local address.
         let (node, interface) = match peer.remote {
             Remote::Address(address) => (if address.is_ipv4() { "10.9.0.2" } else { "fd09::2" }, ""),
             Remote::Link(_) if self == Router::Frr => ("down0", "interface"),
             Remote::Link(_) => ("fe80::ff:fe00:2%down0", ""),
         };
-        // The templates are in the order of the enum's variants.
-        let mut text = [FRR, BIRD, OPENBGPD][self as usize].replace("$ASN", &config.asn.to_string());
+        let template = match self {
+            Router::Frr => FRR,
+            Router::Bird => BIRD,
+            Router::OpenBgpd => OPENBGPD,
+        };
+        let mut text = template.replace("$ASN", &config.asn.to_string());
         text = text.replace("$NODE", node).replace("$INTERFACE", interface);
         if let Some(password) = &peer.password {
             text = text.replace("$PASSWORD", password);
@@ -85,6 +93,7 @@ impl Router {
         text.split_inclusive('\n').filter(|line| !line.contains('$')).collect()
     }
 
+    /// Returns the shell commands that start the router with the configuration file `/conf`.
     pub fn start(self) -> &'static str {
         match self {
             // Without mgmtd, zebra logs errors without end.

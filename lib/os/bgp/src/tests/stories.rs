@@ -15,53 +15,64 @@ const EXTERNAL: u32 = 4_200_000_001;
 const NUMBERED: [&str; 2] = ["10.9.0.2", "fd09::2"];
 /// The node's link-local address, which an unnumbered peer uses as the next hop for both families.
 const LINK_LOCAL: [&str; 2] = ["fe80::ff:fe00:2"; 2];
+/// Values for the last argument of `announce`. Only a complete set of routes makes the router drop the routes that it
+/// has kept from before a restart.
+const COMPLETE: bool = true;
+const INCOMPLETE: bool = false;
+/// Values for the argument of `until_bfd`.
+const UP: bool = true;
+const DOWN: bool = false;
 
-/// Announces, restarts, crashes and shuts down. `next_hops` are the next hops that the router should use for IPv4 and
-/// IPv6. The last argument of `announce` says whether the routes are complete.
+/// Takes a speaker with the AS number `asn` through announcing, restarting, crashing and shutting down. `remote` is the
+/// router's address or, for an unnumbered peer, the link to it. `next_hops` are the next hops that the router should
+/// use for IPv4 and IPv6.
 async fn run_life_cycle(router: Router, asn: u32, remote: &str, next_hops: [&str; 2]) {
     // The multiplier is so high that BFD does not fail on an overloaded host.
     let bfd = (router != OpenBgpd).then_some(Bfd { interval: Duration::from_millis(300), multiplier: 250 });
     let mut lab = Lab::new(router, asn, Peer { bfd, password: Some("secret".into()), ..peer(remote) }).await;
     lab.start_speaker().await;
     let communities = [Community::Standard(64512, 7), Community::Large(EXTERNAL, 8, 9)];
-    lab.speaker.announce(routes("192.0.2.1/32 2001:db8::/60", &communities), true);
+    lab.speaker.announce(routes("192.0.2.1/32 2001:db8::/60", &communities), COMPLETE);
     let expected = [format!("192.0.2.1 via {}", next_hops[0]), format!("2001:db8::/60 via {}", next_hops[1])];
     lab.until("the first routes", async || lab.routes().await == expected).await;
     // FRR replaces its first BFD session, and may reset the connection when it does.
-    lab.until_bfd(true).await;
+    lab.until_bfd(UP).await;
     let has_communities = async || {
-        let shown = lab.on_router(router.queries()[0]).await.replace(", ", ":").replace(',', ":");
+        let [show_routes, _, _] = router.queries();
+        // The routers separate the parts of a community in different ways.
+        let shown = lab.on_router(show_routes).await.replace(", ", ":").replace(',', ":");
         shown.contains("64512:7") && shown.contains("4200000001:8:9")
     };
     lab.until("the communities", has_communities).await;
     lab.until_routes(2).await;
     lab.until_status("the count", |status| status.advertised == 2 && status.graceful_restart).await;
 
-    // A restart keeps the old routes until the new ones are complete.
+    // A restart keeps the old routes until the new ones are complete: first 2 old and 1 new, then only the new.
     lab.speaker.stop(Stop::Restart).await;
-    lab.until_bfd(false).await;
+    lab.until_bfd(DOWN).await;
     lab.start_speaker().await;
-    lab.speaker.announce(routes("192.0.2.2/32", &[]), false);
-    lab.until_bfd(true).await;
+    lab.speaker.announce(routes("192.0.2.2/32", &[]), INCOMPLETE);
+    lab.until_bfd(UP).await;
     lab.until_routes(3).await;
-    lab.speaker.announce(routes("192.0.2.2/32", &[]), true);
+    lab.speaker.announce(routes("192.0.2.2/32", &[]), COMPLETE);
     lab.until_routes(1).await;
 
-    // A crash also keeps the old routes, if it is shorter than BFD's detection time.
+    // A crash also keeps the old routes, if it is shorter than BFD's detection time. Replacing the speaker
+    // without stopping it simulates the crash.
     if bfd.is_some() {
         lab.start_speaker().await;
-        lab.speaker.announce(routes("192.0.2.3/32", &[]), false);
-        lab.until_bfd(true).await;
+        lab.speaker.announce(routes("192.0.2.3/32", &[]), INCOMPLETE);
+        lab.until_bfd(UP).await;
         lab.until_routes(2).await;
     }
 
-    // So many communities fill an UPDATE message. Thousands of routes would too, but a busy kernel can take a minute to
-    // install them.
+    // Announce more than fits into one UPDATE message, and then withdraw most of it. The size comes from communities,
+    // because a busy kernel can take a minute to install thousands of routes.
     let communities: Vec<_> = (0..256).map(|n| Community::Large(1, 2, n)).collect();
     let many = (0..60).map(|n| format!("10.50.0.{n}/32 2001:db8:1::{n}/128"));
     let many: Vec<_> = many.flat_map(|pair| routes(&pair, &communities)).collect();
     for count in [120, 4] {
-        lab.speaker.announce(many[..count].to_vec(), true);
+        lab.speaker.announce(many[..count].to_vec(), COMPLETE);
         lab.until_routes(count).await;
     }
     lab.speaker.stop(Stop::Shutdown).await;
@@ -111,7 +122,7 @@ async fn addresses_and_peers_change_at_run_time() {
     // The router has no BFD, which must not hold up the routes.
     lab.config.peers[0].bfd = Some(Bfd { interval: Duration::from_millis(300), multiplier: 3 });
     lab.start_speaker().await;
-    lab.speaker.announce(routes("192.0.2.1/32 2001:db8::/60", &[]), true);
+    lab.speaker.announce(routes("192.0.2.1/32 2001:db8::/60", &[]), COMPLETE);
     lab.until_routes(2).await;
     let before = lab.speaker.status().remove(0);
 

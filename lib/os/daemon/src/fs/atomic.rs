@@ -104,6 +104,7 @@ mod tests {
         write_atomic(&path, b"new", WriteOptions::PRIVATE).unwrap();
         assert_eq!(io::read_to_string(reader).unwrap(), "old");
         assert_eq!(fs::read(&path).unwrap(), b"new");
+        // These are the modes of `key.pem`, `b` and `a`.
         let modes: Vec<u32> = path.ancestors().take(3).map(|path| path.metadata().unwrap().mode() & 0o777).collect();
         assert_eq!(modes, [0o600, 0o700, 0o700]);
     }
@@ -113,6 +114,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         symlink("other", root.path().join("file.new")).unwrap();
         write_atomic(&root.path().join("file"), b"new", WriteOptions::PUBLIC).unwrap();
+        // Only `file` exists. Following the link would have created `other` too.
         assert_eq!(root.path().read_dir().unwrap().count(), 1);
     }
 
@@ -120,6 +122,7 @@ mod tests {
     fn a_failed_write_leaves_nothing_behind() {
         let root = tempfile::tempdir().unwrap();
         fs::create_dir(root.path().join("directory")).unwrap();
+        // A file cannot replace a directory, so the rename fails. The temporary file must then be gone.
         write_atomic(&root.path().join("directory"), b"new", WriteOptions::PUBLIC).unwrap_err();
         assert_eq!(root.path().read_dir().unwrap().count(), 1);
     }

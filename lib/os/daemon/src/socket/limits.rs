@@ -175,6 +175,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_client_that_does_not_read_times_out_too() {
         let (_client, mut socket) = connection().await;
+        // 64 MiB is more than the socket buffers hold, so the write blocks.
         let error = socket.write_all(&vec![0; 64 << 20]).await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::ConnectionAborted);
     }

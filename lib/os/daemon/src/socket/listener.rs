@@ -92,6 +92,7 @@ impl Listener {
             sleep(Duration::from_millis(50)).await;
         };
         let _ = stream.set_nodelay(true);
+        // The pool triggers this handle to close the connection if it has to evict it.
         let evicted = AbortHandle::default();
         loop {
             let inserted = self.pool.lock().insert(peer.ip(), &evicted, Instant::now());

@@ -115,6 +115,7 @@ mod tests {
         for bytes in [0, 100 << 10] {
             let mut pool = PreAuthPool::new(64);
             let now = Instant::now();
+            // The administrator's connection is the oldest and the largest, but its address uses less in total.
             let administrator = insert(&mut pool, 1, now).unwrap();
             pool.charge(administrator, 120 << 10);
             for _ in 0..1000 {
@@ -133,8 +134,10 @@ mod tests {
         // Eight addresses with eight connections each fill the pool. Each address is within `FAIR_SHARE`.
         let ids: Vec<_> = (0..64).map(|client| insert(&mut pool, client / 8, now).unwrap()).collect();
         assert_eq!(insert(&mut pool, 100, now), Err(now + GRACE_PERIOD));
+        // A free place admits the new client at once.
         pool.remove(ids[63]);
         assert!(insert(&mut pool, 100, now).is_ok());
+        // The pool is full again. After the grace period, the oldest connection is evicted.
         assert!(insert(&mut pool, 101, now + GRACE_PERIOD).is_ok());
         assert!(!pool.connections.contains_key(&ids[0]));
     }

@@ -1,4 +1,5 @@
-//! The supervision wrappers for futures that are not `Send`, as used with `spawn_local` and `block_on`.
+//! Wrappers that end the process when a task fails. These variants are for futures that are not `Send`, as used with
+//! `spawn_local` and `block_on`.
 
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::sync::atomic::Ordering;
@@ -28,11 +29,12 @@ pub fn lasting<F: Future<Output: Output>>(name: &str, work: F) -> impl Future<Ou
 
 /// Ends the process if `work` panics, like [`super::finite`].
 pub fn finite<F: Future>(name: &str, work: F) -> impl Future<Output = F::Output> + use<F> {
+    // The task is listed in the registry for as long as `entry` lives.
     let (entry, fault) = Entry::new(name);
     // Without the box, every enclosing future would grow by the size of `work`.
     let mut work = Box::pin(work);
     async move {
-        // Tests inject a fault by aborting `fault`, which is turned into a panic here.
+        // A test can make this task panic by aborting it through the task registry. `fault` receives that abort.
         let work = Abortable::new(&mut work, fault).map(|output| output.unwrap_or_else(|_| registry::inject_fault()));
         AssertUnwindSafe(work).catch_unwind().await.unwrap_or_else(|panic| {
             fail(entry.name(), "panicked");

@@ -95,14 +95,15 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
 
 /// Like [`finite`], for the closure of a thread. If the thread must not return, its owner has to check that.
 ///
-/// `work` is given a function that it should call once in each iteration of its loop. The function panics if a test has
-/// injected a fault, which is needed because a blocked thread cannot be interrupted from outside. A thread that runs
-/// its own async runtime wraps its main future instead.
+/// Tests inject faults into tasks to check their supervision, but a thread cannot be interrupted from outside. `work`
+/// is therefore given a function to call in each iteration of its loop, which panics if a test has injected a fault.
+/// A thread that runs its own async runtime wraps its main future instead.
 pub fn thread<T, W: FnOnce(&dyn Fn()) -> T>(name: &str, work: W) -> impl FnOnce() -> T + use<T, W> {
     let (entry, fault) = Entry::new(name);
     let fault = fault.handle();
     move || {
         let fault_point = || {
+            // A fault is requested by aborting this handle.
             if fault.is_aborted() {
                 registry::inject_fault();
             }

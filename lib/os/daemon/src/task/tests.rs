@@ -1,3 +1,8 @@
+//! Tests which outcomes of a task end the process.
+//!
+//! A `lasting` task must run until shutdown. A `finite` task may return, but must not panic. An `isolated` task may
+//! also panic. The name of a case is usually the kind of task, followed by what happens to the task.
+
 #![expect(clippy::disallowed_methods, reason = "a test may block")]
 
 use std::future::pending;
@@ -34,6 +39,7 @@ async fn service(case: &str, shutdown: Shutdown) -> Outcome {
         "finite panics" => drop(tokio::spawn(finite("a", bug())).await),
         "thread panics" => drop(std::thread::spawn(thread("a", |_| bug().now_or_never())).join()),
         "panic closes a channel" => {
+            // The task "effect" returns because the task "cause" drops `open`. The log must still blame "cause".
             let (open, closed) = Shutdown::pair();
             tokio::spawn(lasting("cause", async move {
                 drop(open);
@@ -63,14 +69,17 @@ async fn service(case: &str, shutdown: Shutdown) -> Outcome {
 #[test]
 fn only_failures_end_the_process() {
     if let Some(case) = std::env::args().find(|argument| CASES.iter().any(|(case, _)| case == argument)) {
-        return assert_eq!(crate::main("test", 1, |shutdown| service(&case, shutdown)), ExitCode::SUCCESS);
+        // This is the child process.
+        let threads = 1;
+        assert_eq!(crate::main("test", threads, |shutdown| service(&case, shutdown)), ExitCode::SUCCESS);
+        return;
     }
-    for (case, line) in CASES {
+    for (case, error) in CASES {
         let mut command = Command::new(std::env::current_exe().unwrap());
         command.args(["only_failures_end_the_process", case]).env_remove("RUST_LOG").env_remove("RUST_BACKTRACE");
         let output = command.stdin(Stdio::null()).output().unwrap();
         let log = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(output.status.code(), Some(line.map_or(0, |_| EXIT_CODE)), "{case}: {log}");
-        assert!(log.contains(line.unwrap_or_default()), "{case}: {log}");
+        assert_eq!(output.status.code(), Some(error.map_or(0, |_| EXIT_CODE)), "{case}: {log}");
+        assert!(log.contains(error.unwrap_or_default()), "{case}: {log}");
     }
 }

@@ -200,8 +200,8 @@ fn read_pair(cert: &Path, key: &Path) -> Result<CertifiedKey, TlsError> {
 
 /// Verifies a client's chain, leaf first, at the current time.
 pub fn is_trusted(verifier: &dyn ClientCertVerifier, chain: &[CertificateDer<'_>]) -> bool {
-    let Some((own, rest)) = chain.split_first() else { return false };
-    verifier.verify_client_cert(own, rest, UnixTime::now()).is_ok()
+    let Some((leaf, intermediates)) = chain.split_first() else { return false };
+    verifier.verify_client_cert(leaf, intermediates, UnixTime::now()).is_ok()
 }
 
 /// Reads a file of trusted certificates.

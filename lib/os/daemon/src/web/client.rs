@@ -26,6 +26,7 @@ const AGENT: &str = concat!("corten/", env!("CARGO_PKG_VERSION"));
 pub type Body = UnsyncBoxBody<Bytes, Failure>;
 
 type Stream = MaybeHttpsStream<TokioIo<TcpStream>>;
+/// Wraps a connection in [`LenientEof`], which tolerates servers that close the socket without ending TLS properly.
 type Wrap = fn(Stream) -> TokioIo<LenientEof<TokioIo<Stream>>>;
 
 pub fn body(bytes: impl Into<Bytes>) -> Body {

@@ -59,7 +59,8 @@ fn redirect(request: &mut Request<Bytes>, status: u16, location: &str) -> Result
     if to.scheme() != "https" && to.scheme() != from.scheme() {
         return Err(Error::Scheme(from.scheme().to_owned(), to.scheme().to_owned()));
     }
-    // A default port is `None`, so that credentials survive the usual step from HTTP to HTTPS.
+    // Credentials are removed if the host or the port changes. `port()` is `None` for a scheme's default port, so
+    // credentials survive the usual redirect from port 80 to port 443.
     if (from.host(), from.port()) != (to.host(), to.port()) {
         for name in [AUTHORIZATION, COOKIE, HOST] {
             request.headers_mut().remove(name);
@@ -81,9 +82,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_body_follows_the_status_and_the_password_stays_with_its_server() {
-        // The expected text is either the error, or the next request's method, URL, body length and `Authorization`
-        // header (`-` for none). `am86QA==` is `jo:@` in base64.
+    fn the_body_is_kept_only_for_307_and_308_and_the_password_only_for_the_same_server() {
+        // Each row redirects a POST with a 4-byte body and the credentials `jo:@` (`am86QA==` in base64). Columns: the
+        // request's scheme, the response's status and Location, and the expected outcome. The outcome is either the
+        // error, or the next request's method, URL, body length and `Authorization` header (`-` for none).
         for (scheme, status, location, expected) in [
             ("https", 307, "y z#part", "POST https://a.example/d/y%20z 4 Basic am86QA=="),
             ("https", 302, "https://A.example:443/?q", "GET https://a.example/?q 0 Basic am86QA=="),

@@ -16,7 +16,8 @@ struct ClientVerifier {
     /// `None` leaves the chain to be verified after the handshake.
     roots: Option<Roots>,
     is_mandatory: bool,
-    /// Roots that are trusted even when expired, and the only organization (Kubernetes group) for which that applies.
+    /// A CA that stays trusted after it has expired, and the recovery group. Only clients in this organization
+    /// (Kubernetes group) may use the expired CA.
     recovery: Option<(Roots, &'static str)>,
     /// The subjects of the CAs that the server advertises when it asks for a certificate.
     hints: Vec<DistinguishedName>,
@@ -29,16 +30,17 @@ impl Roots {
         Arc::new(ClientVerifier { roots: Some(self.clone()), is_mandatory, recovery: None, hints: hints([self]) })
     }
 
-    /// Like [`Self::client_verifier`], but clients in the organization `owners` are still accepted after the CA
-    /// `signer` has expired, because they need access to replace that CA. Their own certificates must not have expired.
+    /// Like [`Self::client_verifier`], but clients in the organization `recovery_group` are still accepted after
+    /// `recovery_ca` has expired, because they need access to replace that CA. Their own certificates must not have
+    /// expired.
     #[must_use]
     pub fn client_verifier_with_recovery(
         &self,
         is_mandatory: bool,
-        signer: &Roots,
-        owners: &'static str,
+        recovery_ca: &Roots,
+        recovery_group: &'static str,
     ) -> Arc<dyn ClientCertVerifier> {
-        let recovery = Some((signer.even_if_expired(), owners));
+        let recovery = Some((recovery_ca.even_if_expired(), recovery_group));
         Arc::new(ClientVerifier { roots: Some(self.clone()), is_mandatory, recovery, hints: hints([self]) })
     }
 }
@@ -58,6 +60,7 @@ fn hints<'a>(all: impl IntoIterator<Item = &'a Roots>) -> Vec<DistinguishedName>
 fn to_rustls_error(error: VerifyError) -> CertificateError {
     match error {
         VerifyError::UnknownAuthority => CertificateError::UnknownIssuer,
+        // A trusted CA has the issuer's name, but has not signed the certificate.
         VerifyError::Candidate { reason, .. } if *reason == VerifyError::Signature => CertificateError::UnknownIssuer,
         VerifyError::Expired { .. } => CertificateError::Expired,
         VerifyError::NotYetValid { .. } => CertificateError::NotValidYet,
@@ -81,18 +84,19 @@ impl ClientCertVerifier for ClientVerifier {
     fn verify_client_cert(
         &self,
         leaf: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let Some(roots) = &self.roots else { return Ok(ClientCertVerified::assertion()) };
-        let presented = [std::slice::from_ref(leaf), others].concat();
+        let presented = [std::slice::from_ref(leaf), intermediates].concat();
         let verify = |roots: &Roots| roots.verify(&presented, Purpose::Client, now.as_secs().cast_signed());
         let Err(error) = verify(roots) else { return Ok(ClientCertVerified::assertion()) };
         // Accept a member of the recovery group if only the CA has expired, so that the CA can still be replaced.
         if matches!(error, VerifyError::Expired { .. })
-            && let Some((signer, owners)) = &self.recovery
-            && crate::peer_identity(leaf).is_ok_and(|peer| peer.organizations.iter().any(|group| group == owners))
-            && verify(signer).is_ok()
+            && let Some((recovery_ca, recovery_group)) = &self.recovery
+            && crate::peer_identity(leaf)
+                .is_ok_and(|peer| peer.organizations.iter().any(|group| group == recovery_group))
+            && verify(recovery_ca).is_ok()
         {
             return Ok(ClientCertVerified::assertion());
         }

@@ -46,6 +46,7 @@ pub(super) struct Extensions<'a> {
 
 impl<'a> Certificate<'a> {
     pub fn parse(der: &'a [u8]) -> Result<Self, VerifyError> {
+        // The pattern `[]` requires that no bytes follow the certificate.
         let Ok(([], x509)) = X509Certificate::from_der(der) else { return Err(VerifyError::Malformed("certificate")) };
         let is_old = [X509Version::V1, X509Version::V2].contains(&x509.version) && x509.extensions().is_empty();
         if x509.version != X509Version::V3 && !is_old {
@@ -121,7 +122,9 @@ impl<'a> Certificate<'a> {
 /// encoding gives each certificate only one valid form.
 fn canonical(x509: &X509Certificate<'_>) -> Option<Vec<u8>> {
     let signed = x509.tbs_certificate.as_ref();
+    // The first SEQUENCE in the signed part is the signature algorithm, which the certificate repeats outside it.
     let algorithm = der::sequence(signed)?.into_iter().find(|field| field.tag == der::SEQUENCE)?;
+    // A BIT STRING starts with the number of unused bits, which is 0 here.
     let signature = der::element(der::BIT_STRING, &[&[0], &x509.signature_value.data]);
     Some(der::element(der::SEQUENCE, &[signed, algorithm.raw, &signature]))
 }
@@ -150,6 +153,7 @@ impl<'a> Extensions<'a> {
             }
             (SUBJECT_ALT_NAME, _) => {
                 let names = self.names.insert(Name::list(extension.value)?);
+                // The extension counts as understood if at least one name is of a supported type.
                 return Some(names.iter().any(|name| *name != Name::Other));
             }
             (NAME_CONSTRAINTS, _) => {

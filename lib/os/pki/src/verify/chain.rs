@@ -6,7 +6,7 @@
 use super::{Certificate, Purpose, Root, VerifyError};
 use crate::name;
 
-/// The same limits as in Go. Here, both apply to the search as a whole.
+// These two limits have the same values as in Go's crypto/x509. Here, both apply to the search as a whole.
 const MAX_SIGNATURE_CHECKS: usize = 100;
 const MAX_NAME_COMPARISONS: usize = 250_000;
 /// Bounds the recursion. Real paths have up to five certificates.
@@ -21,7 +21,7 @@ struct Search<'a> {
     name_comparisons: usize,
 }
 
-/// Returns the expiry of the first valid path.
+/// Finds a valid path, and returns the earliest expiry of its certificates in Unix seconds.
 pub(super) fn build(
     leaf: &Certificate<'_>,
     intermediates: &[Certificate<'_>],
@@ -50,7 +50,8 @@ impl Search<'_> {
         let roots: Vec<_> = roots.filter_map(|root| Certificate::parse(&root.der).ok()).collect();
         let intermediates = self.intermediates.iter().filter(|candidate| candidate.subject() == issuer);
         let candidates = roots.iter().map(|root| (root, true)).chain(intermediates.map(|other| (other, false)));
-        // An error from further along a path says more than the hint that a candidate did not sign `child`.
+        // `hint` is the first candidate that has not signed `child`. `error` is the first failure of a path through a
+        // candidate that has signed it, and is reported in preference because it is more informative.
         let mut hint = None;
         let mut error = None;
         for (parent, is_root) in candidates.filter(|(parent, _)| !path.iter().any(|used| is_same(used, parent))) {
@@ -78,6 +79,7 @@ impl Search<'_> {
         parent: &Certificate<'_>,
         is_root: bool,
     ) -> Result<i64, VerifyError> {
+        // A root can be configured to stay trusted after it has expired.
         let ignores_expiry = is_root && self.roots.iter().any(|root| !root.expires && *root.der == *parent.der);
         // To ignore the expiry, check the root at the last second of its validity.
         parent.check_usable(if ignores_expiry { self.now.min(parent.not_after() - 1) } else { self.now })?;
@@ -106,7 +108,7 @@ impl Search<'_> {
                 constraints.check(*name)?;
             }
         }
-        // Explicit policies are not supported. As in Go, the root's own policy constraints are ignored.
+        // Explicit policies are not supported. As in Go, the constraints of the root, which comes last, are ignored.
         if path.iter().rev().skip(1).any(|certificate| certificate.extensions.requires_policy) {
             return Err(VerifyError::Policies);
         }

@@ -30,6 +30,7 @@ impl<'a> Name<'a> {
     fn parse(element: &Element<'a>, address_lengths: [usize; 2]) -> Option<Self> {
         let text = str::from_utf8(element.content).ok().filter(|text| text.is_ascii());
         match element.tag {
+            // The tags [1], [2], [6] and [7] are rfc822Name, dNSName, uniformResourceIdentifier and iPAddress.
             0x81 => text.map(Self::Email),
             0x82 => text.map(Self::Dns),
             0x86 => text.map(Self::Uri),
@@ -44,9 +45,10 @@ impl<'a> Name<'a> {
             (Self::Dns(name), Name::Dns(domain)) => is_in_domain(name, domain),
             (Self::Uri(uri), Name::Uri(domain)) => is_in_domain(host_of(uri)?, domain),
             (Self::Email(address), Name::Email(constraint)) => {
+                // An address with quoting or escapes is not parsed, and counts as malformed.
                 let (user, host) = address.split_once('@').filter(|_| !address.contains(['"', '\\']))?;
                 match constraint.split_once('@') {
-                    Some((only, domain)) => Some(user == only && host.eq_ignore_ascii_case(domain)),
+                    Some((mailbox, domain)) => Some(user == mailbox && host.eq_ignore_ascii_case(domain)),
                     None => is_in_domain(host, constraint),
                 }
             }
@@ -108,6 +110,7 @@ impl<'a> NameConstraints<'a> {
         self.permitted.len() + self.excluded.len()
     }
 
+    /// Returns true if all constraints have a type that this module can check.
     pub fn are_understood(&self) -> bool {
         !self.permitted.contains(&Name::Other) && !self.excluded.contains(&Name::Other)
     }
@@ -139,7 +142,9 @@ fn is_in_domain(name: &str, constraint: &str) -> Option<bool> {
         return None;
     }
     let (front, end) = name.split_at_checked(name.len().saturating_sub(domain.len()))?;
-    Some(end.eq_ignore_ascii_case(domain) && (front.ends_with('.') || (front.is_empty() && domain == constraint)))
+    let is_subdomain = front.ends_with('.');
+    let is_domain_itself = front.is_empty() && !constraint.starts_with('.');
+    Some(end.eq_ignore_ascii_case(domain) && (is_subdomain || is_domain_itself))
 }
 
 /// Returns the host of a URI, or `None` if the host is an IP address or has percent escapes.
@@ -155,10 +160,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_passes_a_permitted_or_an_excluded_subtree() {
+    fn names_are_checked_against_permitted_and_excluded_subtrees() {
         // 10.0.0.0/8, as an address followed by its mask.
         let network = Ip(&[10, 0, 0, 0, 255, 0, 0, 0]);
-        // `passes` says whether the name is accepted if the subtree is permitted, and if the subtree is excluded.
+        // `passes` is [accepted when the subtree is permitted, accepted when the subtree is excluded]. A malformed name
+        // or an overlapping wildcard fails both checks, and a name of another type than the subtree passes both.
         for (name, subtree, passes) in [
             (Dns("A.example"), Dns("a.example"), [true, false]),
             (Dns("b.a.example"), Dns(".a.example"), [true, false]),

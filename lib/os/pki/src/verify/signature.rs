@@ -30,6 +30,7 @@ pub fn check(
     if let Some((_, name)) = INSECURE.iter().find(|(oid, _)| *oid == dotted) {
         return Err(VerifyError::InsecureAlgorithm(name));
     }
+    // A valid signature is a whole number of bytes.
     if signature.unused_bits != 0 {
         return Err(VerifyError::Signature);
     }
@@ -48,6 +49,7 @@ pub fn check_with(
     signature: &[u8],
 ) -> Result<(), VerifyError> {
     check_key_size(key)?;
+    // A SubjectPublicKeyInfo is a sequence of the key's algorithm identifier and the key itself.
     let parts = der::sequence(key.raw).unwrap_or_default();
     let [key_type, _] = parts.as_slice() else { return Err(VerifyError::Malformed("public key")) };
     let mut fitting = algorithms.filter(|known| *known.public_key_alg_id() == *key_type.content).peekable();
@@ -60,7 +62,9 @@ pub fn check_with(
 /// Rejects RSA keys of an unsupported size. The provider would reject them too, but without saying why.
 pub fn check_key_size(key: &SubjectPublicKeyInfo<'_>) -> Result<(), VerifyError> {
     let Ok(PublicKey::RSA(rsa)) = key.parsed() else { return Ok(()) };
-    match 8 * rsa.modulus.iter().skip_while(|byte| **byte == 0).count() {
+    // DER prefixes a zero byte to keep the number positive, which does not count towards the size.
+    let modulus_bytes = rsa.modulus.iter().skip_while(|byte| **byte == 0).count();
+    match 8 * modulus_bytes {
         2048..=8192 => Ok(()),
         bits => Err(VerifyError::KeySize(bits)),
     }

@@ -42,8 +42,8 @@ pub fn wants_target(query: &Query, target: &Labels) -> bool {
     query.labels.iter().all(|(name, values)| target.get(name).is_none_or(|value| values.contains(value)))
 }
 
-/// Returns all labels of a series if they match the query. `own` is the text of the series' labels on the page. As in
-/// Prometheus, the empty value matches a missing label.
+/// Returns all labels of a series if they match the query. `own` is the text of the series' labels on the scraped page.
+/// As in Prometheus, the empty value matches a missing label.
 fn select(query: &Query, target: &Labels, own: &str) -> Option<Labels> {
     let all = labels_with_target(own, target);
     let has = |name, value: &String| all.get(name).map_or("", String::as_str) == value;
@@ -79,6 +79,7 @@ pub fn latest(head: &Head, query: &Query, now: i64) -> Vec<Latest> {
     for (labels, target) in head.targets.iter().filter(|(labels, _)| wants_target(query, labels)) {
         let Some(name) = target.table.symbol(&query.name) else { continue };
         let LastTwo { previous: previous_time, last: time } = target.times;
+        // `LOOKBACK` is how long a sample counts as current. A rate also needs an earlier scrape within that time.
         let is_stale = time < oldest || now.saturating_sub(time) >= LOOKBACK;
         let has_rate = previous_time >= oldest && (1..=LOOKBACK).contains(&(time - previous_time));
         if is_stale || (query.function == Function::Rate && !has_rate) {
@@ -102,6 +103,7 @@ pub fn latest(head: &Head, query: &Query, now: i64) -> Vec<Latest> {
 
 /// Filters the result of [`latest`] by the query's labels, and applies `sum_by`.
 pub fn answer_latest(query: &Query, latest: &[Latest]) -> Result<Vec<Series>, QueryError> {
+    // Maps the labels of each result series to its newest time and its value.
     let mut sums = BTreeMap::new();
     for Latest { target, time, values } in latest {
         for (own_labels, value) in values {

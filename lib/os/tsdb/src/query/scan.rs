@@ -1,7 +1,8 @@
 //! Evaluates a range query by decoding the frames of blocks in order.
 //!
 //! A block is a file of frames. A frame has a section with the rows of each target (a scraped metrics page), and a row
-//! is one scrape, with cells that encode the value of each series relative to the previous row.
+//! is one scrape, with cells that encode the value of each series relative to the previous row. Metric names and
+//! label texts are stored once, and then referred to by a number (a *symbol*).
 //!
 //! The scan holds only one frame in memory at a time, plus one value for each matching series and step.
 
@@ -27,10 +28,12 @@ pub struct Scan<'a> {
 /// The matching series so far, across all blocks.
 struct Matches<'a> {
     query: &'a Query,
+    /// The evenly spaced times (steps) at which the query is evaluated.
     grid: Grid,
     times: RangeInclusive<i64>,
     /// The index in `steps` of each series.
     slots: BTreeMap<Labels, usize>,
+    /// An accumulator for each series, which collects its value at each step.
     steps: Vec<Steps>,
 }
 
@@ -94,6 +97,7 @@ impl<'a> Scan<'a> {
         Summary::read(&mut reader).ok_or_else(malformed)?;
         while !reader.0.is_empty() {
             let mut section = Section::read(&mut reader).ok_or_else(malformed)?;
+            // Only a target's first section in a block has its labels.
             if let Some(labels) = section.labels.take().filter(|labels| wants_target(self.matches.query, labels)) {
                 self.targets.insert(section.target, Decoder { labels, ..Decoder::default() });
             }
@@ -113,7 +117,6 @@ impl<'a> Scan<'a> {
     /// Applies `sum_by`, and returns the series that have at least one point.
     pub fn finish(self) -> Vec<Series> {
         let Matches { query, grid, slots, steps, .. } = self.matches;
-        // NaN marks a step without a value, and must not turn a sum into NaN.
         let mut values: Vec<_> = steps.into_iter().map(|steps| steps.finish(&grid)).collect();
         let mut sums = BTreeMap::<Labels, Vec<f64>>::new();
         for (labels, slot) in slots {
@@ -123,6 +126,7 @@ impl<'a> Scan<'a> {
                     entry.insert(values);
                 }
                 Entry::Occupied(entry) => {
+                    // NaN marks a step without a value, and must not turn a sum into NaN.
                     for (sum, value) in entry.into_mut().iter_mut().zip(values).filter(|(_, value)| !value.is_nan()) {
                         *sum = if sum.is_nan() { value } else { *sum + value };
                     }
@@ -160,11 +164,13 @@ impl Decoder {
     /// malformed.
     fn definitions(&mut self, row: &mut Reader, name: &str) -> Option<()> {
         self.time = self.time.checked_add(row.signed()?)?;
-        for _ in 0..row.number()? {
+        let new_symbols = row.number()?;
+        for _ in 0..new_symbols {
             self.symbols.push(row.text()?);
         }
         let mut key = Key::default();
-        for _ in 0..row.number()? {
+        let new_series = row.number()?;
+        for _ in 0..new_series {
             key = Key { name: self.next_symbol(row, key.name)?, labels: self.next_symbol(row, key.labels)? };
             if self.symbols.get(key.name) == name {
                 self.columns.push(Column {
@@ -196,8 +202,8 @@ impl Decoder {
             end += cell.width();
             while let Some(column) = columns.next_if(|column| column.index < end) {
                 let value = cell.apply(column.value.unwrap_or(f64::NAN));
-                // NaN marks the end of a series, and only the first of consecutive NaNs is passed on. That includes a
-                // NaN in the first row of a block, because the previous block may have had the series.
+                // NaN marks the end of a series, so a NaN that follows a NaN is skipped. A NaN in the first row of a
+                // block is passed on, because the series may have had a value in the previous block.
                 let had_ended = column.value.is_some_and(f64::is_nan);
                 column.value = Some(value);
                 if !is_in_range || (had_ended && value.is_nan()) {

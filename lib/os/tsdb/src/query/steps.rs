@@ -1,4 +1,7 @@
 //! Resamples one series for a range query: it turns the samples, in the order of writing, into one value per step.
+//!
+//! Times are in milliseconds. As in Prometheus, a sample counts as the value of its series for at most [`LOOKBACK`],
+//! which is five minutes.
 
 use telemetry_api::series::{Function, Range};
 
@@ -31,12 +34,14 @@ impl Grid {
 
     /// Returns the time of the earliest sample that can affect the result.
     pub fn earliest(&self) -> i64 {
+        // The sample that is current at `start` can be `LOOKBACK` old, and a rate also needs the samples before it.
         let rate_window = if self.function == Function::Rate { self.step.max(LOOKBACK) } else { 0 };
         self.start - LOOKBACK - rate_window
     }
 
     /// Returns the index of the first instant that is not before `time`. The index can lie outside the grid.
     fn index(&self, time: i64) -> i64 {
+        // Adding `step - 1` makes the division round up.
         (time - self.start + self.step - 1).div_euclid(self.step)
     }
 }
@@ -77,6 +82,7 @@ impl Steps {
             Some(last) if last.time == time => return,
             // The series has ended, so its last sample goes stale now.
             Some(last) if value.is_nan() => {
+                // If the clock has been set back, the sample still counts at its own time.
                 last.stale_at = last.stale_at.min(time.max(last.time + 1));
                 return;
             }
@@ -87,13 +93,16 @@ impl Steps {
                 next.increase = increase(last.value, value);
                 next.rate = next.increase * 1000.0 / (time - last.time) as f64;
                 next.anchor = last.time;
+                // Samples of the same step share their anchor, and their increases add up.
                 if grid.index(last.time) == grid.index(time) {
                     next.anchor = last.anchor;
                     next.increase += last.increase;
                 }
             }
+            // This is the first sample, or it follows a long gap or a step back of the clock. It has no rate.
             _ => {}
         }
+        // Now it is known when the previous sample went stale, so its values can be written.
         self.fill(grid);
         self.last = Some(next);
     }
@@ -105,6 +114,8 @@ impl Steps {
         for index in first.max(0)..grid.index(last.stale_at).min(grid.count as i64) {
             let value = match grid.function {
                 Function::Value => last.value,
+                // The sample's own step gets the average rate since the anchor. Later steps have no new sample, and
+                // repeat the rate between the last two samples.
                 Function::Rate if index == first => last.increase * 1000.0 / (last.time - last.anchor) as f64,
                 Function::Rate => last.rate,
             };
@@ -141,7 +152,9 @@ mod tests {
                 [1., 2., 4., 4.],
             ),
             ("an end", Value, 10, &[(1001, 1.), (1020, NONE), (1030, 2.)], [NONE, 1., NONE, 2.]),
+            // A sample goes stale after five minutes.
             ("five minutes", Value, 100, &[(1000, 1.)], [1., 1., 1., NONE]),
+            // The clock is set back from 1200 to 1090, so the value 9 overwrites the value 2.
             (
                 "back in time",
                 Value,
@@ -150,6 +163,7 @@ mod tests {
                 [1., 9., 3., 3.],
             ),
             ("one sample has no rate", Rate, 10, &[(1000, 5.)], [NONE; 4]),
+            // The counter grows by 60 in the first step of 60 seconds, and by 120 in the second.
             (
                 "over the step",
                 Rate,
@@ -157,10 +171,15 @@ mod tests {
                 &[(940, 0.), (970, 0.), (1000, 60.), (1030, 180.), (1060, 180.)],
                 [1., 2., 0., 0.],
             ),
+            // Steps without a sample repeat the rate between the last two samples.
             ("between the last two", Rate, 10, &[(970, 0.), (1000, 30.), (1030, 90.)], [1., 1., 1., 2.]),
+            // The counter grows by 30, restarts at zero, and grows by 30 again.
             ("a reset", Rate, 60, &[(940, 100.), (970, 130.), (1000, 30.), (1001, NONE)], [1., NONE, NONE, NONE]),
+            // The rate is computed across the missing sample.
             ("a failed scrape", Rate, 60, &[(940, 0.), (970, NONE), (1000, 60.), (1001, NONE)], [1., NONE, NONE, NONE]),
+            // The first two samples are more than five minutes apart.
             ("no rate across a jump", Rate, 10, &[(100, 0.), (1000, 30.), (1020, 50.)], [NONE, NONE, 1., 1.]),
+            // An infinite rate is left out.
             ("overflow", Rate, 10, &[(990, -f64::MAX), (1000, f64::MAX)], [NONE; 4]),
         ];
         for (name, function, step, samples, want) in cases {
@@ -170,6 +189,7 @@ mod tests {
             for (time, value) in *samples {
                 steps.push(&grid, time * 1000, *value);
             }
+            // Compare the values as text, because NaN does not equal itself.
             assert_eq!(format!("{:?}", steps.finish(&grid)), format!("{want:?}"), "{name}");
         }
     }
