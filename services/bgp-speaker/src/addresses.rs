@@ -57,7 +57,7 @@ impl Block {
         start..end
     }
 
-    /// Returns the name offset of a row, or the end of the names for the index behind the last row.
+    /// Returns the `name_offset` of the row at `index`, or the length of `names` if `index` is past the last row.
     fn offset_at(&self, index: usize) -> u32 {
         self.rows.get(index).map_or(self.names.len() as u32, |row| row.name_offset)
     }
@@ -132,6 +132,7 @@ impl Addresses {
             }
         }
         let old = self.replace(namespace, name, &new);
+        // Release the community lists of the old addresses.
         for address in &old {
             let list = &mut self.community_lists[address.community_list as usize];
             list.references -= 1;
@@ -181,7 +182,8 @@ impl Addresses {
         old
     }
 
-    /// Adds a reference to a list of communities, given as text with spaces between them, and returns its index.
+    /// Finds or stores the list of the space-separated communities in `text`, raises its reference count, and returns
+    /// its index.
     fn intern(&mut self, text: &str) -> u32 {
         let communities: Arc<[Community]> = text.split(' ').filter_map(parse_community).collect();
         let lists = &mut self.community_lists;

@@ -50,7 +50,7 @@ pub enum Event {
     Deleted(Kind, Key),
     /// A list of all objects of a kind begins.
     Listing(Kind),
-    /// The list is complete. Known objects that it did not contain have been deleted.
+    /// The list is complete. Any known object that was not in the list no longer exists.
     Synced(Kind),
     Settings(Settings),
     /// kube-proxy has written its rules, so this machine can handle traffic for load balancer addresses.
@@ -79,8 +79,10 @@ pub struct Table {
     endpoints: LocalEndpoints,
     /// The objects that were known when the current list began, and have not appeared in it yet.
     unlisted: BTreeMap<Kind, BTreeSet<Key>>,
+    /// The kinds that have been listed completely at least once.
     synced: BTreeSet<Kind>,
-    /// Becomes true with the first Service that has `externalTrafficPolicy: Local`, and stays true.
+    /// Whether EndpointSlices are needed. This becomes true with the first Service that has
+    /// `externalTrafficPolicy: Local`, and stays true.
     pub needs_slices: bool,
     is_proxy_synced: bool,
     is_shutting_down: bool,
@@ -190,7 +192,7 @@ impl Table {
         })
     }
 
-    /// Names what a process that has just started still waits for. Its routes are complete once this returns `None`.
+    /// Names what the speaker is still waiting for after its start. The routes are complete once this returns `None`.
     pub fn waiting_for(&self) -> Option<&'static str> {
         if self.settings.is_none() {
             Some("its settings")

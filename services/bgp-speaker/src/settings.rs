@@ -16,9 +16,9 @@ use crate::apply;
 use crate::routes::{Event, Table};
 
 /// The time for which routers keep our routes during a graceful restart. If the machine dies in that time, the routers
-/// keep sending it traffic until the time is over.
+/// keep sending traffic to the machine until this time has passed.
 const RESTART_TIME: Duration = Duration::from_secs(30);
-/// The slowest of the usual BFD settings that detects a failure within a second.
+/// These BFD settings detect a failure after 3 * 300 ms. Slower common settings would take a second or more.
 const BFD: Bfd = Bfd { interval: Duration::from_millis(300), multiplier: 3 };
 
 pub async fn follow(router_id: Ipv4Addr, speaker: &Speaker, table: &watch::Sender<Table>) -> Outcome {

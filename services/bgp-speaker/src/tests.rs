@@ -1,4 +1,7 @@
-//! Tests of the choice of routes. They feed events to a table, and compare the routes that it lists.
+//! Tests which routes the speaker announces. They feed events to a route table, and compare the routes that it lists.
+//!
+//! A route is *withheld* if the table knows it but does not announce it. `Table::apply` returns true if the event can
+//! affect the routes.
 
 use std::collections::BTreeMap;
 
@@ -26,8 +29,9 @@ fn object(kind: Kind, key: &str, mut fields: Value) -> Event {
     }
 }
 
-/// Builds a Service with the addresses `ips`, separated by spaces. `message` is the message of its BGP condition, which
-/// lists the addresses to announce by BGP, optionally with their communities.
+/// Builds a Service with the addresses `ips`, separated by spaces. `policy` is its `externalTrafficPolicy`.
+/// `message` is the message of its BGP condition, which lists the addresses to announce by BGP, optionally with their
+/// communities.
 fn service(key: &str, policy: &str, ips: &str, message: &str) -> Event {
     let conditions = json!([{"type": ASSIGNED_CONDITION, "status": "True"},
         {"type": BGP_CONDITION, "status": "True", "message": message}]);
@@ -85,15 +89,19 @@ fn routes_follow_the_cluster() {
     let here = || slice("n/1", "IPv4", "own", true);
     let with = |message: &str| service("n/web", "Cluster", IP, message);
     let pods = || settings("10.0.0.1", true);
-    let other = json!({"status": {"addresses": [{"type": "InternalIP", "address": IP}]}});
+    let node_with_same_ip = json!({"status": {"addresses": [{"type": "InternalIP", "address": IP}]}});
+    // Each row has the events that follow the startup, and the expected output of `routes`.
     let cases = [
         (vec![], "192.0.2.1/32"),
+        // 65535:65281 is the numeric form of `no-export`.
         (vec![with("192.0.2.1 with the communities no-export 1:2:3")], "192.0.2.1/32 65535:65281 1:2:3"),
         // The BGP condition names no address.
         (vec![with("")], ""),
         // The condition names an external IP, which is not a load balancer address.
         (vec![with("203.0.113.1")], ""),
+        // The Service is deleted.
         (vec![object(Kind::Service, "n/web", Value::Null)], ""),
+        // With the policy `Local`, this node needs at least one ready endpoint of the address's family.
         (vec![service("n/web", "Local", "fd00::1", "fd00::1"), slice("n/1", "IPv6", "own", true)], "fd00::1/128"),
         (vec![local(), here()], "192.0.2.1/32"),
         (vec![local(), here(), slice("n/2", "IPv4", "own", false)], "192.0.2.1/32"),
@@ -105,8 +113,10 @@ fn routes_follow_the_cluster() {
         (vec![local(), slice("tenant/1", "IPv4", "own", true)], ELSEWHERE),
         // A shared address is withheld for both Services if one of them cannot be served.
         (vec![service("n/sharing", "Local", IP, IP)], "no ready endpoint on this node, no ready endpoint on this node"),
-        (vec![object(Kind::Node, "other", other)], "the address of a Node"),
+        // A Service must not take over the address of a Node or a peer.
+        (vec![object(Kind::Node, "other", node_with_same_ip)], "the address of a Node"),
         (vec![settings(IP, false)], "the address of a peer"),
+        // In the remaining rows, pod ranges are announced too, and are listed first.
         (vec![pods(), node("a", "0.0.0.0/0")], "outside cluster.network.podSubnets, 192.0.2.1/32"),
         (vec![pods(), node(EXCLUDE_LABEL, "10.244.1.0/24")], "10.244.1.0/24, the Node is excluded from load balancers"),
         (vec![pods(), Event::ShuttingDown], "10.244.1.0/24, the machine is shutting down"),
@@ -118,11 +128,12 @@ fn routes_follow_the_cluster() {
 }
 
 #[test]
-fn a_complete_list_deletes_what_it_lacks() {
+fn objects_missing_from_a_completed_list_are_deleted() {
     use Event::{Listing, Synced};
     use Kind::{Node, Service, Slice};
     let web = || service("n/web", "Local", IP, IP);
     let here = || slice("n/1", "IPv4", "own", true);
+    // `Listing` begins a list of one kind, and `Synced` completes it. Each row has the events and the expected routes.
     let cases = [
         (vec![Listing(Service), Listing(Node), Listing(Slice)], "192.0.2.1/32"),
         (vec![Listing(Service), web(), Synced(Service)], "192.0.2.1/32"),
@@ -138,16 +149,20 @@ fn a_complete_list_deletes_what_it_lacks() {
 }
 
 #[test]
-fn any_four_changes_leave_what_a_map_would_hold() {
+fn the_table_matches_a_simple_model_after_any_four_changes() {
     const KEYS: [&str; 4] = ["m/web", "n/we", "n/web", "n/web-2"];
     // A change gives one of the four Services 0, 1 or 2 addresses, so there are 12 possible changes. The four base-12
     // digits of `case` select the sequence of changes.
     for case in 0..12_usize.pow(4) {
-        let (mut table, mut model) = (Table::default(), BTreeMap::new());
+        let mut table = Table::default();
+        let mut model = BTreeMap::new();
         for step in 0..4 {
             let change = case / 12_usize.pow(step) % 12;
-            let (key, community) = (KEYS[change / 3], format!("1:{}", step % 3));
-            let ips: Vec<String> = (0..change % 3).map(|host| format!("10.0.{step}.{host}")).collect();
+            let key = KEYS[change / 3];
+            let address_count = change % 3;
+            // The first and the last step use the same community, so that sharing one is tested too.
+            let community = format!("1:{}", step % 3);
+            let ips: Vec<String> = (0..address_count).map(|host| format!("10.0.{step}.{host}")).collect();
             let all = ips.join(" ");
             table.apply(service(key, "Cluster", &all, &format!("{all} with the communities {community}")));
             model.insert(key, ips.iter().map(|ip| format!("{key} {ip}/32 {community}")).collect::<Vec<_>>());
@@ -162,6 +177,7 @@ fn any_four_changes_leave_what_a_map_would_hold() {
 fn communities_are_freed_with_their_last_address() {
     let with = |key, community| service(key, "Cluster", IP, &format!("{IP} with the communities {community}"));
     let mut table = table(start().into_iter().chain([with("n/web", "1:1"), with("n/web2", "1:1")]));
+    // Both Services share one list of communities. This weak reference shows when the list is freed.
     let list = std::sync::Arc::downgrade(&table.routes().next().unwrap().route.communities);
     assert!(table.apply(with("n/web", "1:2")));
     assert_eq!(routes(&table), "192.0.2.1/32 1:2, 192.0.2.1/32 1:1");
@@ -170,7 +186,7 @@ fn communities_are_freed_with_their_last_address() {
 }
 
 #[test]
-fn routes_are_complete_only_when_all_is_known() {
+fn routes_are_complete_only_after_all_startup_events() {
     for missing in 0..start().len() {
         let mut events = start();
         events.remove(missing);
@@ -187,8 +203,9 @@ fn routes_are_complete_only_when_all_is_known() {
 }
 
 #[test]
-fn other_changes_cause_no_computation() {
+fn apply_returns_false_for_changes_that_cannot_affect_the_routes() {
     let mut table = table(start());
+    // This Service has no address to announce by BGP.
     let layer_2 = service("n/lan", "Local", "192.0.2.2", "");
     for event in [service("n/web", "Cluster", IP, IP), layer_2, slice("n/1", "IPv4", "other", true)] {
         assert!(!table.apply(event) && !table.needs_slices);
