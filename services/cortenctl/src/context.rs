@@ -86,8 +86,8 @@ fn with_credentials(mut text: String, name: Option<&str>, ca: &str, new: &pki::I
     let (name, old) = select(&text, name)?;
     for (field, old, new) in [("ca", old.ca, ca), ("crt", old.crt, &new.cert_pem), ("key", old.key, &new.key_pem)] {
         anyhow::ensure!(text.contains(old.trim()), "contexts.{name}.{field} must be written on one line");
-        // Replace only whole values: another context's CA bundle may begin with the same text.
-        // A value ends at the first character that is not base64.
+        // Replace only whole values, because another context's CA bundle may begin with the same text. The file is
+        // therefore split after each character that is not base64, and the pieces are compared.
         let is_delimiter = |c: char| !c.is_ascii_alphanumeric() && !"+/=".contains(c);
         let replace = |piece: &str| match piece.strip_prefix(old.trim()) {
             Some(rest) if rest.chars().all(is_delimiter) => format!("{}{rest}", STANDARD.encode(new)),
@@ -124,6 +124,7 @@ fn path(global: &Global) -> anyhow::Result<PathBuf> {
     Ok(path)
 }
 
+/// Returns the name and the entry of the context `name`, or of the file's current context if `name` is `None`.
 fn select(text: &str, name: Option<&str>) -> anyhow::Result<(String, Entry)> {
     let (file, _): (File, _) = config_file::parse(text).map_err(Error::msg)?;
     let name = name.unwrap_or(&file.context);
@@ -160,6 +161,7 @@ pub(crate) fn with_endpoints(text: &str, old: &[String], new: &[String]) -> Opti
     (text.matches(&line(old)).count() == 1).then(|| text.replace(&line(old), &line(new)))
 }
 
+/// Renders a file with one context. `machines` is the YAML of the context's fields other than the credentials.
 fn render_with(name: &str, machines: &str, ca: &str, identity: &pki::Issued) -> String {
     format!(
         "context: {name:?}\ncontexts:\n  {name:?}:\n    {machines}\n    ca: {}\n    crt: {}\n    key: {}\n",

@@ -43,7 +43,7 @@ const MINUTES_PER_DAY: i64 = 24 * 60;
 const TWO_DAYS: i64 = 2 * MINUTES_PER_DAY;
 
 fn age(minutes: i64) -> String {
-    // Each unit is used from two of that unit on, so the text is always a plural.
+    // A unit is used only for amounts of 2 or more, so the text is always a plural.
     match minutes {
         ..0 => "in the future".to_owned(),
         0..2 => "just now".to_owned(),

@@ -38,8 +38,8 @@ enum Selection {
 pub(crate) struct Results<T>(pub(crate) Vec<(String, anyhow::Result<T>)>);
 
 impl<T> Results<T> {
-    /// Drops the NotFound errors if any machine has succeeded. It is no error that only some machines have a service or
-    /// an image.
+    /// Drops the NotFound errors if any machine has succeeded, because a service or an image may exist on only some
+    /// machines.
     pub(crate) fn ignore_not_found(mut self) -> Self {
         if self.0.iter().any(|(_, result)| result.is_ok()) {
             self.0.retain(|(_, result)| !result.as_ref().is_err_and(is_not_found));
@@ -123,7 +123,7 @@ impl Machines {
         }
     }
 
-    /// Selects the machines that run the store: those given with `-n`, else all endpoints.
+    /// Selects the control planes, which run the store (Corten's etcd): those given with `-n`, else all endpoints.
     pub(crate) fn of_control_plane(global: &Global) -> anyhow::Result<Self> {
         let context = context::load(global)?;
         let credentials = connect::credentials(&context)?;
@@ -157,6 +157,7 @@ impl Machines {
         let mut found = Self { list: Vec::new(), selection: Selection::Implicit, incomplete: None };
         match response {
             Ok(response) => {
+                // `answering` marks the machine that has answered at the endpoint. It reuses the open connection.
                 for machine in response {
                     let address = tunnel_to(&machine.name).unwrap_or(machine.address);
                     found.list.push(Machine {
@@ -429,6 +430,7 @@ mod tests {
 
     #[test]
     fn failures_name_their_machines() {
+        // The arguments are the failures as (machine, reason), and the total number of machines.
         let failed = |pairs: &[(&str, &str)], all| {
             let pairs: Vec<_> = pairs.iter().map(|(a, b)| ((*a).to_owned(), (*b).to_owned())).collect();
             summarize_failures(&pairs, all).map_err(|error| error.to_string())
@@ -453,10 +455,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn silent_machines_are_dialled_neither_in_turn_nor_all_at_once() {
+    async fn connections_are_opened_concurrently_up_to_a_limit() {
         connect::install_provider();
         let credentials = Credentials { tls: pki::unverified_client(), server_names: Default::default() };
-        for keeps_connections in [false, true] {
+        for is_stream in [false, true] {
             let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
             let machines = Machines::known(
                 &vec![silent.local_addr().unwrap().to_string(); 300],
@@ -465,7 +467,7 @@ mod tests {
             );
             // The listener never completes a TLS handshake, so exactly `CONCURRENCY` connections must arrive.
             let command = async {
-                if keeps_connections {
+                if is_stream {
                     let is_endless = true;
                     machines.stream(is_endless, async |_, _| Ok(())).await
                 } else {
@@ -477,6 +479,7 @@ mod tests {
                 for _ in 0..connect::CONCURRENCY {
                     held.push(timeout(Duration::from_secs(8), silent.accept()).await.unwrap().unwrap());
                 }
+                // No further connection may arrive.
                 assert!(timeout(Duration::from_millis(100), silent.accept()).await.is_err(), "{}", held.len());
             };
             tokio::select! {
@@ -503,6 +506,7 @@ mod tests {
             selection,
             incomplete: None,
         };
+        // A single machine is reached through the endpoint, and several machines at their own addresses.
         assert_eq!(machines(&["a"], Selection::Implicit).targets()[0].0, "shared.example");
         assert_eq!(machines(&["a", "b"], Selection::Implicit).targets()[0].0, "a.example");
         let expected = "this command acts only on the machines that -n names; found 2: a.example (a), b.example (b)";

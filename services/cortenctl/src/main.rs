@@ -185,7 +185,8 @@ enum Command {
 }
 
 impl Command {
-    /// Returns true for the commands that must not be sent to a virtual IP, which could lead to any control plane.
+    /// Returns true for the commands that must not be sent to a virtual IP, since any control-plane machine could
+    /// be the one that answers there.
     fn is_disruptive(&self) -> bool {
         use Command::{ApplyConfig, Patch, Reboot, Reset, Rollback, Shutdown, Upgrade};
         use commands::store::Store::{Restore, UndoRestore};

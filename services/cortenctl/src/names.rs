@@ -1,7 +1,8 @@
-//! Translates what the user passes in `-n` into the addresses of single machines.
+//! Translates what the user passes in `-n` (`--nodes`) into the addresses of single machines.
 //!
-//! A host name is looked up in the cluster's list of machines. The virtual IP, which the control planes share, is
-//! replaced by the own address of the machine that currently holds it.
+//! A host name is looked up in the *context* (the user's saved settings for a cluster), and then in the cluster's list
+//! of machines. The virtual IP, which the control planes share, is replaced by the individual address of the machine
+//! that currently holds it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,6 +26,7 @@ const FAILOVER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Replaces the host names in `-n` by addresses. Each name is recorded in `server_names`, so that the machine's
 /// certificate is checked against it. A name that the cluster does not know is left to DNS.
 pub(crate) async fn resolve(global: &mut Global) -> anyhow::Result<()> {
+    // A dot or a colon indicates an IP address, a DNS domain or a port, none of which is looked up here.
     let is_name = |node: &String| !node.contains(['.', ':']);
     if !global.nodes.iter().any(is_name) || !context::exists(global) {
         return Ok(());
@@ -33,7 +35,8 @@ pub(crate) async fn resolve(global: &mut Global) -> anyhow::Result<()> {
     let mut known: BTreeMap<String, String> = listed.map(|(address, name)| (name, address)).collect();
     // `hint` is appended to the error for an unknown name.
     let mut hint = String::new();
-    // With --insecure the name could not be verified, and another machine may have taken over the address.
+    // Ask the cluster about names that the context lacks. This is skipped with --insecure, because without a
+    // certificate check, another machine could have taken over the listed address unnoticed.
     if !global.insecure && global.nodes.iter().any(|node| is_name(node) && !known.contains_key(node)) {
         hint = match addresses_by_name(global).await {
             Ok(found) => {
@@ -47,9 +50,8 @@ pub(crate) async fn resolve(global: &mut Global) -> anyhow::Result<()> {
     for node in global.nodes.iter_mut().filter(|node| is_name(node)) {
         if let Some(address) = known.get(node.as_str()) {
             let name = std::mem::replace(node, address.clone());
-            if let Some((other, _)) =
-                known.iter().find(|(other, other_address)| *other_address == address && **other != name)
-            {
+            let duplicate = known.iter().find(|(other, other_address)| *other_address == address && **other != name);
+            if let Some((other, _)) = duplicate {
                 bail!("both {other} and {name} claim the address {address}: use an address, or delete the stale Node");
             }
             global.server_names.insert(address.clone(), name);
@@ -107,8 +109,8 @@ pub(crate) async fn addresses_by_name(global: &Global) -> anyhow::Result<BTreeMa
             }
         }
     }
-    // Use the endpoint for the machine that has answered if that machine is not listed, or if it is the only one. A
-    // single machine may be behind NAT, where its listed address is unreachable.
+    // The machine that has answered is known to be reachable at `endpoint`. Use that address if the machine is not
+    // listed. Also use it in a cluster of one machine, which may be behind NAT where its listed address is unreachable.
     let name = client.version(VersionRequest {}).await?.into_inner().hostname;
     if found.len() == 1 || !found.contains_key(&name) {
         found.insert(name, own_address(&endpoint, &mut client).await);
@@ -119,6 +121,7 @@ pub(crate) async fn addresses_by_name(global: &Global) -> anyhow::Result<BTreeMa
 /// If `address` is the virtual IP or resolves to it, returns the version response of the machine that holds the IP.
 /// `client` must be connected to `address`.
 async fn virtual_ip_holder(address: &str, client: &mut Client) -> Option<VersionResponse> {
+    // An address with a non-default port is a tunnel or a port forward, and is not treated as the virtual IP.
     if is_forwarded(address) {
         return None;
     }

@@ -134,8 +134,8 @@ impl<'a> Feed<'a> {
             Format::Table => {
                 let lines = cells(self.heading, &rows);
                 let is_heading_printed = !self.widths.is_empty();
-                let first = if is_heading_printed { 1 } else { 0 };
-                align(&lines[first..], &mut self.widths)
+                let first_line = if is_heading_printed { 1 } else { 0 };
+                align(&lines[first_line..], &mut self.widths)
             }
             Format::Json => format!("{}\n", objects(self.heading, &rows)[0]),
             Format::Yaml => serde_saphyr::to_string(&objects(self.heading, &rows))?,
@@ -208,7 +208,8 @@ pub(crate) fn send(bytes: &[u8]) -> anyhow::Result<bool> {
     }
 }
 
-/// Copies a log to standard output until either is closed. If `node` is given, each line is prefixed with that name.
+/// Copies a log to standard output until the log ends or the output is closed. If `node` is given, each line is
+/// prefixed with that name.
 pub(crate) async fn copy(mut log: tonic::Streaming<machine_api::v1::Data>, node: Option<&str>) -> anyhow::Result<()> {
     let mut partial = Vec::new();
     while let Some(data) = log.message().await? {
@@ -220,6 +221,7 @@ pub(crate) async fn copy(mut log: tonic::Streaming<machine_api::v1::Data>, node:
             return Ok(());
         }
     }
+    // Print a last line that has no line break.
     match node {
         Some(node) if !partial.is_empty() => send(&labelled(node, &mut partial, b"\n")).map(drop),
         _ => Ok(()),

@@ -11,12 +11,14 @@ use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use crate::output::printable;
 
 /// All bars share the bottom of the terminal, since several machines may work at once.
+/// The bars are hidden if standard error is not a terminal.
 static BARS: LazyLock<MultiProgress> = LazyLock::new(MultiProgress::new);
 
 const TICK: Duration = Duration::from_millis(100);
 /// Time between the plain lines of a transfer.
 const LINE_INTERVAL: Duration = Duration::from_secs(5);
 
+// The indicatif templates for work of unknown extent, and for transfers of known and of unknown size.
 const SPINNER: &str = "{spinner} {prefix} ({elapsed}) {wide_msg}";
 const BAR: &str = "{prefix} [{wide_bar}] {decimal_bytes} of {decimal_total_bytes}, {eta} left";
 const COUNTER: &str = "{spinner} {prefix} ({elapsed}) {decimal_bytes}";
@@ -90,6 +92,7 @@ impl Drop for Progress {
 /// Splits an image into chunks for a streaming call, and shows a progress bar as they are consumed.
 pub(crate) fn upload(machine: &str, image: Arc<[u8]>) -> impl Iterator<Item = Vec<u8>> + use<> {
     let label = format!("{machine}: sending the image");
+    // The bar appears only when the first chunk is consumed.
     let mut progress = None;
     (0..image.len()).step_by(machine_api::CHUNK).map(move |start| {
         let chunk = &image[start..image.len().min(start + machine_api::CHUNK)];

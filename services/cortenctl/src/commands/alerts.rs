@@ -29,6 +29,7 @@ pub(crate) async fn run(args: Alerts, global: &Global) -> anyhow::Result<()> {
                 }
                 return output::print(args.output, HEADING, &table(alerts));
             }
+            // If alerts are disabled, asking each machine would not help.
             Err(error) if is_switched_off(&error) => return Err(error),
             Err(error) => eprintln!("cortenctl: asking each machine instead of the cluster: {}", one_line(&error)),
         }

@@ -12,6 +12,8 @@ pub(crate) struct BootReport {
     output: output::Output,
 }
 
+/// `MS` is the time at which a stage finished, `STEP` is the time since the previous stage finished, and `BY` is the
+/// component that ran the stage.
 pub(super) const HEADING: &[&str] = &["MS", "STEP", "BY", "STAGE", "RESULT", "DETAIL"];
 
 pub(crate) async fn run(args: BootReport, global: &Global) -> anyhow::Result<()> {

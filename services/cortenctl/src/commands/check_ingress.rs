@@ -23,8 +23,8 @@ const CONFIG_MAPS: [&str; 6] = [
     "udp-services",
 ];
 
-/// The keys of those ConfigMaps that restrict access. The gateway ignores them, which would expose a service, so the
-/// command fails if one is set.
+/// The keys of those ConfigMaps that restrict access. The gateway ignores these keys, which would expose a service, so
+/// the command fails if any is set.
 const RESTRICTIONS: [&str; 7] = [
     "allowlist-source-range",
     "whitelist-source-range",
@@ -34,6 +34,7 @@ const RESTRICTIONS: [&str; 7] = [
     "block-user-agents",
     "global-auth-url",
 ];
+/// The reason of the finding for one of the [`RESTRICTIONS`].
 const LOST_RESTRICTION: &str = "LostRestriction";
 /// The route kinds of Traefik, Contour and NGINX's own controller, which the gateway does not read.
 const FOREIGN_ROUTES: [&str; 6] =
@@ -139,11 +140,13 @@ impl Manifests {
     /// classes, with `nginx` as the default class.
     fn findings(&self, host_ownership: bool) -> Vec<(&(String, Value), Finding)> {
         let objects = |kind| self.of_kind(kind).map(|(_, object)| object);
+        // With host ownership, a host belongs to one namespace, and other namespaces can use it only if it is shared.
         let owners =
             if host_ownership { Owners::new(objects("Ingress"), objects("Namespace")) } else { Owners::default() };
         // The gateway limits the size of each namespace's routing configuration. That limit is the namespace's budget.
         let budgets = Budgets::new(objects("Namespace"));
         let mut meter = Meter::new(&budgets);
+        // Compiling the regular expressions of paths is limited by the budgets too.
         let mut patterns = Patterns::default();
         patterns.renew(&budgets);
         let classed =
@@ -188,6 +191,7 @@ impl Manifests {
                 findings.push(Finding::closed("InvalidKind", &message));
             }
         }
+        // A class such as `nginx-internal` suggests a second installation of ingress-nginx.
         if let Some(class) = gateway_class::named_class(ingress)
             && class != NGINX_CLASS
             && class.contains(NGINX_CLASS)

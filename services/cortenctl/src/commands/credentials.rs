@@ -93,6 +93,7 @@ async fn create(args: Create, global: &Global) -> anyhow::Result<()> {
         no_renewal: args.no_renewal,
     };
     let response = connect::control_plane(global).await?.credentials_create(request).await?.into_inner();
+    // Render the client configuration file for the new user.
     let text = context::for_another(global, &response.ca, &identity(&response, &key)?)?;
     let overwrite = false;
     write_secret(&args.file, text.as_bytes(), overwrite)?;
@@ -101,6 +102,7 @@ async fn create(args: Create, global: &Global) -> anyhow::Result<()> {
 
 async fn renew(global: &Global) -> anyhow::Result<()> {
     let key = KeyPair::generate()?;
+    // The CSR needs no name, because the signer sets the certificate's subject.
     let request = CredentialsRenewRequest { csr: pki::csr(&key, "")? };
     let response = connect::control_plane(global).await?.credentials_renew(request).await?.into_inner();
     let (path, text) = context::renewed(global, &response.ca, &identity(&response, &key)?)?;

@@ -25,6 +25,7 @@ pub(crate) enum Describe {
 type Entry = (&'static str, Vec<String>);
 
 pub(crate) async fn run(Describe::Device { name, output }: Describe, global: &Global) -> anyhow::Result<()> {
+    // `is_managed` says whether a machine's device-manager is running. Without it, the devices' classes are unknown.
     let knows_classes = AtomicBool::new(true);
     let results = devices::of_machines(global, |all, is_managed| {
         let found = with_parts(all, &name);
@@ -88,9 +89,10 @@ fn describe(node: &str, devices: &[DeviceStatus], knows_classes: bool) -> String
 /// Returns true if the device could be offered to pods, but no class selects it.
 fn lacks_only_a_class(status: &DeviceStatus) -> bool {
     let device = &status.device;
-    let reasons = [&status.withheld, &device.used_by_machine, &device.unavailable];
-    let is_spare =
-        device.kind != Kind::Bridge && device.problem.is_none() && reasons.iter().all(|reason| reason.is_none());
+    let reasons_not_to_offer = [&status.withheld, &device.used_by_machine, &device.unavailable];
+    let is_spare = device.kind != Kind::Bridge
+        && device.problem.is_none()
+        && reasons_not_to_offer.iter().all(|reason| reason.is_none());
     is_spare && status.device_class.is_none()
 }
 
@@ -201,6 +203,7 @@ Attributes:     kind == \"network\"
 
     #[test]
     fn a_card_is_shown_with_its_functions() {
+        // `productName` contains terminal escape sequences, which must not reach the output.
         let all: Vec<DeviceStatus> = serde_json::from_value(json!([
             {"name": "card", "address": "0000:01:00.0", "kind": "network", "productName": "a\x1b[m\u{9b}",
              "problem": {"reason": "no link", "remedy": "plug it in"}, "withheld": "both a and b select it",
@@ -214,7 +217,8 @@ Attributes:     kind == \"network\"
         ]))
         .unwrap();
         for name in ["card", "0000:01:00.0"] {
-            let text = describe("n1", &with_parts(all.clone(), name), true);
+            let knows_classes = true;
+            let text = describe("n1", &with_parts(all.clone(), name), knows_classes);
             assert!(text.starts_with(CARD) && !text.contains(['\x1b', '\u{9b}']), "{text}");
         }
         assert!(with_parts(all, "other").is_empty());
@@ -222,6 +226,7 @@ Attributes:     kind == \"network\"
 
     #[test]
     fn a_spare_device_without_a_class_says_how_to_offer_it() {
+        // Each row has the device's fields, whether the classes are known, and whether the hint is expected.
         for (fields, knows_classes, expected) in [
             (json!({"kind": "network"}), true, true),
             (json!({"kind": "network"}), false, false),

@@ -53,6 +53,7 @@ impl Devices {
         if !self.kind.is_empty() {
             return self.kind.iter().any(|wanted| wanted == kind.as_str());
         }
+        // A device is withheld if a class selects it, but it is not offered to pods.
         let concerns_pods =
             status.device_class.is_some() || status.withheld.is_some() || !status.allocations.is_empty();
         self.all || concerns_pods || !matches!(kind, Kind::Bridge | Kind::Other)
@@ -144,6 +145,7 @@ mod tests {
             ),
             (json!({"vendor": 0x10de, "problem": {"reason": "no driver", "remedy": ""}}), "10de:0000||||no driver|"),
             (json!({"withheld": "in use", "usedByMachine": "eth0"}), "0000:0000|||(withheld)|healthy|the machine"),
+            // The field `unavailable` affects no column.
             (json!({"unavailable": "it is divided"}), "0000:0000||||healthy|"),
         ] {
             // Compare the columns PRODUCT, DRIVER, NUMA, CLASS, HEALTH and USED BY.
@@ -152,7 +154,8 @@ mod tests {
     }
 
     #[test]
-    fn the_chipset_is_hidden_unless_it_is_asked_for_or_offered() {
+    fn bridges_and_other_devices_are_hidden_unless_requested_or_offered() {
+        // Each row has a device, the values of `--all` and `--kind`, and whether the device is listed.
         for (fields, all, kind, is_shown) in [
             (json!({"kind": "gpu"}), false, None, true),
             (json!({"kind": "gpu"}), true, Some("usb"), false),

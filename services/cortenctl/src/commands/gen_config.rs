@@ -85,8 +85,8 @@ pub(super) struct Configs {
 impl Configs {
     pub(super) fn generate(cluster: &NewCluster, secrets: &Secrets, patches: &Patches) -> anyhow::Result<Self> {
         let generated = machine_config::generate(cluster, secrets)?;
-        let patched = |file, text, own: &[String]| {
-            let patches = documents::patches(&[&patches.config_patch, own].concat())?;
+        let patched = |file, text, role_patches: &[String]| {
+            let patches = documents::patches(&[&patches.config_patch, role_patches].concat())?;
             documents::checked(Document::read(file, text)?, &patches)
         };
         Ok(Self {
@@ -202,12 +202,12 @@ fn read_secrets(file: &Path, cluster: &str, global: &Global) -> anyhow::Result<(
     if !owner.is_empty() && owner != cluster {
         confirm::ask(global, &format!("give cluster {cluster} the authorities and keys of cluster {owner}"))?;
     }
-    let created = time_of(&secrets, label)?;
+    let created = creation_time(&secrets, label)?;
     Ok((secrets, created))
 }
 
 /// Returns the creation time of secrets: from their file's label or, if there is no label, from their CA certificate.
-fn time_of(secrets: &Secrets, label: Option<Label>) -> anyhow::Result<Timestamp> {
+fn creation_time(secrets: &Secrets, label: Option<Label>) -> anyhow::Result<Timestamp> {
     match label.and_then(|label| label.created.parse().ok()) {
         Some(time) => Ok(time),
         None => Ok(Timestamp::from_second(pki::CertInfo::from_pem(&secrets.cluster_ca.cert)?.not_before)?),
@@ -227,6 +227,7 @@ fn confirm_overwriting<'a>(
     secrets: &Secrets,
     global: &Global,
 ) -> anyhow::Result<()> {
+    // The files contain the CA certificate in base64, so a text search finds it in every kind of file.
     let ca = STANDARD.encode(&secrets.machine_ca.cert);
     let mut foreign = Vec::new();
     for file in files.into_iter().filter(|file| file.is_file()) {
@@ -249,7 +250,7 @@ fn secrets_file(args: &SecretsFile, global: &Global) -> anyhow::Result<()> {
         let cluster = config.cluster_identity();
         let secrets = Secrets::of(config)
             .with_context(|| format!("{}: a worker's configuration holds no keys", file.display()))?;
-        (Label::new(Purpose::Secrets, cluster, time_of(&secrets, Label::find(document.text()))?), secrets)
+        (Label::new(Purpose::Secrets, cluster, creation_time(&secrets, Label::find(document.text()))?), secrets)
     } else {
         let secrets = new_secrets()?;
         (label(Purpose::Secrets, args.cluster.as_deref().unwrap_or_default(), &secrets), secrets)
@@ -299,6 +300,7 @@ mod tests {
         generate(&format!("secrets --from-controlplane-config {at}/a/controlplane.yaml -o {at}/s")).unwrap();
         generate(&format!("{config} --with-secrets {at}/s -t controlplane,cortenctl -o {at}/b")).unwrap();
         assert_eq!(read("a/controlplane.yaml"), read("b/controlplane.yaml"));
+        // Each run issues a new admin certificate.
         assert_ne!(read("a/cortenctl.yaml"), read("b/cortenctl.yaml"));
         assert!(!dir.path().join("b/worker.yaml").exists());
         assert!(read("a/worker.yaml").contains("w.example") && !read("a/controlplane.yaml").contains("w.example"));

@@ -85,25 +85,26 @@ pub(super) fn sha256(bytes: &[u8]) -> String {
     format!("{:x}", Sha256::digest(bytes))
 }
 
-/// Builds an OCI image layout whose only layer contains the file, and whose configuration has the manifest as a label.
+/// Builds an OCI image layout whose only layer contains the file, and whose configuration has `signed` as a label.
+/// `signed` is the signed upgrade manifest, which is distinct from the OCI manifest that is built here.
 fn oci_archive(file: &str, image: &[u8], signed: &str, architecture: &str) -> anyhow::Result<Vec<u8>> {
     let media_type = |kind: &str| format!("application/vnd.oci.image.{kind}");
     let descriptor = |kind: &str, blob: &[u8]| -> Value {
         json!({"mediaType": media_type(kind), "digest": format!("sha256:{}", sha256(blob)), "size": blob.len()})
     };
     let layer = tar_of([(file.to_owned(), image)])?;
-    let of_layer = descriptor("layer.v1.tar", &layer);
+    let layer_descriptor = descriptor("layer.v1.tar", &layer);
     let config = serde_json::to_vec(&json!({
         "architecture": architecture,
         "os": "linux",
         "config": {"Labels": {OCI_LABEL: signed}},
-        "rootfs": {"type": "layers", "diff_ids": [of_layer["digest"]]},
+        "rootfs": {"type": "layers", "diff_ids": [layer_descriptor["digest"]]},
     }))?;
     let manifest = serde_json::to_vec(&json!({
         "schemaVersion": 2,
         "mediaType": media_type("manifest.v1+json"),
         "config": descriptor("config.v1+json", &config),
-        "layers": [of_layer],
+        "layers": [layer_descriptor],
     }))?;
     let index = json!({"schemaVersion": 2, "manifests": [descriptor("manifest.v1+json", &manifest)]}).to_string();
     let files = [("oci-layout", r#"{"imageLayoutVersion":"1.0.0"}"#), ("index.json", index.as_str())];

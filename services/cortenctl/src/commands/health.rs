@@ -49,7 +49,8 @@ pub(crate) async fn run(args: Health, global: &Global) -> anyhow::Result<()> {
     if results.0.len() <= MAX_DETAILED {
         return listing::show(args.output, HEADING, results).and(verdict);
     }
-    let (all, unreachable) = (results.0.len(), results.0.iter().filter(|(_, rows)| rows.is_err()).count());
+    let all = results.0.len();
+    let unreachable = results.0.iter().filter(|(_, rows)| rows.is_err()).count();
     // The error message cannot name so many machines, so each unreachable machine gets a row instead.
     let row = |error| vec![vec!["machine-api".to_owned(), FAILED.to_owned(), output::one_line(&error)]];
     let answers = results.0.into_iter().map(|(node, rows)| (node, rows.unwrap_or_else(row)));
@@ -87,7 +88,8 @@ fn summary(answers: &[(String, Rows)]) -> Rows {
     rows
 }
 
-/// Returns the machines' answers, and an error if a check has failed or not all machines are known.
+/// Returns the machines' answers and the overall verdict. The verdict is an error if a check has failed or not all
+/// machines are known. The function itself fails only if the machines cannot be looked up.
 async fn check_all(global: &Global) -> anyhow::Result<(Results<Rows>, anyhow::Result<()>)> {
     let machines = Machines::find(global).await?;
     let complete = machines.require_complete();
@@ -152,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn thousands_of_machines_take_a_row_for_each_status() {
+    fn the_summary_has_one_row_for_each_check_and_status() {
         // Of every thousand machines, the first fails and the second warns.
         let answer = |number: usize| {
             let status = [FAILED, "Warning"].get(number % 1000).copied().unwrap_or("OK");

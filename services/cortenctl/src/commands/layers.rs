@@ -13,6 +13,7 @@ const DIGITS: usize = 12;
 pub(super) async fn rows(mut client: Client) -> anyhow::Result<Rows> {
     let row = |layer: Layer| {
         let state = layer.state().as_str_name().trim_start_matches("LAYER_STATE_").to_lowercase();
+        // The size and the hash describe the mounted image. Without a hash no image is mounted, so no size is shown.
         let size = if layer.sha256.is_empty() { String::new() } else { layer.size_bytes.to_string() };
         let sha256 = layer.sha256.chars().take(DIGITS).collect();
         vec![layer.name, state, layer.kernel, size, sha256, layer.source, layer.message]

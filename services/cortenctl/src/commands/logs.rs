@@ -75,6 +75,7 @@ fn workload(text: &str) -> anyhow::Result<String> {
     let parts = text.split_once('/').filter(|(kind, name)| !kind.is_empty() && !name.is_empty());
     let (kind, name) = parts.context("name the workload with its kind, as in deployment/web")?;
     let kind = kind.to_lowercase();
+    // Drop an API group, as in `deployments.apps`.
     let kind = match kind.split('.').next().unwrap_or_default() {
         "deploy" | "deployments" => "deployment",
         "sts" | "statefulsets" => "statefulset",
@@ -93,7 +94,7 @@ impl Logs {
     fn plain_service(&self) -> Option<&str> {
         let is_query = self.merge || self.since.is_some() || self.until.is_some() || self.grep.is_some();
         match &self.services[..] {
-            // A direct request cannot express `--tail 0`: there, 0 means the whole file. `kernel` and `*` (all
+            // A request to a machine cannot express `--tail 0`, because 0 means the whole file. `kernel` and `*` (all
             // services) have no log file of their own.
             [service] if !is_query && self.tail != Some(0) && !["kernel", "*"].contains(&service.as_str()) => {
                 Some(service)
@@ -135,6 +136,7 @@ pub(crate) async fn run(args: Logs, global: &Global) -> anyhow::Result<()> {
     machines.stream(args.follow, work).await
 }
 
+/// Queries the telemetry service, and prints the merged lines.
 async fn merged(args: Logs, global: &Global) -> anyhow::Result<()> {
     ensure!(args.since.zip(args.until).is_none_or(|(since, until)| since <= until), "--since is later than --until");
     let request = args.request(node_names(global).await?);
@@ -142,6 +144,7 @@ async fn merged(args: Logs, global: &Global) -> anyhow::Result<()> {
     let mut stream = client.cluster_logs(request).await?.into_inner();
     let mut partial = Vec::new();
     while let Some(message) = stream.message().await? {
+        // Stop if the reader of the output has closed the pipe.
         if !output::send(render(&mut partial, &message.bytes)?.as_bytes())? {
             return Ok(());
         }

@@ -20,8 +20,10 @@ use crate::{Global, confirm, context};
 /// The same lifetime as that of a new CA.
 const LIFETIME_SECONDS: i64 = 3650 * 24 * 3600;
 
+/// A machine that was named with `-n`.
 struct Member<'a> {
     address: &'a str,
+    /// Identifies the machine in the confirmation prompt.
     description: String,
     config: Config,
 }
@@ -37,12 +39,13 @@ pub(crate) async fn run(global: &Global) -> anyhow::Result<()> {
     for address in &global.nodes {
         members.push(read(address, &credentials).await.with_context(|| address.clone())?);
     }
-    // Put the control planes first.
+    // Put the control planes first (`false` sorts before `true`), so that `members[0]` is one if there are any.
     members.sort_by_key(|member| member.config.role == Role::Worker);
     ensure!(members[0].config.role != Role::Worker, "only a control plane has the keys: add one to -n");
     let valid = valid_certificates(&members)?;
     let patches = members.iter().filter_map(|member| Some((member, patch(&member.config, &valid)?)));
     let patches: Vec<_> = patches.collect();
+    // The context, which is cortenctl's own configuration, has a copy of the machine CA that may need renewal too.
     let renewed_context_ca = valid.iter().find(|new| pki::is_renewal(&context.ca, new));
     ensure!(!patches.is_empty() || renewed_context_ca.is_some(), "no CA of these machines has expired: see rotate-ca");
     if !patches.is_empty() {

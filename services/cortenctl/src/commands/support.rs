@@ -73,6 +73,7 @@ async fn collect(bundle: &Bundle, directory: &str, client: &Client) -> anyhow::R
         );
     }
     // The configuration and the kernel log come first, because they reveal the secrets to remove from the other files.
+    // `Bundle::add` only records a failure to fetch, so this flag tells whether the configuration was read.
     let mut knows_secrets = false;
     let config = async {
         let text = new_client().get_config(GetConfigRequest {}).await?.into_inner().running;
@@ -110,6 +111,7 @@ async fn collect(bundle: &Bundle, directory: &str, client: &Client) -> anyhow::R
     let mut names = Vec::new();
     let listed = async {
         let rows = services::rows(new_client()).await?;
+        // The first column is the name of the service.
         names.extend(rows.iter().map(|row| row[0].clone()));
         Ok(rows)
     };
@@ -164,6 +166,7 @@ async fn read(response: Result<Response<Streaming<Data>>, Status>) -> anyhow::Re
 /// because anyone who knows such a URL may be able to download the configuration. `ds=` is cloud-init's data source.
 fn config_urls(dmesg: &str) -> Vec<String> {
     let sources = dmesg.split_whitespace().filter(|word| word.starts_with("corten.config=") || word.starts_with("ds="));
+    // A URL starts at "http", and ends at a semicolon, a quotation mark or the end of the argument.
     sources.filter_map(|word| word[word.find("http")?..].split([';', '"']).next().map(str::to_owned)).collect()
 }
 

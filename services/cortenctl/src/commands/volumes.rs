@@ -115,7 +115,7 @@ pub(crate) async fn run(args: Volumes, global: &Global) -> anyhow::Result<()> {
     }
 }
 
-/// Asks a control plane for all volumes of the cluster, whichever machines `--nodes` names.
+/// Asks a control plane for all volumes of the cluster. This ignores `--nodes`.
 async fn cluster_volumes(global: &Global) -> anyhow::Result<Vec<Volume>> {
     let mut client = connect::control_plane(&global.without_nodes()).await?;
     let mut volumes = client.volumes(VolumesRequest {}).await?.into_inner().volumes;
@@ -186,6 +186,7 @@ async fn restore(args: Restore, mut client: Client, global: &Global) -> anyhow::
         Some(backup) => backup,
         None => {
             let all = backups(&mut client, &namespace, &name).await?;
+            // The backups are listed oldest first, so this iterates from the newest to the oldest.
             let mut ids = all.iter().rev().filter_map(|backup| backup.id.parse::<BackupId>().ok());
             let newest = ids
                 .next()
@@ -227,8 +228,8 @@ pub(super) async fn warn_of_erasure(machines: Machines) -> Machines {
         let timed_out = |_| Err(tonic::Status::deadline_exceeded("no answer"));
         match tokio::time::timeout(OPTIONAL_LOOKUP_TIMEOUT, on_disks(client)).await.unwrap_or_else(timed_out) {
             Ok(volumes) => eprint!("{}", printable(&erasure_warning(node, &volumes))),
-            // No warning is needed. A machine that is too old for this call has no volumes, and a machine that refuses
-            // the call will refuse the reset too.
+            // No warning is needed. A machine that is too old for this call (`Unimplemented`) has no volumes, and a
+            // machine that is in the wrong state for it (`FailedPrecondition`) will refuse the reset too.
             Err(status) if matches!(status.code(), Code::Unimplemented | Code::FailedPrecondition) => {}
             Err(status) => eprintln!("cortenctl: cannot list the volumes of {node}: {}", one_line(&status.into())),
         }
@@ -279,6 +280,7 @@ mod tests {
     #[test]
     fn a_volume_is_marked_as_unknown_only_if_the_cluster_has_answered() {
         let known = [Volume { state: "bound".to_owned(), ..volume("a", DATA, "") }];
+        // Each row has the volume's name, the cluster's volumes (`None` if it did not answer), and the expected state.
         for (name, known, state) in
             [("a", Some(&known[..]), "bound"), ("b", Some(&known), "not in the cluster"), ("b", None, "")]
         {

@@ -28,10 +28,9 @@ pub(super) async fn ask(
         let preview = preview.with_context(|| format!("no machine was changed: {address}"))?.into_inner();
         // `wipe` only takes effect on a machine that gets its first configuration (`--insecure`), or whose volumes
         // change.
-        if request.force
-            || global.insecure
-            || preview.changes.iter().any(|change| change.starts_with("machine.volumes"))
-        {
+        let wipe_can_take_effect =
+            global.insecure || preview.changes.iter().any(|change| change.starts_with("machine.volumes"));
+        if request.force || wipe_can_take_effect {
             eprintln!("{}: {}", credentials.display_name(address), crate::output::printable(&preview.message));
             machines.push(confirm::identify(address, &mut client).await?);
         }
@@ -60,7 +59,8 @@ fn sets_wipe(value: &Value) -> bool {
     match value {
         Value::Object(fields) => {
             // A JSON patch operation on the path `.../wipe` has the new setting in its field `value`.
-            value[if is_operation { "value" } else { "wipe" }] == true || fields.values().any(sets_wipe)
+            let field = if is_operation { "value" } else { "wipe" };
+            value[field] == true || fields.values().any(sets_wipe)
         }
         Value::Array(items) => items.iter().any(sets_wipe),
         _ => false,

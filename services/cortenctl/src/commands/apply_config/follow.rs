@@ -68,7 +68,8 @@ impl Follower<'_> {
         outcome.map_err(|_| anyhow!("{}", last_error.borrow()))?
     }
 
-    /// Polls one address until the goal is met there. `last_error` explains the wait if it times out.
+    /// Polls one address, or the Node's address if `address` is `None`, until the goal is met there. `last_error`
+    /// explains the wait if it times out.
     async fn keep_trying(
         &self,
         address: Option<&str>,
@@ -81,6 +82,7 @@ impl Follower<'_> {
                     Ok(Ok(())) => return Ok(address),
                     Ok(Err(error)) if error.is::<Reverted>() => return Err(error),
                     Ok(Err(error)) => *last_error.borrow_mut() = one_line(&error),
+                    // The attempt has timed out. Keep the previous error, which says more.
                     Err(_) => {}
                 }
             }
@@ -118,8 +120,10 @@ impl Follower<'_> {
         }
     }
 
+    /// Fails unless the change is in effect. A *revision* is a random number that changes with the configuration and
+    /// whenever machined starts. The machine reports 0 while a change is taking effect.
     async fn require_in_effect(&self, client: &mut Client) -> anyhow::Result<()> {
-        // A machine that reports no revision for the change offers nothing to compare.
+        // The machine's version is too old to report a revision, so there is nothing to compare.
         if self.transition.revision == 0 {
             return Ok(());
         }
@@ -127,11 +131,14 @@ impl Follower<'_> {
         ensure!(status.revision != 0, "it has not answered with the new configuration in effect");
         let mode = self.transition.mode();
         if status.revision == self.transition.revision {
-            // After a reboot, the machine reports another revision.
+            // For a change that reboots, the transition has the old configuration's revision.
             ensure!(mode != ApplyMode::Reboot, "it has not come back from its reboot");
         } else if mode == ApplyMode::Try {
+            // In try mode, any other revision means that the tried configuration is no longer running.
             bail!(Reverted("its trial has ended".to_owned()));
         } else if !status.fallback.is_empty() {
+            // `fallback` says why the machine has undone the change. Without it, the new revision is just the result
+            // of a restart or of a later change.
             bail!(Reverted(status.fallback));
         }
         Ok(())

@@ -20,7 +20,8 @@ use crate::machines::Machines;
 use crate::{Global, documents, sleeping_machines};
 use rollout::Rollout;
 
-/// Bounds `--confirm` and `--revert`, whose connection may hang because the machine's address has changed.
+/// The timeout for `--confirm` and `--revert`, which end a trial: a change that the machine reverts unless it is
+/// confirmed in time. Their connection may hang because the machine's address has changed.
 const END_TRIAL_TIMEOUT: Duration = Duration::from_secs(40);
 const DEFAULT_TRIAL_SECONDS: u32 = 120;
 
@@ -134,10 +135,12 @@ pub(crate) async fn run(args: ApplyConfig, global: &Global) -> anyhow::Result<()
 
 /// Has each machine patch its own configuration, so that no secret leaves the machine and no concurrent change is lost.
 pub(crate) async fn patch(args: Patch, global: &Global) -> anyhow::Result<()> {
+    // The request has no configuration, so the patches apply to the machine's current configuration.
     let request = args.options.request("", documents::patches(&args.patch)?);
     let targets = Machines::find(global).await?.require_explicit()?.targets();
-    // Machines that are powered off miss the change. Warn about them now, because listing them needs the API servers,
-    // which the change may restart.
+    // Machines that are powered off miss the change, which matters if it is meant for several machines or for the
+    // settings under `cluster`. Warn now, because listing those machines needs the API servers, which the change may
+    // restart.
     if targets.len() > 1 || request.patches.iter().any(|patch| patch.text.contains("cluster")) {
         sleeping_machines::warn(global).await;
     }

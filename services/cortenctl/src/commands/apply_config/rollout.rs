@@ -16,6 +16,7 @@ use crate::output::{abridged, printable};
 pub(super) struct Rollout<'a> {
     pub(super) global: &'a Global,
     pub(super) request: ApplyConfigRequest,
+    /// The address of each machine, and the credentials for it.
     pub(super) targets: Vec<(String, Credentials)>,
     pub(super) health_timeout: Duration,
 }
@@ -50,6 +51,7 @@ impl Rollout<'_> {
         });
         let (checked, outcome) = Results(connect::bounded(checks).await).split();
         outcome.context("no machine was changed")?;
+        // A claim is a host name or static address that the change gives to a machine.
         let mut owners = BTreeMap::new();
         for (address, response) in &checked {
             for claim in &response.claims {
@@ -68,9 +70,11 @@ impl Rollout<'_> {
         let response = send(address, credentials, self.request.clone()).await?;
         let name = credentials.display_name(address);
         print(name, &response);
+        // The transition tells in which mode the machine has applied the change, and after what time the machine
+        // reverts the change (0 for never).
         let transition = response.transition.unwrap_or_default();
         let mode = transition.mode();
-        let limit = Duration::from_secs(transition.timeout_seconds.into());
+        let revert_timeout = Duration::from_secs(transition.timeout_seconds.into());
         if self.request.dry_run || mode == ApplyMode::Staged {
             return Ok(response.changes);
         }
@@ -78,11 +82,13 @@ impl Rollout<'_> {
         // In the mode `auto`, a machine applies a risky change on trial: it reverts the change unless the change is
         // confirmed in time. This command confirms such a trial. With `--mode try`, the user has to confirm it.
         if mode == ApplyMode::Try && self.request.mode() == ApplyMode::Auto {
-            let confirmed = follower.wait(Goal::Confirmed, limit).await;
+            let confirmed = follower.wait(Goal::Confirmed, revert_timeout).await;
             let at = confirmed.context("not confirmed, so the machine returns to its previous configuration")?;
             println!("{name}: configuration confirmed at {} and stored", printable(&at));
-        } else if mode != ApplyMode::Try && !limit.is_zero() {
-            follower.wait(Goal::Reached, limit).await.context("not reached after the change")?;
+        } else if mode != ApplyMode::Try && !revert_timeout.is_zero() {
+            // The change is stored, but may have cut the machine off. The machine reverts it unless a client connects
+            // in time.
+            follower.wait(Goal::Reached, revert_timeout).await.context("not reached after the change")?;
         }
         if self.targets.len() > 1 {
             follower.wait(Goal::Healthy, self.health_timeout).await.context("not healthy after the change")?;

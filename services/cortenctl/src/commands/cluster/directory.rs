@@ -72,6 +72,7 @@ impl ClusterDirectory {
             return Self::generate(args, settings);
         }
         let directory = Self::open(args).context("--dir must name a new directory, or that of an earlier run")?;
+        // If any flags were given, they must produce the same configurations as the existing files.
         if *settings != Settings::default() {
             let Configs { controlplane, worker } = &directory.configs;
             let secrets = Secrets::of(controlplane.check()?).context("controlplane.yaml holds no keys")?;
@@ -172,6 +173,7 @@ impl ClusterDirectory {
         let file = self.path.join(CREDENTIALS);
         match context::with_endpoints(&documents::read(&file)?, old, &[old, added.as_slice()].concat()) {
             Some(text) => replace_secret(&file, &text).with_context(|| file.display().to_string())?,
+            // The file could not be edited automatically, so the user has to add the endpoints.
             None => progress::warn(&format!("add {} to the endpoints in {}", added.join(", "), file.display())),
         }
         Ok(())

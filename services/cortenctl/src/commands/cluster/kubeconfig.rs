@@ -50,6 +50,7 @@ fn parse(text: &str) -> anyhow::Result<Kubeconfig> {
     let config = config.unwrap_or_default();
     let is_kubeconfig = match config.rest.get("kind") {
         Some(kind) => kind == "Config",
+        // Without a `kind`, accept a file that lists clusters or has no other fields, such as an empty file.
         None => config.rest.is_empty() || !config.clusters.is_empty(),
     };
     ensure!(is_kubeconfig, "not a kubeconfig");
@@ -64,7 +65,9 @@ impl Kubeconfig {
         let cluster = new.clusters.first()?;
         let user = new.users.first()?;
         let (cluster_name, user_name) = (cluster["name"].as_str()?, user["name"].as_str()?);
-        let (mut name, mut context) = (cluster_name.to_owned(), user_name.to_owned());
+        let mut name = cluster_name.to_owned();
+        // The context and the user share one name.
+        let mut context = user_name.to_owned();
         let mut suffix = 0;
         while !self.can_use_names(&name, &context, cluster) {
             suffix += 1;
@@ -103,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_namesake_is_kept_and_a_repetition_adds_nothing() {
+    fn another_cluster_with_the_same_name_gets_a_suffix_and_merging_again_adds_nothing() {
         let mut config = parse("").unwrap();
         // Each step has the CA of the issued kubeconfig, the expected context, and the entries in each list afterwards.
         for (ca, context, entries) in [("a", "u@c", 1), ("a", "u@c", 1), ("b", "u@c-1", 2), ("b", "u@c-1", 2)] {

@@ -129,6 +129,7 @@ async fn check_and_plan<'a>(session: &Session<'_>, targets: &'a [Target], goal: 
         for (target, _) in machines.iter().filter(|(_, state)| !matches!(state, State::Member { .. })) {
             plan::check_keys(target, running.tree()).with_context(|| session.directory.display().to_string())?;
         }
+        // Only a machine without a configuration gets a new host name.
         let is_new = |state: &State| matches!(state, State::Uninstalled(_) | State::Unconfigured { .. });
         let new: Vec<&Target> = machines.iter().filter(|(_, state)| is_new(state)).map(|(target, _)| *target).collect();
         if !new.is_empty() {

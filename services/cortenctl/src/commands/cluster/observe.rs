@@ -15,7 +15,8 @@ use crate::connect::Client;
 pub(super) async fn state(session: &Session<'_>, target: &Target) -> anyhow::Result<State> {
     let answer = session.find(target).await?;
     let has_store = !answer.version.store_address.is_empty();
-    // A machine that has joined is not configured again, so find the fields in which it differs from the patches.
+    // A machine that has joined is not configured again, so the patches on the command line have no effect on it. Find
+    // the patched fields in which its running configuration differs, to tell the user that they are ignored.
     let ignored = match answer.member {
         Some(mut client) if !target.patched.is_empty() => {
             let running = client.get_config(GetConfigRequest {}).await?.into_inner().running;
@@ -28,6 +29,7 @@ pub(super) async fn state(session: &Session<'_>, target: &Target) -> anyhow::Res
         Mode::Worker => State::Member { role: Role::Worker, has_store, ignored },
         Mode::Locked => State::Locked,
         Mode::Joining => {
+            // The connection is not needed. This call only fails if the machine cannot be trusted.
             session.trusted(&answer.address).await?;
             State::Joining { reason: answer.version.reason }
         }
@@ -53,7 +55,7 @@ pub(super) async fn disks(client: &mut Client) -> anyhow::Result<Vec<Disk>> {
     Ok(client.disks(DisksRequest {}).await?.into_inner().disks)
 }
 
-/// Lets the machine select the disk, and fails if it would refuse to install on it.
+/// Asks the machine which disk it would install on. Fails if the machine would refuse the installation.
 pub(super) async fn install_disk(
     client: &mut Client,
     disks: &[Disk],
@@ -63,8 +65,8 @@ pub(super) async fn install_disk(
     // The description starts with the device's path.
     let description = client.install_target(InstallOptions { wipe: true, ..options.clone() }).await?.into_inner().disk;
     let device = description.split(' ').next().unwrap_or_default();
-    // A leftover is a disk with Corten but without data, as after an interrupted installation. Erasing it loses
-    // nothing.
+    // A leftover is a disk that has Corten installed but holds no data, as after an interrupted installation. Erasing
+    // such a disk loses nothing.
     let is_leftover = disks.iter().any(|disk| disk.device == device && disk.contents == WITHOUT_DATA);
     // Ask again without forcing `wipe`, so that a disk with data is rejected unless the user has passed --wipe.
     if !is_leftover {

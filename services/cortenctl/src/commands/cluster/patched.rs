@@ -11,10 +11,12 @@ use serde_json::Value;
 pub(super) fn fields(patch: &str) -> Vec<String> {
     let documents = machine_config::split_yaml(patch).into_iter().filter_map(|(_, text)| yaml::document(text).ok());
     let fields_of = |document: yaml::Document| match &document.tree {
+        // A JSON patch. A path that ends in `/-` appends to a list, and so names that list.
         Value::Array(operations) => {
             let paths = operations.iter().filter_map(|operation| operation["path"].as_str());
             paths.map(|path| path.trim_end_matches("/-").to_owned()).collect()
         }
+        // A merge patch.
         tree => leaves("", tree),
     };
     documents.flat_map(fields_of).collect()

@@ -59,6 +59,7 @@ async fn install(
 ) -> anyhow::Result<()> {
     let mut client = session.trusted(&target.address).await?;
     let disks = observe::disks(&mut client).await?;
+    // A machine has a system disk only once it has booted from the installation.
     if let Some(disk) = disks.iter().find(|disk| disk.is_system_disk()) {
         say(target, &format!("runs from {}", disk.device));
         return Ok(());
@@ -87,6 +88,7 @@ async fn install(
 
 async fn configure(session: &Session<'_>, target: &Target) -> anyhow::Result<()> {
     let answer = session.find(target).await?;
+    // `member` is set if the machine has a certificate of this cluster, which means that it is configured already.
     if answer.member.is_some() {
         return Ok(());
     }
@@ -105,6 +107,7 @@ async fn configure(session: &Session<'_>, target: &Target) -> anyhow::Result<()>
 async fn bootstrap(session: &Session<'_>, target: &Target) -> anyhow::Result<()> {
     let answer = session.find(target).await?;
     let mut client = answer.member.context("it has not taken its configuration yet")?;
+    // The machine reports the address of its etcd member as soon as a bootstrap has begun.
     if answer.version.store_address.is_empty() {
         client.bootstrap(BootstrapRequest {}).await?;
     }

@@ -25,7 +25,7 @@ pub(super) enum Goal<'a> {
 pub(super) enum State {
     /// In maintenance mode, booted from an ISO or the network.
     Uninstalled(InstallDisk),
-    /// In maintenance mode, and ready for its configuration.
+    /// In maintenance mode, and ready for its configuration. `dry_run` is the machine's answer to a dry run.
     Unconfigured { dry_run: String },
     /// A worker with this cluster's configuration, but without certificates.
     Joining { reason: String },
@@ -33,7 +33,7 @@ pub(super) enum State {
     Member {
         role: Role,
         has_store: bool,
-        /// The fields that the patches would change, if members were configured again.
+        /// The fields that the user's patches would change. They are ignored, because a member is not configured again.
         ignored: Vec<String>,
     },
     /// The machine's encrypted disk waits for a passphrase.
@@ -157,13 +157,13 @@ pub(super) fn check_keys(target: &Target, running: &Value) -> anyhow::Result<()>
 /// Fails if a new machine would take another machine's host name. Duplicate addresses are detected by the machine
 /// itself.
 pub(super) fn check_unique(target: &Target, known: &[ClusterMachine]) -> anyhow::Result<()> {
-    let present = machine_client::split(&target.address)?.0;
+    let current_address = machine_client::split(&target.address)?.0;
     for ClusterMachine { name, address, .. } in
         known.iter().filter(|machine| target.hostname.as_ref() == Some(&machine.name))
     {
         // A Node with one of the machine's addresses is the machine's own, left over from before a reset.
         ensure!(
-            *address == present || target.static_addresses.contains(address),
+            *address == current_address || target.static_addresses.contains(address),
             "{} would take the name of {name} at {address}: change its patch or, if that machine is gone, \
              remove its Node and any member that it has in the store",
             target.address
@@ -219,9 +219,9 @@ mod tests {
     }
 
     /// Plans for the control planes `a` and `b` and the worker `w`. `states` has one word for each machine, in this
-    /// order, and a machine without a word is left out. `store` is a control plane that runs the store, and `waiting`
-    /// is a configured control plane that does not yet. The result has a word for each stage: `apply:ab` means that `a`
-    /// and `b` are configured.
+    /// order, and a machine without a word is left out. The word `store` means a control plane that runs the store, and
+    /// `waiting` means a configured control plane without a store. The result has a word for each stage: `apply:ab`
+    /// means that `a` and `b` are configured.
     fn stages(goal: Goal<'_>, states: &str) -> anyhow::Result<String> {
         let state = |word: &str| match word {
             "blank" => State::Uninstalled(InstallDisk { description: String::new(), is_leftover: false }),

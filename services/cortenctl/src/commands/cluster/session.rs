@@ -105,6 +105,7 @@ impl<'a> Session<'a> {
             tokio::time::sleep(POLL_INTERVAL).await;
             let answer = self.ask(address).await?;
             let has_name = target.hostname.as_ref().is_none_or(|name| *name == answer.version.hostname);
+            // A machine has its static address only once it is configured, so it cannot be in maintenance mode there.
             ensure!(has_name && answer.version.mode() != Mode::Maintenance, "another machine is at {address}");
             Ok(answer)
         };
@@ -112,6 +113,7 @@ impl<'a> Session<'a> {
         if target.static_addresses.is_empty() {
             return given.await;
         }
+        // The first successful answer wins. If all addresses fail, the error of the given address is returned.
         match select(
             given,
             select_ok(target.static_addresses.iter().map(|address| Box::pin(ask_static_address(address)))),
@@ -119,29 +121,32 @@ impl<'a> Session<'a> {
         .await
         {
             Either::Left((Ok(answer), _)) | Either::Right((Ok((answer, _)), _)) => Ok(answer),
-            Either::Left((Err(error), moved)) => moved.await.map(|(answer, _)| answer).map_err(|_| error),
+            Either::Left((Err(error), static_answer)) => {
+                static_answer.await.map(|(answer, _)| answer).map_err(|_| error)
+            }
             Either::Right((Err(_), given)) => given.await,
         }
     }
 
     /// Asks for the machine's version. An unverified certificate is accepted only from a machine that has not joined.
     async fn ask(&self, address: &str) -> anyhow::Result<Answer> {
-        let unverified = async |error: machine_client::Error| {
-            let is_certificate =
+        let ask_unverified = async |error: machine_client::Error| {
+            let is_certificate_error =
                 matches!(error, machine_client::Error::Clock { .. }) || pki::VerifyError::find_in(&error).is_some();
-            ensure!(is_certificate, error);
+            ensure!(is_certificate_error, error);
             let version = self.open_with(address, pki::unverified_client()).await?.version(VersionRequest {}).await?;
             ensure!(matches!(version.get_ref().mode(), Mode::Maintenance | Mode::Joining | Mode::Locked), error);
             Ok(version)
         };
         let (version, member) = match self.credentials.open(address).await {
             Ok(mut client) => (client.version(VersionRequest {}).await?, Some(client)),
-            Err(error) => (unverified(error).await?, None),
+            Err(error) => (ask_unverified(error).await?, None),
         };
         Ok(Answer { address: address.to_owned(), version: version.into_inner(), member })
     }
 
-    /// Connects to a machine that has no certificate of the cluster, which needs `--fingerprint` or `--insecure`.
+    /// Connects to a machine that has no certificate of the cluster. The user must have chosen to trust the machine,
+    /// with `--fingerprint` or `--insecure`.
     pub(super) async fn trusted(&self, address: &str) -> anyhow::Result<Client> {
         const UNVERIFIED: &str = "it has no certificate of this cluster yet: give the --fingerprint that its console \
                                   shows or, on a network that you trust, --insecure";

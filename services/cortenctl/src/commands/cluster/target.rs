@@ -89,6 +89,7 @@ impl MachineFlags {
             let is_named = targets.iter().any(|target| target.address == *address);
             ensure!(is_named, "--config-patch-for: {address} is in neither --control-plane nor --worker");
         }
+        // No address or host name may occur twice. `owners` maps each to the machine that has it.
         let mut owners = BTreeMap::new();
         for target in &targets {
             for claim in target.addresses().chain(&target.hostname) {
@@ -107,6 +108,7 @@ impl MachineFlags {
         // Require an IP address, because a machine's certificate lists its addresses but not all of its DNS names.
         let host = machine_client::split(address)?.0;
         let ip: IpAddr = host.parse().ok().with_context(|| format!("{address:?} is not an IP address"))?;
+        // A loopback address or a port other than the default indicates a tunnel or a port forward.
         let is_forwarded = ip.is_loopback() || connect::is_forwarded(address);
         ensure!(role == Role::ControlPlane || !is_forwarded, "{address}: a worker must be reached at its own address");
         let for_machine = self.config_patch_for.iter().filter(|(patched_address, _)| patched_address == address);
@@ -116,12 +118,12 @@ impl MachineFlags {
             Role::ControlPlane => &shared.config_patch_control_plane,
             Role::Worker => &shared.config_patch_worker,
         };
-        let shared = documents::patches(&[shared.config_patch.as_slice(), of_role.as_slice()].concat())?;
-        let patched = shared.iter().chain(&patches).flat_map(|patch| patched::fields(&patch.text)).collect();
+        let shared_patches = documents::patches(&[shared.config_patch.as_slice(), of_role.as_slice()].concat())?;
+        let patched = shared_patches.iter().chain(&patches).flat_map(|patch| patched::fields(&patch.text)).collect();
         let checked = config.check()?;
         let is_worker = checked.role == machine_config::Role::Worker;
         ensure!(is_worker == (role == Role::Worker), "{address}: machine.type is not that of a {}", role.name());
-        let is_virtual = checked.cluster.virtual_ip.is_some_and(|shared| ip == IpAddr::V4(shared.address));
+        let is_virtual = checked.cluster.virtual_ip.is_some_and(|vip| ip == IpAddr::V4(vip.address));
         ensure!(!is_virtual, "{address} cannot be both a machine's own address and the virtual IP");
         let network = checked.machine.network;
         // The given address stays valid if it is configured statically, or if DHCP stays enabled.

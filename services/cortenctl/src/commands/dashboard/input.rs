@@ -59,9 +59,13 @@ mod tests {
     #[test]
     fn keys_and_positions_are_decoded() {
         let table: &[(&str, &[Input])] = &[
+            // Plain keys. `x` has no meaning, and \x03 is Ctrl-C.
             ("jkxq\x03", &[Input::Down, Input::Up, Input::Quit, Input::Quit]),
+            // Both forms of arrow keys. `A` and `B` mean nothing outside a sequence.
             ("\x1b[A\x1bOBAB", &[Input::Up, Input::Down]),
+            // A cursor position report, followed by a key.
             ("\x1b[50;132Rj", &[Input::Size(Size { columns: 132, rows: 50 }), Input::Down]),
+            // A lone Escape does not swallow the next key.
             ("\x1bq", &[Input::Quit]),
             // F3 with a modifier, a report without a position, Page Up, and a position that is out of range.
             ("\x1b[1;2R\x1b[R\x1b[5~\x1b[2;99999999R", &[]),

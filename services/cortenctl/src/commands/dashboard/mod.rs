@@ -34,7 +34,9 @@ pub(crate) async fn run(global: &Global) -> anyhow::Result<()> {
     for call in calls.collect::<Vec<_>>() {
         entries.push(call.await?);
     }
-    let (selected, list_rows) = (0, entries.len());
+    // Select the first machine, and give the list one row for each machine.
+    let selected = 0;
+    let list_rows = entries.len();
     let lines = dashboard::cluster(&entries, selected, list_rows, Size { rows: PAGE.rows + entries.len(), ..PAGE });
     output::text(&(lines.join("\n") + "\n"))?;
     let failed = entries.iter().filter(|entry| entry.summary.is_none());

@@ -15,12 +15,13 @@ use super::input::{Decoder, Input};
 
 /// The time between two polls of a machine. Polling is needed, because no event reports changes of load and memory.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// Switches to the alternate screen and hides the cursor.
+/// Switches to the alternate screen, hides the cursor and clears the screen.
 const ENTER: &str = "\x1b[?1049h\x1b[?25l\x1b[2J";
+/// Shows the cursor and returns to the normal screen.
 const LEAVE: &str = "\x1b[?25h\x1b[?1049l";
 const CLEAR: &str = "\x1b[2J";
 /// Asks for the terminal's size, by moving the cursor to the bottom right corner and requesting its position. Unlike an
-/// ioctl, this also works over a serial line.
+/// ioctl, this also works over a serial line. The answer arrives on standard input as [`Input::Size`].
 const ASK_SIZE: &str = "\x1b[9999;9999H\x1b[6n";
 const HELP: &str = "up/down: select a machine   q: quit";
 

@@ -15,9 +15,9 @@ type Decoder = fn(&mut dyn BufRead, &mut File) -> io::Result<u64>;
 /// The compression formats that k3s and `docker load` accept, by their magic bytes. Each decoder handles concatenated
 /// streams, which parallel compressors write.
 const FORMATS: &[(&[u8], Decoder)] = &[
-    // gzip, bzip2, and xz, whose `true` allows concatenated streams.
     (b"\x1f\x8b", |from, to| io::copy(&mut flate2::bufread::MultiGzDecoder::new(from), to)),
     (b"BZh", |from, to| io::copy(&mut bzip2::bufread::MultiBzDecoder::new(from), to)),
+    // The argument `true` allows concatenated streams.
     (b"\xfd7zXZ\0", |from, to| io::copy(&mut lzma_rust2::XzReader::new(from, true), to)),
     (b"\x28\xb5\x2f\xfd", decode_zstd),
     // pzstd begins with a skippable frame.
@@ -36,6 +36,7 @@ fn decode_zstd(from: &mut dyn BufRead, to: &mut File) -> io::Result<u64> {
 
 fn decode_lz4(from: &mut dyn BufRead, to: &mut File) -> io::Result<u64> {
     let mut length = 0;
+    // A decoder stops at the end of a frame, so each frame of the input needs a new decoder.
     while !from.fill_buf()?.is_empty() {
         length += io::copy(&mut lz4_flex::frame::FrameDecoder::new(&mut *from), to)?;
     }
@@ -57,6 +58,7 @@ impl Archive {
         ensure!(!start.is_empty(), "it is empty");
         let decode: Decoder = match FORMATS.iter().find(|(magic, _)| start.starts_with(magic)) {
             Some((_, decode)) => *decode,
+            // An uncompressed regular file is used in place. A pipe must be copied, because it cannot seek.
             None if !is_stdin && path.is_file() => return Ok(Self(File::open(path)?.into())),
             None => |from, to| io::copy(from, to),
         };

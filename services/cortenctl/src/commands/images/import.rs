@@ -15,6 +15,9 @@ use crate::machines::Results;
 use crate::output::Rows;
 use crate::progress::{self, Progress};
 
+/// How many chunks are read ahead of the upload.
+const READ_AHEAD_CHUNKS: usize = 4;
+
 #[derive(Debug, clap::Args)]
 pub(super) struct Import {
     /// Tar archives, plain or compressed with gzip, zstd, bzip2, lz4 or xz; - is the standard input
@@ -56,7 +59,7 @@ impl Import {
         archive: &Archive,
         progress: &Progress,
     ) -> anyhow::Result<ImageImportResponse> {
-        let (sender, receiver) = mpsc::channel(4);
+        let (sender, receiver) = mpsc::channel(READ_AHEAD_CHUNKS);
         let read_chunks = async move {
             let mut offset = 0;
             loop {

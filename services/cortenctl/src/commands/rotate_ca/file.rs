@@ -3,6 +3,9 @@
 //!
 //! The file starts with a label, a comment that names its cluster. If `rotate-ca` wrote the file, the label also has
 //! the digests of the CAs and keys that the rotation replaces.
+//!
+//! A rotation has three phases: `Trust` adds the new CAs, `Issue` starts to sign with them, and `Drop` removes the old
+//! CAs.
 
 use machine_config::{Document, Label, Purpose, RotationPhase, Secrets};
 
@@ -32,6 +35,7 @@ pub(super) fn check(
     let is_foreign = label.is_some_and(|label| !label.cluster.name.is_empty() && !is_this_cluster(&label.cluster.name));
     // A machine trusts the new secrets if the phase `Trust` would change nothing on it.
     let trusts_new = |machine: &Document| machine.rotation_patch(new, RotationPhase::Trust).is_none();
+    // `replaced` is `None` unless `rotate-ca` wrote the file.
     let replaced = label.filter(|label| label.purpose == Purpose::Rotation).map(|label| &label.replaces);
     let trusts_replaced = |machine: &Document| replaced.is_none_or(|replaced| machine.trusts(replaced));
 
@@ -41,12 +45,14 @@ pub(super) fn check(
         if !rotating.iter().all(|machine| trusts_new(machine) && trusts_replaced(machine)) {
             return Err(if is_foreign { SecretsFileError::OtherCluster } else { SecretsFileError::OtherRotation });
         }
-        // A file without a label is accepted, because earlier versions of cortenctl wrote none.
+        // A file that is labelled for another purpose needs `force`. A file without a label is accepted, because
+        // earlier versions of cortenctl wrote none.
         if label.is_some() && replaced.is_none() && !force {
             return Err(SecretsFileError::Unknown);
         }
         return Ok(());
     }
+    // No rotation is under way, so the file must be fit to start one.
     if is_foreign {
         return Err(SecretsFileError::OtherCluster);
     }
@@ -71,7 +77,7 @@ mod tests {
     use crate::commands::gen_config::{label, new_secrets};
 
     #[test]
-    fn only_the_present_rotation_goes_on() {
+    fn only_the_secrets_of_the_current_rotation_are_accepted() {
         let [old, new, other] = [(); 3].map(|()| new_secrets().unwrap());
         let endpoint = "https://h:6443".to_owned();
         let cluster = NewCluster { name: "demo".into(), endpoint, cert_sans: Vec::new(), install_disk: None };
@@ -85,6 +91,7 @@ mod tests {
         let rejection = |machines: &[Document; 2], secrets, label: Option<Label>, force| {
             check(secrets, label.as_ref(), &machines.each_ref(), force).err()
         };
+        // Before the rotation, `--force` makes up for a missing label, but not for a wrong one.
         assert_eq!(rejection(&machines, &new, from(&other, "demo"), true), Some(SecretsFileError::OtherAuthorities));
         assert_eq!(rejection(&machines, &new, from(&old, "other"), true), Some(SecretsFileError::OtherCluster));
         assert_eq!(rejection(&machines, &new, None, false), Some(SecretsFileError::Unknown));

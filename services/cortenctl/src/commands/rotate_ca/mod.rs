@@ -3,6 +3,7 @@
 //! A rotation has three phases: all machines trust the new signers, then issue from them, then drop the old signers.
 //! Each phase patches one machine at a time and waits for it to be healthy. The only state is the file with the new
 //! secrets and the machines' configurations, so running the command again continues an interrupted rotation.
+//! The file starts with a [`Label`], which records the file's purpose and the signers that the rotation starts from.
 
 mod file;
 
@@ -105,6 +106,7 @@ impl Phase {
     }
 }
 
+/// A machine of the cluster, with its current configuration.
 struct Member {
     address: String,
     name: String,
@@ -170,6 +172,7 @@ async fn members(global: &Global) -> anyhow::Result<Vec<Member>> {
             let text = client.get_config(GetConfigRequest {}).await?.into_inner().running;
             let document = Document::read("config", &text)?;
             let secrets = Secrets::of(document.check()?);
+            // Only a control plane has secrets. Ask the first control plane for the list of the cluster's machines.
             if secrets.is_some() && nodes.is_none() {
                 nodes = Some(client.machines(MachinesRequest {}).await?.into_inner().machines);
                 sleeping_machines::require_none(&mut client).await?;
@@ -182,6 +185,7 @@ async fn members(global: &Global) -> anyhow::Result<Vec<Member>> {
     if let Some(node) = nodes.iter().find(|node| members.iter().all(|member| member.name != node.name)) {
         bail!("a rotation would lock out {}: add {} to -n, or remove it if it is gone", node.name, node.address);
     }
+    // `false` sorts first, which puts the control planes before the workers.
     members.sort_by_key(|member| member.secrets.is_none());
     Ok(members)
 }
@@ -200,11 +204,12 @@ fn read_secrets(args: &RotateCa, members: &[Member], global: &Global) -> anyhow:
         update_context(global, &new.machine_ca, Phase::Drop)?;
     }
     verdict.with_context(|| name.clone())?;
-    let is_chosen = |all: Vec<Signer>| {
-        Signer::value_variants().iter().all(|signer| all.contains(signer) == args.only.contains(signer))
+    let matches_only_flag = |replaced: Vec<Signer>| {
+        Signer::value_variants().iter().all(|signer| replaced.contains(signer) == args.only.contains(signer))
     };
-    // `--only` must name exactly the signers that the file replaces. A forced file does not say which those are.
-    let agrees = args.only.is_empty() || replaced(&new, label.as_ref()).map_or(!args.force, is_chosen);
+    // `--only` must name exactly the signers that the file replaces. If the file's label does not list them,
+    // `--only` cannot be verified, and is rejected together with `--force`.
+    let agrees = args.only.is_empty() || replaced(&new, label.as_ref()).map_or(!args.force, matches_only_flag);
     ensure!(agrees, "{name} was not made for these signers: leave out --only, or name a new file with --secrets");
     Ok((new, label))
 }
@@ -213,6 +218,7 @@ fn read_secrets(args: &RotateCa, members: &[Member], global: &Global) -> anyhow:
 fn replaced(new: &Secrets, label: Option<&Label>) -> Option<Vec<Signer>> {
     let old = &label.filter(|label| label.purpose == Purpose::Rotation)?.replaces;
     let all = Signer::value_variants().iter().zip(new.signers());
+    // A signer is replaced if its digest in the new secrets is not among the digests from before the rotation.
     Some(all.filter(|(_, digest)| !old.contains(digest)).map(|(signer, _)| *signer).collect())
 }
 
@@ -236,7 +242,7 @@ fn save(file: &Path, text: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Generates the secrets of a rotation that begins.
+/// Generates the secrets for a new rotation. Signers that `--only` leaves out keep their current values.
 fn new_secrets(args: &RotateCa, members: &[Member]) -> anyhow::Result<(Secrets, Option<Label>)> {
     let file = args.secrets.display();
     if let Some(member) = members.iter().find(|member| member.document.is_rotating()) {
@@ -325,6 +331,7 @@ fn blocks_rotation(check: &HealthCheck, phase: Phase) -> bool {
 /// the new CA by now.
 fn update_context(global: &Global, new: &Authority, completed: Phase) -> anyhow::Result<()> {
     let old = context::load(global)?;
+    // Trust both the old and the new CA until the last phase is complete.
     let trusted = match completed {
         Phase::Drop => new.cert.clone(),
         _ if old.ca.contains(&new.cert) => old.ca.clone(),

@@ -125,6 +125,7 @@ pub(crate) async fn run(args: Store, global: &Global) -> anyhow::Result<()> {
     }
 }
 
+/// Formats a member for the table that [`members`] prints. A learner is a member that does not vote yet.
 fn member_row(member: StoreMember) -> Vec<String> {
     let name = if member.name.is_empty() { "(not started)".to_owned() } else { member.name };
     let votes = if member.learner { "no" } else { "yes" };

@@ -1,7 +1,8 @@
 //! `cortenctl store restore` replaces the data of the store (Corten's etcd) by a snapshot. The machine sets the old
 //! data aside, and `cortenctl store undo-restore` brings it back.
 //!
-//! A snapshot is a tar archive followed by its SHA-256. Its first entry is a label that names its cluster.
+//! A snapshot is a tar archive followed by its SHA-256. The archive's first entry is a *label*, which names the
+//! cluster that the snapshot was taken from.
 
 use std::path::Path;
 
@@ -26,7 +27,7 @@ const READ_AHEAD_CHUNKS: usize = 4;
 
 pub(super) async fn from_snapshot(file: &Path, force: bool, global: &Global) -> anyhow::Result<()> {
     let name = || file.display().to_string();
-    // The file is read only once, since it may be a pipe.
+    // The file may be a pipe, which cannot be read twice, so `head` keeps the first bytes for the upload.
     let mut source = tokio::fs::File::open(file).await.with_context(name)?;
     let mut head = Vec::new();
     (&mut source).take(HEAD_BYTES).read_to_end(&mut head).await.with_context(name)?;

@@ -20,6 +20,7 @@ pub(super) async fn take(file: &Path, global: &Global) -> anyhow::Result<()> {
     save(connect::control_plane(global).await?.store_snapshot(StoreRequest {}).await?.into_inner(), file).await
 }
 
+/// Lists the scheduled snapshots, and the `set-aside` backups: the previous data of a store, which a restore has kept.
 pub(super) async fn list(output: Output, global: &Global) -> anyhow::Result<()> {
     let work = async |_: &str, mut client: Client| {
         let found = backups(&mut client).await?;
@@ -34,6 +35,7 @@ pub(super) async fn list(output: Output, global: &Global) -> anyhow::Result<()> 
     )
 }
 
+/// Downloads the scheduled snapshot `name`, or by default the newest one.
 pub(super) async fn fetch(name: Option<&str>, file: Option<PathBuf>, global: &Global) -> anyhow::Result<()> {
     let mut client = connect::control_plane(global).await?;
     let host = client.version(VersionRequest {}).await?.into_inner().hostname;

@@ -70,6 +70,7 @@ impl Failures {
     /// # Errors
     /// The run must stop, because a control plane has failed or too many workers have.
     pub(super) fn add(&mut self, is_worker: bool, errors: Vec<anyhow::Error>) -> anyhow::Result<()> {
+        // The run continues if the batch had no errors, or if only workers have failed and the total is still allowed.
         let can_continue = errors.is_empty() || (is_worker && self.errors.len() + errors.len() <= self.allowed);
         for error in errors {
             if can_continue {
@@ -94,6 +95,7 @@ impl Failures {
         }
     }
 
+    /// Lists the errors on one line, newest first.
     fn list(&self) -> String {
         output::abridged(&self.errors.iter().rev().map(output::one_line).collect::<Vec<_>>(), "; ")
     }
@@ -137,6 +139,8 @@ mod tests {
 
     /// Simulates a run. Each letter of `machines` is one machine: `c` is a control plane, and any other letter is a
     /// worker in the zone of that name. A machine with a capital letter fails.
+    ///
+    /// `size` is the size of a batch of workers, and `allowed` is the number of workers that may fail.
     ///
     /// Returns the batches, separated by spaces, and the run's error message, which is empty on success.
     async fn play(machines: &str, size: usize, allowed: usize, is_downgrade: bool) -> (String, String) {

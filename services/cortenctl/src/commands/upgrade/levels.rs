@@ -36,12 +36,14 @@ pub(super) enum VersionSkewError {
     WorkerAhead { worker: String, control_plane: String },
 }
 
-/// Checks an upgrade. `own` is the level of this `cortenctl`, which can check the cluster only for that level.
+/// Checks an upgrade. `own` is the level of this `cortenctl`. It knows only the rules of that level, so it rejects an
+/// upgrade to any other level.
 pub(super) fn check(members: &[Member], own: Level) -> Result<(), VersionSkewError> {
     for &Member { ref name, now, next, .. } in members.iter().filter(|member| member.next != member.now) {
         if next < now {
             return Err(VersionSkewError::Down { name: name.clone(), now, next });
         }
+        // Every machine must be close enough to the new level, even a machine that this run does not upgrade.
         if let Some(behind) = members.iter().find(|member| !member.now.reaches(next)) {
             return Err(VersionSkewError::TooFar { name: behind.name.clone(), now: behind.now, next });
         }

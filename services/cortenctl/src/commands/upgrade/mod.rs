@@ -5,6 +5,8 @@
 //!
 //! This file checks all machines and orders them, [`step`] handles one machine, and [`batches`] runs the steps. All
 //! state is on the machines and their Nodes, so an interrupted run is resumed by running it again.
+//!
+//! A *level* is a minor version of Kubernetes.
 
 mod batches;
 mod levels;
@@ -108,10 +110,10 @@ impl Image {
         Ok(Self { options, bytes: bytes.into() })
     }
 
-    /// Returns the image's Kubernetes minor version. `version` and `reported` are Corten's and Kubernetes's versions as
-    /// a machine has read them from the manifest. `reported` is empty if the machine is too old to report it.
+    /// Returns the image's Kubernetes minor version. A machine has read both arguments from the image's manifest:
+    /// `version` is the Corten version, and `reported` is the Kubernetes version, or empty if the machine is too old.
     fn level(&self, version: &str, reported: &str) -> anyhow::Result<Level> {
-        // Prefer the image's own os-release: a manifest that an older cortenctl has written lacks this version.
+        // Prefer the image's own os-release: a manifest from an older cortenctl lacks the Kubernetes version.
         let os_release = pe::Program::parse(&self.bytes).ok().and_then(|program| program.section(".osrel"));
         match os_release {
             Some(text) => Ok(Release::from_os_release(&String::from_utf8_lossy(text))?.kubernetes),
@@ -142,6 +144,7 @@ impl Image {
 /// Returns true if the manifest is for another image. A machine would notice that only after overwriting its spare
 /// slot, and never in a dry run. The signature is left to the machine, which has the keys.
 fn contradicts(manifest: &str, image: &[u8]) -> bool {
+    // The first line of the file holds the manifest's JSON.
     let unverified = serde_json::from_str::<release::Manifest>(manifest.lines().next().unwrap_or_default());
     unverified.is_ok_and(|manifest| manifest.sha256 != super::gen_manifest::sha256(image))
 }
@@ -185,6 +188,7 @@ async fn run(upgrade: Option<&Upgrade>, options: &Options, global: &Global) -> a
     } else if machines.are_several() {
         sleeping_machines::warn(global).await;
     }
+    // Decide whether the Kubernetes API may be down while a control-plane machine reboots.
     let outage = if options.allow_outage {
         Outage::Accepted
     } else if options.cluster {
@@ -193,7 +197,7 @@ async fn run(upgrade: Option<&Upgrade>, options: &Options, global: &Global) -> a
         Outage::OfOnlyMember
     };
     let step = |(address, credentials)| Step { address, credentials, image, options, outage, global };
-    let Checked { steps, size, mut failures } =
+    let Checked { steps, batch_size, mut failures } =
         check_all(machines.targets().into_iter().map(step), options, global).await?;
     let plans = || steps.iter().map(|(_, (_, plan))| plan);
     for plan in plans() {
@@ -214,14 +218,14 @@ async fn run(upgrade: Option<&Upgrade>, options: &Options, global: &Global) -> a
     }
     let perform =
         async |(step, plan): &(Step<'_>, Plan)| step.perform(plan).await.context(plan.status.hostname.clone());
-    batches::run(&steps, size, &mut failures, perform).await
+    batches::run(&steps, batch_size, &mut failures, perform).await
 }
 
 /// The machines that have passed their checks, in the order in which they are upgraded.
 struct Checked<'a> {
     steps: Vec<(Position, (Step<'a>, Plan))>,
     /// The most workers in a batch.
-    size: usize,
+    batch_size: usize,
     failures: Failures,
 }
 
@@ -244,7 +248,7 @@ async fn check_all<'a>(
         }
     };
     let workers = checked.iter().filter(|(plan, step)| is_worker(plan, step)).count();
-    let size = options.max_unavailable.of(workers).min(workers);
+    let batch_size = options.max_unavailable.of(workers).min(workers);
     let mut failures = Failures::allowing(options.max_failures.of(workers));
     let mut steps = Vec::new();
     for (plan, step) in checked {
@@ -253,7 +257,8 @@ async fn check_all<'a>(
             Ok(plan) => {
                 let (status, next) = (&plan.status, plan.version.as_deref());
                 let (rank, is_downgrade) = (plan::rank(status, next), plan::is_downgrade(status, next));
-                let zone = if is_worker && size > 1 { topology.zone(&status.hostname)? } else { "" };
+                // A batch holds workers of only one zone. Without batches, the zone does not matter.
+                let zone = if is_worker && batch_size > 1 { topology.zone(&status.hostname)? } else { "" };
                 steps.push((
                     Position { rank, reboots: next.is_some(), is_downgrade, zone: zone.to_owned() },
                     (step, plan),
@@ -265,14 +270,15 @@ async fn check_all<'a>(
         }
     }
     steps.sort_by(|(first, _), (other, _)| first.cmp(other));
-    Ok(Checked { steps, size, failures })
+    Ok(Checked { steps, batch_size, failures })
 }
 
-/// Checks the whole cluster for a run in which the machines in `changes` get another minor version ("level") of
-/// Kubernetes.
+/// Checks the whole cluster for a run in which the machines in `changes` get another level. `upgrade` is `None` for a
+/// rollback.
 async fn check_levels(changes: &[&Plan], upgrade: Option<&Upgrade>, global: &Global) -> anyhow::Result<()> {
     let survey = Survey::take(global).await;
     let mut members = survey.as_ref().map(|survey| survey.members.clone()).unwrap_or_default();
+    // Replace the surveyed entries of the changing machines with entries that have their next level.
     members.retain(|member| changes.iter().all(|plan| plan.status.hostname != member.name));
     members.extend(changes.iter().map(|plan| levels::Member {
         name: plan.status.hostname.clone(),

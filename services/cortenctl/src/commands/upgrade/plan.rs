@@ -8,7 +8,7 @@ use machine_api::v1::UpgradeStatusResponse;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outage {
     Refused,
-    /// Accepted only if the machine is the only control plane, so that the user must expect an outage.
+    /// Accepted only if the machine is the only control plane, in which case an outage is unavoidable.
     OfOnlyMember,
     Accepted,
 }
@@ -55,7 +55,9 @@ pub(super) fn check_quorum(machine: &UpgradeStatusResponse, outage: Outage) -> a
     let name = &machine.hostname;
     // The voters that stay up are all except this machine and the members that are down already.
     let remaining = voters.saturating_sub(1 + quorum.down.len());
-    if remaining > voters / 2 || outage == Outage::Accepted || (outage == Outage::OfOnlyMember && voters == 1) {
+    let keeps_quorum = remaining > voters / 2;
+    let is_outage_accepted = outage == Outage::Accepted || (outage == Outage::OfOnlyMember && voters == 1);
+    if keeps_quorum || is_outage_accepted {
         return Ok(());
     }
     let cause = match quorum.down.join(", ") {
@@ -71,6 +73,9 @@ mod tests {
 
     use super::*;
 
+    const LEADER: bool = true;
+    const FOLLOWER: bool = false;
+
     /// Returns the status of a control plane whose store has `voters` voting members, of which `down` are down.
     fn voter(voters: u32, down: usize, is_leader: bool) -> UpgradeStatusResponse {
         let quorum = Some(Quorum { voters, down: vec!["x".to_owned(); down], is_leader });
@@ -80,8 +85,8 @@ mod tests {
     #[test]
     fn followers_come_before_the_leader_and_no_worker_is_ever_newer() {
         let worker = UpgradeStatusResponse { version: "0.9.0+b".to_owned(), ..UpgradeStatusResponse::default() };
-        let follower = voter(3, 0, false);
-        let leader = voter(3, 0, true);
+        let follower = voter(3, 0, FOLLOWER);
+        let leader = voter(3, 0, LEADER);
         // Each row has the target version and the expected order. The last two rows downgrade the worker.
         for (next, order) in [
             ("0.10.0", [&follower, &leader, &worker]),
@@ -95,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_step_needs_a_quorum_without_its_machine() {
+    fn a_reboot_needs_a_quorum_of_the_other_voters_or_an_accepted_outage() {
         for (voters, down, outage, is_allowed) in [
             (1, 0, Outage::Refused, false),
             (1, 0, Outage::OfOnlyMember, true),
@@ -107,8 +112,9 @@ mod tests {
             (5, 1, Outage::Refused, true),
             (5, 2, Outage::Refused, false),
         ] {
-            assert_eq!(check_quorum(&voter(voters, down, false), outage).is_ok(), is_allowed, "{voters} {down}");
+            assert_eq!(check_quorum(&voter(voters, down, FOLLOWER), outage).is_ok(), is_allowed, "{voters} {down}");
         }
+        // A worker is no member of the store, so it may always reboot.
         assert!(check_quorum(&UpgradeStatusResponse::default(), Outage::Refused).is_ok());
     }
 }

@@ -1,8 +1,9 @@
 //! Upgrades or rolls back one machine.
 //!
 //! [`Step::check`] makes a dry run and returns a [`Plan`]. [`Step::perform`] then writes the image to the machine's
-//! spare slot, drains its Node, reboots it, waits for the end of the trial boot, and uncordons the Node. A machine that
-//! does not become healthy during the trial returns to its old system by itself.
+//! spare A/B slot, drains its Node, reboots it, waits for the end of the *trial*, and uncordons the Node. The trial is
+//! the time in which the new system must become healthy. If it does not, the machine returns to its old system by
+//! itself.
 
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ use crate::{Global, output};
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout of one call. Without it, a call would hang if the machine rebooted before answering.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long the store and the API server may take to recover after a machine has come back.
+/// How long the store (Corten's etcd) and the API server may take to recover after a machine has come back.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time for two reboots of a server: into the new system, and back if that fails.
 const REBOOTS_TIMEOUT: Duration = Duration::from_secs(20 * 60);
@@ -34,6 +35,7 @@ pub(super) struct Step<'a> {
     /// `None` for a rollback.
     pub(super) image: Option<&'a Image>,
     pub(super) options: &'a Options,
+    /// Whether the user accepts that the Kubernetes API is down while a control-plane machine reboots.
     pub(super) outage: Outage,
     pub(super) global: &'a Global,
 }
@@ -107,6 +109,7 @@ impl Step<'_> {
 
     pub(super) async fn perform(&self, plan: &Plan) -> anyhow::Result<()> {
         if plan.version.is_none() {
+            // The machine runs the image already, but an interrupted run may have left its Node cordoned.
             return self.uncordon(plan).await;
         }
         let _progress = Progress::spinner(&plan.status.hostname);
@@ -205,7 +208,8 @@ impl Step<'_> {
     }
 
     async fn status_with_quorum(&self) -> anyhow::Result<UpgradeStatusResponse> {
-        // With an outage accepted, the quorum is not asked for, so an upgrade can repair a machine whose store is down.
+        // If the user accepts an outage, the quorum is not requested. An upgrade can then repair a machine whose store
+        // is down.
         self.request_status(UpgradeStatusRequest { with_quorum: self.outage != Outage::Accepted }).await
     }
 

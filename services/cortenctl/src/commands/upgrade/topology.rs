@@ -32,7 +32,8 @@ impl Topology {
     /// Returns true if the unreachable machine at `address` is known to be a worker. All Nodes that match must be
     /// workers, since a stale Node may have the address of a control plane.
     pub(super) fn is_worker(&self, address: &str, server_name: Option<&str>) -> bool {
-        // The host of a forwarded port is the end of a tunnel, and says nothing about the machine behind it.
+        // An address whose port is not the machine API's (50000) is the end of a tunnel. Its host says nothing about
+        // the machine behind the tunnel.
         let host = if connect::is_forwarded(address) { None } else { machine_client::split(address).ok() };
         let host = server_name.or(host.as_ref().map(|(host, _)| host.as_str())).unwrap_or(address);
         let mut found =
@@ -74,6 +75,7 @@ mod tests {
 
     #[test]
     fn a_listed_worker_is_known_by_address_or_name() {
+        // Columns: the address, the TLS server name, and whether the machine is known to be a worker.
         for (address, server_name, expected) in [
             ("10.0.0.2", None, true),
             ("10.0.0.2:50000", None, true),
@@ -91,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_zone_is_refused_unlike_a_missing_label() {
+    fn an_unknown_zone_is_an_error_but_a_missing_label_is_an_empty_zone() {
         assert_eq!([topology().zone("worker").unwrap(), topology().zone("stale").unwrap()], ["a", ""]);
         for (topology, name, reason) in [
             (topology(), "absent", "has no Node"),

@@ -33,6 +33,7 @@ impl Effect {
 }
 
 /// Runs the API server's own validation on a stored object: as an update that changes nothing, and as a new object.
+/// `listed` is an item of a list response, so it may lack `apiVersion` and `kind`.
 pub(super) fn of_object(resource: &Resource, listed: &Value) -> Vec<Finding> {
     let subject = format!("{} {}", resource.kind(), meta::key(listed));
     let mut stored = listed.clone();
@@ -50,16 +51,17 @@ pub(super) fn of_object(resource: &Resource, listed: &Value) -> Vec<Finding> {
     let cannot_update = |error| Effect::Blocks.of(&subject, format!("could not be updated: {error}"));
     let mut found: Vec<Finding> = on_update.iter().map(cannot_update).collect();
 
-    let copy = as_new(resource, object);
+    let recreated = as_new(resource, object);
     // An invalid pod template blocks the upgrade only if the object will still create pods.
     let makes_pods = match resource.kind() {
         // A ReplicaSet without replicas is an old revision of a Deployment, which the user cannot correct.
-        "ReplicaSet" => copy["spec"]["replicas"] != 0,
+        "ReplicaSet" => recreated["spec"]["replicas"] != 0,
         "Job" => !["Complete", "Failed"].iter().any(|end| meta::is_condition_true(listed, end)),
         _ => true,
     };
+    // Skip the fields that the validation of the update has already reported.
     let is_unreported = |error: &FieldError| on_update.iter().all(|known| known.field != error.field);
-    for error in resource.strategy.validate_create(&copy).into_iter().filter(is_unreported) {
+    for error in resource.strategy.validate_create(&recreated).into_iter().filter(is_unreported) {
         if makes_pods && error.field.contains("template.spec.") {
             found.push(Effect::Blocks.of(&subject, format!("its pods would be refused: {error}")));
         } else {
@@ -70,7 +72,7 @@ pub(super) fn of_object(resource: &Resource, listed: &Value) -> Vec<Finding> {
         unknown_fields.iter().map(|field| Effect::Warns.of(&subject, format!("its next update drops an {field}"))),
     );
     found.extend(
-        warnings::on_write(resource, None, &copy, None).into_iter().map(|text| Effect::Warns.of(&subject, text)),
+        warnings::on_write(resource, None, &recreated, None).into_iter().map(|text| Effect::Warns.of(&subject, text)),
     );
     // Leave out warnings about an object with a controller, since the user has to correct its owner instead.
     found.retain(|finding| finding.effect == Effect::Blocks || meta::controller_of(listed).is_none());
@@ -98,6 +100,7 @@ pub(super) fn of_config(machine: &str, text: &str) -> Vec<Finding> {
             .map(|problem| Effect::Blocks.of(&subject, format!("{}: {}", problem.path, problem.message)))
             .collect(),
     };
+    // These two settings of the kubelet enable static pods, whose manifests are not part of the configuration.
     if ["staticPodPath", "pod-manifest-path"].iter().any(|setting| text.contains(setting)) {
         let text = "its static pods were not checked: one that refers to a Secret, a ConfigMap or another object of \
                     the API does not start";
@@ -106,7 +109,8 @@ pub(super) fn of_config(machine: &str, text: &str) -> Vec<Finding> {
     found
 }
 
-/// Warns of each `removed` API (an API version and a plural) for which the API server's metrics count requests.
+/// Warns of each removed API for which the API server's metrics count requests. `removed` has pairs of an API version
+/// and a resource name, such as `("batch/v1beta1", "cronjobs")`.
 pub(super) fn of_requests(server: &str, metrics: &str, removed: &[(String, String)]) -> BTreeSet<Finding> {
     let requests = exposition::samples(metrics).flatten().filter(|sample| sample.name() == "apiserver_request_total");
     let finding = |sample: exposition::Sample<'_>| {
@@ -157,8 +161,8 @@ mod tests {
         use Effect::{Blocks, Warns};
         let leading_zero_ip = json!({"hostAliases": [{"ip": "010.0.0.1", "hostnames": ["h"]}]});
         let resize = json!([{"resourceName": "cpu", "restartPolicy": "RestartContainer"}]);
-        let init = json!({"initContainers": [{"name": "i", "image": "i", "resizePolicy": resize}]});
-        let volume = json!({"volumes": [{"name": "v", "image": {}}]});
+        let resizable_init = json!({"initContainers": [{"name": "i", "image": "i", "resizePolicy": resize}]});
+        let volume_without_reference = json!({"volumes": [{"name": "v", "image": {}}]});
         let debugged = json!({"ephemeralContainers": [{"name": "e", "image": "i"}]});
         let policy = json!({"podSelector": {}, "ingress": [{"from": [{"ipBlock": {"cidr": "10.0.0.1/8"}}]}]});
         // `want` is the effect and a part of the text of an expected finding, or `None` if there must be no finding.
@@ -166,8 +170,8 @@ mod tests {
             ("apps", "deployments", workload(1, &json!({})), None),
             ("", "pods", pod(&debugged), None),
             ("apps", "deployments", workload(1, &leading_zero_ip), Some((Blocks, "leading 0s"))),
-            ("apps", "deployments", workload(1, &init), Some((Blocks, "resizePolicy"))),
-            ("apps", "deployments", workload(1, &volume), Some((Blocks, "reference"))),
+            ("apps", "deployments", workload(1, &resizable_init), Some((Blocks, "resizePolicy"))),
+            ("apps", "deployments", workload(1, &volume_without_reference), Some((Blocks, "reference"))),
             ("", "pods", pod(&json!({"workloadRef": {"name": "w"}})), Some((Warns, "workloadRef"))),
             ("networking.k8s.io", "networkpolicies", policy, Some((Warns, "beyond the prefix length"))),
         ] {
@@ -179,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn the_history_of_a_deployment_is_left_out() {
+    fn an_old_replica_set_without_replicas_is_not_reported() {
         let owner =
             json!([{"apiVersion": "apps/v1", "kind": "Deployment", "name": "d", "uid": "u", "controller": true}]);
         let leading_zero_ip = json!({"hostAliases": [{"ip": "010.0.0.1", "hostnames": ["h"]}]});

@@ -1,8 +1,8 @@
 //! `cortenctl check-upgrade` lists what in a cluster would break at the next "level", which is the minor version of
 //! Kubernetes. `cortenctl upgrade` runs the same checks before it changes the level.
 //!
-//! The machines still run the older level and do not know the new rules. So the checks use the validation code that is
-//! linked into this `cortenctl`, so `cortenctl` must be built for the new level.
+//! The machines still run the older level and do not know the new rules. The checks therefore use the validation code
+//! that is linked into this `cortenctl`, which must be built for the new level.
 
 mod api;
 mod findings;
@@ -51,6 +51,7 @@ impl Survey {
     pub(super) async fn take(global: &Global) -> anyhow::Result<Self> {
         let cluster = global.without_nodes();
         let machines = Machines::find(&cluster).await?;
+        // The survey is incomplete if discovery may have missed machines, or if some machines are asleep.
         let mut complete = machines.require_complete();
         if complete.is_ok()
             && let Ok(mut control_plane) = connect::control_plane(&cluster).await
@@ -65,8 +66,8 @@ impl Survey {
             anyhow::Ok((Member { name: version.hostname, is_control_plane, now, next: now }, config))
         };
         let addresses = machines.addresses();
-        let (answers, answered) = machines.run_concurrently(ask).await.split();
-        let failures = [complete, answered].into_iter().filter_map(Result::err);
+        let (answers, all_answered) = machines.run_concurrently(ask).await.split();
+        let failures = [complete, all_answered].into_iter().filter_map(Result::err);
         let findings = failures.map(|error| Effect::Blocks.of("machines", not_checked(&error))).collect();
         let mut survey = Self { members: Vec::new(), api_servers: Vec::new(), findings };
         for (name, (member, config)) in answers {
@@ -126,7 +127,8 @@ async fn check_api(addresses: &[String], global: &Global, found: &mut BTreeSet<F
             }
         }
     }
-    let removed = check_objects(&answers.first().ok_or(failure)?.0, found).await?;
+    let (first_api, _) = answers.first().ok_or(failure)?;
+    let removed = check_objects(first_api, found).await?;
     for (api, metrics) in &answers {
         found.extend(findings::of_requests(&api.address, &String::from_utf8_lossy(metrics), &removed));
     }
@@ -136,6 +138,7 @@ async fn check_api(addresses: &[String], global: &Global, found: &mut BTreeSet<F
 /// Checks the objects of the built-in groups. Returns the API version and plural of each resource that the server
 /// serves and the new level no longer does.
 async fn check_objects(api: &Api, found: &mut BTreeSet<Finding>) -> anyhow::Result<Vec<(String, String)>> {
+    // The registry lists the resources of the new level, here including all beta resources.
     let registry = Registry::with_beta(|_| true);
     let is_builtin = |group: &str| registry.resources().iter().any(|resource| resource.group() == group);
     let groups = api.json("/apis").await?;
