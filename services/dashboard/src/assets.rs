@@ -36,6 +36,7 @@ pub fn file(name: &str) -> Result<Response, HttpError> {
     };
     let mut response = reply::typed(content_type, web::body(*content));
     response.headers_mut().insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+    // 31536000 seconds are one year.
     response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("max-age=31536000, immutable"));
     Ok(response)
 }

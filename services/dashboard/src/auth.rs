@@ -53,6 +53,7 @@ pub struct ActiveSession {
     pub machines: Option<ClientConfig>,
     /// Cancelled when the session ends, or when its credentials can no longer be verified.
     pub cancellation: CancellationToken,
+    /// Counts this connection against the limit of its tenant (the user, or a namespace's service accounts).
     _permit: Permit,
     _cancel_on_drop: DropGuard,
 }
@@ -148,7 +149,8 @@ async fn check_not_revoked(tls: &ClientConfig) -> Result<(), HttpError> {
 }
 
 /// Checks a token now. Returns a future that completes when the API server rejects the token, which is found by
-/// polling. A renewable token is not polled: it expires every few minutes, and that must not close a terminal.
+/// polling. A token that comes with a refresh token is not polled, so the future never completes. Such a token expires
+/// every few minutes, and its expiry must not close the user's terminals.
 async fn follow_token(
     api: Arc<Api>,
     session: &Session,

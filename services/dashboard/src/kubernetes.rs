@@ -147,6 +147,7 @@ impl Api {
         until: impl Future<Output = ()> + Send + 'static,
     ) -> Result<Response, HttpError> {
         let mut outgoing = self.request(http::Method::GET, target, client_ip, web::body(""))?;
+        // The subprotocol with the session is the dashboard's own credential, so it is not passed on.
         let protocols: Vec<_> =
             protocols(request.headers()).filter(|name| !name.starts_with(SESSION_PROTOCOL)).collect();
         let header_value = |text: String| HeaderValue::try_from(text).map_err(HttpError::invalid);
@@ -184,8 +185,8 @@ pub fn protocols(headers: &HeaderMap) -> impl Iterator<Item = &str> {
     lists.flat_map(|list| list.split(',')).map(str::trim)
 }
 
-/// Keeps only harmless headers. Any pod can write the response through the `proxy` subresources, and it must not be
-/// able to set a cookie or redirect the browser.
+/// Keeps only harmless headers. Through the `proxy` subresources, any pod can be the author of a response, and a pod
+/// must not be able to set a cookie or redirect the browser.
 fn filter_response(upstream: http::Response<Incoming>) -> Response {
     let (head, body) = upstream.into_parts();
     let mut response = Response::new(Body::new(body.map_err(Into::into)));

@@ -4,9 +4,9 @@
 //! requests to the API server ([`kubernetes`]) and to the machine API ([`machines`]). It must never have permissions of
 //! its own or cache a user's objects. Start reading at [`routes`].
 //!
-//! A [`session`] holds a user's credentials, encrypted with a key that all control planes share. The browser stores it,
-//! so any control plane can take over from one that has failed. The only state that the control planes replicate is the
-//! list of sessions that have [`signed_out`].
+//! A [`session`] holds a user's credentials, encrypted with a key that all control planes share. The browser stores
+//! the session, so any control plane can take over after a failure. The only state that the control planes replicate is
+//! the list of sessions that have [`signed_out`].
 
 mod assets;
 mod auth;

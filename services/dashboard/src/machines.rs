@@ -45,7 +45,7 @@ pub async fn call(tls: ClientConfig, address: &str, name: &str, body: &[u8]) -> 
     let message = DynamicMessage::deserialize(method.input(), &mut serde_json::Deserializer::from_slice(body));
     let message = message.map_err(HttpError::invalid)?;
     let path = format!("/{}/{name}", method.parent_service().full_name()).try_into().map_err(HttpError::invalid)?;
-    // Connections are not pooled: a new one takes a millisecond, and an idle tab then holds no memory here.
+    // Connections are not pooled: connecting takes only a millisecond, and an idle browser tab then costs no memory.
     let channel = machine_client::channel(None, address, None, tls).await.map_err(|error| unreachable(&error))?;
     let mut client = tonic::client::Grpc::new(channel);
     client.ready().await.map_err(HttpError::unavailable)?;

@@ -1,7 +1,8 @@
 //! The server's half of OpenID Connect's authorization code flow with PKCE (RFC 7636).
 //!
-//! The page generates the state and the verifier, and redirects the user to the provider. This module exchanges the
-//! resulting code for tokens, which needs the client's secret. It does not verify the ID token: the API server does.
+//! The dashboard's web page generates the `state` parameter and the PKCE verifier, and redirects the user to the
+//! provider. This module exchanges the resulting code for tokens, which needs the client's secret. It does not verify
+//! the ID token: the API server does.
 
 use std::path::PathBuf;
 use std::time::Duration;

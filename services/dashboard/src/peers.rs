@@ -1,7 +1,7 @@
-//! Messages between the dashboards of the control planes.
+//! Messages between the dashboards that run on the control-plane machines.
 //!
-//! There are two: the list of sessions that have signed out, and the lookup of a sign-in link (from `cortenctl ui`)
-//! that another control plane has issued. The dashboards cannot verify each other's TLS certificates, which the
+//! There are two messages: the list of signed-out sessions, and the lookup of a sign-in link (from `cortenctl ui`)
+//! that another machine has issued. The dashboards cannot verify each other's TLS certificates, which the
 //! cluster's owner may have replaced. Instead, the messages are encrypted and authenticated with the shared session
 //! key.
 
@@ -26,9 +26,10 @@ use crate::signed_out::{SessionList, SignedOutSessions};
 pub const ENDED: &str = "/api/peers/ended";
 /// The path at which a peer redeems a sign-in link.
 pub const LINK: &str = "/api/peers/link";
-/// Short, because the list is sent again after a failure.
+/// The timeout for [`ENDED`]. It is short, because the list is sent again after a failure.
 const ENDED_TIMEOUT: Duration = Duration::from_secs(3);
-/// Longer, because a peer deletes a link when it answers. If the answer comes too late, the link is lost.
+/// The timeout for [`LINK`]. It is longer, because a peer deletes a link when it answers, so a late answer loses the
+/// link.
 const LINK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Bounds the disk writes and messages that a flood of sign-outs causes.
 const MIN_SYNC_INTERVAL: Duration = Duration::from_millis(250);
@@ -39,6 +40,7 @@ const MAX_RESPONSE_BYTES: usize = 16 << 10;
 /// The other dashboards. `file` lists their addresses.
 pub struct Peers {
     file: PathBuf,
+    /// Encrypts (`seal`) and decrypts (`open`) messages with the session key.
     sealer: Arc<Sealer>,
 }
 

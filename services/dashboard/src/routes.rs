@@ -1,12 +1,16 @@
-//! Routes each HTTP request to its handler.
+//! Routes each HTTP request of the dashboard to its handler.
 //!
-//! | path | |
+//! The dashboard is a single-page application ("the page"). After signing in, the browser holds its session in
+//! encrypted (*sealed*) form, and sends the sealed session with each request. An *active session* is a session together
+//! with the clients that call the API server and the machines on the user's behalf.
+//!
+//! | path | response |
 //! |---|---|
 //! | `/assets/NAME` | a file of the page |
 //! | `/api/session` | GET tells the ways to sign in, POST takes a [`Credentials`], DELETE signs out |
 //! | `/api/oidc` | the URL at which to sign in |
 //! | `/api/kubernetes/PATH` | the API server's PATH |
-//! | `/api/machines/CALL?ADDRESS` | a call of that machine's API; without an address, of this machine's |
+//! | `/api/machines/CALL?ADDRESS` | a call of the machine API at ADDRESS, or else on this machine |
 //! | `/api/peers/…` | for the dashboards of the other control planes |
 //! | any other | the page |
 
@@ -48,8 +52,8 @@ pub struct BrowserConnection {
     pub address: IpAddr,
     pub pre_auth_limits: PreAuthLimits,
     active_session: Mutex<Option<Arc<ActiveSession>>>,
-    /// Held while the body of an unauthenticated request is read. Such a request counts against no tenant's limit, so a
-    /// connection may send only one at a time.
+    /// Held while the body of an unauthenticated request is read. The request limit per session does not cover such a
+    /// request, so a connection may send only one at a time.
     anonymous: Mutex<()>,
 }
 
@@ -129,6 +133,7 @@ impl Routes {
                 sign_in::renew(authenticator.session(&sealed)?, self.provider()?, authenticator, client_ip).await?
             }
         };
+        // Only a session from a sign-in link has certificates, which name the user and the roles.
         let (name, roles) = session.certificates.clone().map(|link| (link.user, link.roles)).unwrap_or_default();
         let sealed = authenticator.sealer.seal(Purpose::Session, &session)?;
         let is_renewable = !session.refresh_token.is_empty();
@@ -140,12 +145,14 @@ impl Routes {
         let sealer = &self.authenticator.sealer;
         let not_from_peer = HttpError::unauthorized("the message is not of this cluster");
         let answer = if path == peers::LINK {
+            // The peer redeems a sign-in link that this dashboard has issued.
             let code: String = sealer.open(Purpose::LinkWanted, message).ok_or(not_from_peer)?;
             sealer.seal(
                 Purpose::LinkFound(message),
                 &self.links.take(&code).ok_or(HttpError::not_found("no such link"))?,
             )?
         } else {
+            // The peer reports sessions that have signed out.
             self.authenticator.signed_out.add(sealer.open(Purpose::Ended, message).ok_or(not_from_peer)?);
             String::new()
         };
@@ -229,7 +236,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_page_itself_may_call() {
+    fn only_same_origin_requests_are_allowed() {
+        // The dashboard is at the host `a` and the port 1.
         for (uri, headers, is_allowed) in [
             ("https://a:1/api", &[("origin", "https://a:1"), ("sec-fetch-site", "same-origin")][..], true),
             ("/api", &[("host", "a:1"), ("origin", "https://a:1")], true),

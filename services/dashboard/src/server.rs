@@ -28,9 +28,9 @@ const HEADERS: &[(&str, &str)] = &[
 /// The limit on concurrent requests per connection. All tabs of a browser share one connection.
 const MAX_STREAMS: u32 = 250;
 const SEND_BUFFER: usize = 64 << 10;
-/// How often a connection is checked for a session. A connection without one is shut down gracefully, and dropped after
-/// another interval. Otherwise the listener's time limit on unauthenticated connections could cut it off in the middle
-/// of a download.
+/// How often a connection is checked for a session. A connection without a session is shut down gracefully, and
+/// dropped after another interval. The graceful shutdown lets downloads finish before the listener's timeout for
+/// unauthenticated connections would cut them off.
 const SESSION_CHECK_INTERVAL: Duration = Duration::from_secs(16);
 
 pub async fn serve(listener: TcpListener, tls: Arc<rustls::ServerConfig>, routes: Arc<Routes>, shutdown: Shutdown) {
@@ -50,12 +50,14 @@ async fn connection(stream: accept::Connection, peer: SocketAddr, routes: Arc<Ro
         .http2()
         .timer(TokioTimer::new())
         .max_concurrent_streams(MAX_STREAMS)
+        // The flow-control windows limit how much of a browser's request bodies is buffered.
         .initial_stream_window_size(128 << 10)
         .initial_connection_window_size(256 << 10)
         .max_send_buf_size(SEND_BUFFER)
         // A session can contain an ID token with many groups.
         .max_header_list_size(64 << 10)
         .keep_alive_interval(Duration::from_secs(30));
+    // This future completes at the first check that finds no session.
     let session_missing = async {
         sleep(SESSION_CHECK_INTERVAL).await;
         while browser.is_signed_in() {
@@ -66,6 +68,7 @@ async fn connection(stream: accept::Connection, peer: SocketAddr, routes: Arc<Ro
     tokio::select! {
         // An error only means that the browser has gone away.
         _ = connection::serve_until(builder, Box::new(stream), handler, session_missing.clone().boxed()) => {}
+        // Drop the connection if the graceful shutdown takes longer than one interval.
         () = session_missing.then(|()| sleep(SESSION_CHECK_INTERVAL)) => {}
     }
 }

@@ -17,7 +17,7 @@ use crate::reply::HttpError;
 
 #[derive(Clone, PartialEq, Message)]
 pub struct Session {
-    /// The [`tenant`], a dash and a random number.
+    /// A hash of the tenant (a user, or a namespace for service accounts), a dash and a random number.
     #[prost(string, tag = "1")]
     pub id: String,
     /// When the session expires, in Unix seconds.
@@ -41,7 +41,7 @@ impl Session {
             _ => user,
         };
         let tenant = pki::fingerprint(owner.as_bytes());
-        // The tenant appears in the ID as the first 16 characters of its hash.
+        // The ID begins with the first 16 characters of the hash.
         let id = format!("{tenant:.16}-{}", hex::encode(rand::random::<[u8; 8]>()));
         Session { id, expires: pki::now() + SESSION_SECONDS, ..Session::default() }
     }
@@ -59,9 +59,9 @@ pub enum Purpose<'a> {
     Session,
     /// The list of sessions that have signed out.
     Ended,
-    /// A request to a peer to redeem a sign-in link.
+    /// A request to the dashboard on another control-plane machine (a peer) to redeem a sign-in link.
     LinkWanted,
-    /// The peer's response. It is bound to the sealed request, so it cannot be replayed for another.
+    /// The peer's response. It is bound to the sealed request, so it cannot be replayed for another request.
     LinkFound(&'a [u8]),
 }
 
@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seal_opens_only_unchanged_for_its_cluster_and_purpose() {
+    fn a_message_opens_only_if_its_text_key_and_purpose_are_unchanged() {
         let (own, other) = (Sealer::new(b"own").unwrap(), Sealer::new(b"other").unwrap());
         let session = Session { token: "secret".into(), ..Session::new("jane") };
         let sealed = own.seal(Purpose::Session, &session).unwrap();

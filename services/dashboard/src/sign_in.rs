@@ -1,5 +1,5 @@
 //! Turns credentials into a session. A user can sign in with a one-time link from `cortenctl ui`, with a Kubernetes
-//! token, or through an OpenID provider, whose sessions can also be renewed.
+//! token, or through an OpenID provider. Only OpenID sessions can be renewed.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -30,7 +30,7 @@ pub enum Credentials {
         verifier: String,
         redirect: String,
     },
-    /// A sealed session whose ID token has expired.
+    /// An encrypted session whose ID token has expired.
     Renew(String),
 }
 
@@ -52,6 +52,7 @@ impl Links {
     }
 }
 
+/// Signs in with a one-time link. If this machine does not have the link, the other machines (`peers`) are asked.
 pub async fn by_link(code: &str, links: &Links, peers: &Peers, client_ip: IpAddr) -> Result<Session, HttpError> {
     let link = match links.take(code) {
         None => peers.take_link(code).await,
@@ -101,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_link_works_once_in_its_time_and_names_no_other_file() {
+    fn a_link_works_once_and_only_if_it_is_unexpired_and_well_formed() {
         let directory = tempfile::tempdir().unwrap();
         let links = Links(directory.path().into());
         // The first link is valid, the second has expired, and the code of the third is not hexadecimal.

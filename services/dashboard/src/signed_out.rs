@@ -24,8 +24,9 @@ pub struct SessionList {
 }
 
 impl SessionList {
-    /// Adds `other` and drops expired sessions. If the list is then too long, the tenant with the most entries loses
-    /// those that expire first, so one tenant cannot push out the entries of others.
+    /// Adds `other` and drops expired sessions. If the list is then too long, entries are dropped from the tenant (a
+    /// user or a namespace) that has the most, the earliest to expire first. So one tenant cannot push out the entries
+    /// of others.
     fn merge(&mut self, other: SessionList, now: i64) {
         self.sessions.extend(other.sessions);
         self.sessions.retain(|_, expires| *expires > now);
@@ -86,8 +87,9 @@ mod tests {
 
     #[test]
     fn a_tenant_cannot_revive_the_sessions_of_others() {
+        // Each entry is a session ID, which is `TENANT-NUMBER`, and its expiry time.
         let mut all = list([("jane-1".into(), 10), ("jane-2".into(), 5)]);
-        // The numbers are expiry times, so jane-2 has just expired. The tenant "loud" then overfills the list.
+        // At this time, jane-2 has just expired. The tenant "loud" then overfills the list.
         let now = 5;
         all.merge(list((0..1100).map(|number| (format!("loud-{number}"), 100 + number))), now);
         let has = |id: &str| all.sessions.contains_key(id);
