@@ -18,7 +18,7 @@ pub type Key = (String, String);
 /// A Secret or a ConfigMap, which is watched by name.
 pub type Reference = (gateway_class::Referent, Key);
 
-/// The objects of a cluster, by kind. A kind that is not installed has none.
+/// The objects of a cluster, by kind. A kind whose CRD is not installed has no objects.
 pub trait Cluster {
     /// Decodes the objects one by one, in any order.
     fn iter(&self, kind: &str, namespace: Option<&str>) -> Box<dyn Iterator<Item = Arc<Value>>>;
@@ -32,7 +32,8 @@ pub trait Cluster {
     /// Returns a Secret or a ConfigMap that an Ingress or a Gateway refers to.
     fn referent(&self, reference: &Reference) -> Option<Arc<Value>>;
 
-    /// True if the object is not read, because its namespace refers to too many or too large Secrets and ConfigMaps.
+    /// Returns true if the gateway refuses to load this Secret or ConfigMap, because the namespace refers to too many
+    /// or too large ones.
     fn is_over_budget(&self, _: &Reference) -> bool {
         false
     }
@@ -71,7 +72,7 @@ pub fn age_key(object: &Value) -> String {
     format!("{} {}", meta::creation_timestamp(object), meta::key(object))
 }
 
-/// Copies those of the named fields that a map has.
+/// Copies the named fields of a JSON object, and skips any that are missing.
 pub fn select(map: &Value, fields: &[&str]) -> Value {
     fields.iter().filter_map(|field| Some((*field, map.get(field)?.clone()))).collect()
 }

@@ -1,8 +1,8 @@
 //! The LoadBalancer Services through which clients reach the nodes: one for each Gateway, and one for all Ingresses.
 //!
-//! Such a Service has no selector. Its target ports are ports of the nodes, which the elected leader of the gateways
-//! allocates and every node opens. The Services are in `kube-system`, where the owner of a Gateway cannot choose those
-//! ports.
+//! Such a Service has no selector. Its target ports are ports on the nodes. The elected leader among the gateway
+//! processes allocates these ports, and every node listens on them. The Services are in `kube-system`, so that the
+//! owner of a Gateway cannot edit them to choose other ports.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;

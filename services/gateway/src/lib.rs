@@ -4,8 +4,8 @@
 //! the status of the objects that describe that path. The gateway must never connect to anything but the endpoints that
 //! a route may refer to and the route's authentication server, and must never write to the API on a worker node.
 //!
-//! Start reading at [`compile`], which is pure and yields the [`model`] that [`proxy`] serves. [`caches`] feeds it;
-//! [`leader`] writes statuses and maintains the Services that lead to the nodes.
+//! Start reading at [`compile`], a pure function from the objects in [`caches`] to the routing table ([`model`]) that
+//! [`proxy`] serves. [`leader`] writes statuses and maintains the Services that lead to the nodes.
 
 mod caches;
 mod cluster;
@@ -81,6 +81,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
         .then(|| tokio::spawn(task::lasting("leader", leader::run(client.clone(), work, resigned))));
     let stopping = async {
         shutdown.wait().await;
+        // Tell the elected leader to stop directing clients to this node.
         proxy.withdraw();
         tokio::time::sleep(HANDOVER).await;
         resign.trigger();
@@ -99,7 +100,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     Ok(())
 }
 
-/// Compiles the cluster's objects after each change that matters.
+/// Compiles a routing table after each relevant change in the cluster, and passes it to the proxy and the leader.
 async fn follow(client: Client, config: Config, proxy: &Proxy, publish: watch::Sender<Option<Work>>) {
     let mut caches = Caches::start(client, config.kubeconfig).await;
     let mut memos = compile::Memos::default();
@@ -112,12 +113,13 @@ async fn follow(client: Client, config: Config, proxy: &Proxy, publish: watch::S
         // If the table refers to new Secrets, load them and compile again before serving it. A listener that switches
         // to another Secret is then never without a certificate.
         let deadline = *secrets_deadline.get_or_insert(Instant::now() + SECRET_LOAD_TIMEOUT);
-        if caches.watch_referents(&compiled.references, &compiled.budgets, deadline.into()).await && started < deadline
-        {
+        let watches_changed = caches.watch_referents(&compiled.references, &compiled.budgets, deadline.into()).await;
+        if watches_changed && started < deadline {
             continue;
         }
         secrets_deadline = None;
         proxy.serve(Arc::clone(&compiled.table)).await;
+        // If our GatewayClass is missing, this is the API version in which the leader must create it.
         let missing_class = caches.class_version().filter(|_| caches.get("GatewayClass", "", cluster::CLASS).is_none());
         // Give the leader no work while a cache is incomplete. It would treat the missing objects as deleted.
         publish.send_replace(caches.is_complete().then(|| Work { compiled: Arc::clone(&compiled), missing_class }));

@@ -1,5 +1,6 @@
-//! The informers that implement [`Cluster`]. The kinds of Gateway API are watched while their CRDs are established.
-//! Each Secret or ConfigMap (a *referent*) is watched by name while an Ingress or a Gateway refers to it.
+//! The informers behind [`Cluster`], the gateway's view of Kubernetes objects. The kinds of Gateway API are watched
+//! while their CRDs are established. Each Secret or ConfigMap (a *referent*) is watched by name while an Ingress or a
+//! Gateway refers to it.
 
 mod referents;
 mod trim;
@@ -23,6 +24,7 @@ use self::referents::Referents;
 use crate::cluster::{Cluster, GROUP, Key, Reference, SERVICE_NAME, key};
 use crate::model::Certificate;
 
+// The last argument of `Resource::new` tells whether the resource is namespaced.
 pub const INGRESSES: Resource = Resource::new("networking.k8s.io", "v1", "ingresses", "Ingress", true);
 pub const INGRESS_CLASSES: Resource = Resource::new("networking.k8s.io", "v1", "ingressclasses", "IngressClass", false);
 const DEFINITIONS: Resource =
@@ -78,7 +80,8 @@ impl Caches {
         let (sender, events) = mpsc::unbounded_channel();
         let referents = Referents::new(kubeconfig);
         let mut caches = Caches { client, kinds: BTreeMap::new(), definitions: Vec::new(), referents, sender, events };
-        // The node's watch proxy shares a watch only among services that request it in exactly the same form.
+        // The node's watch proxy shares a watch only among services that request it in exactly the same form. The "node
+        // view" is the form with only the fields that are needed to route traffic.
         let shared = caches.client.with_watch_proxy();
         for (client, resource) in [
             (shared.with_node_view(), resource::SERVICES),
@@ -116,7 +119,7 @@ impl Caches {
             while changes.try_recv().is_ok() {}
             let _ = sender.send(Event::Other);
             while let Some(change) = changes.recv().await {
-                // The old version may have belonged to another Service.
+                // An EndpointSlice may have belonged to another Service before the change.
                 if let Change::Applied { old: Some(old), .. } = &change {
                     let _ = sender.send(event(old));
                 }
@@ -126,7 +129,7 @@ impl Caches {
         Watched { informer, version: resource.version, _events: AbortOnDropHandle::new(events) }
     }
 
-    /// Waits for a change. Of Services and their endpoints, only those in `services` count.
+    /// Waits for a change. Changes of a Service or its EndpointSlices count only if the Service is in `services`.
     pub async fn changed(&mut self, services: &BTreeSet<Key>) {
         loop {
             match self.events.recv().await {

@@ -73,6 +73,7 @@ impl WatchedReferent {
 #[derive(Default)]
 struct Usage {
     count: usize,
+    /// The number of watches whose initial list has not arrived yet.
     loading: usize,
     bytes: usize,
 }
@@ -82,8 +83,9 @@ impl Referents {
         Referents { kubeconfig, clients: Vec::new(), watched: BTreeMap::new(), over_budget: BTreeSet::new() }
     }
 
-    /// Drops the largest objects of the namespaces that are over budget, and returns the remaining usage. The object
-    /// that crosses the limit is kept; otherwise the budget would appear to allow fetching it again.
+    /// Stops watching the largest objects of each namespace that is over budget, and returns the remaining usage.
+    /// Objects are kept from the smallest up, including the object that crosses the limit. Without that object the
+    /// namespace would be under budget, and the object would be fetched again.
     fn shed(&mut self, budgets: &Budgets) -> BTreeMap<String, Usage> {
         let mut all = Vec::from_iter(std::mem::take(&mut self.watched));
         all.sort_by_cached_key(|(_, referent)| referent.size());
@@ -116,7 +118,7 @@ impl Referents {
 
 impl Caches {
     /// Watches exactly the `wanted` objects, and waits until `deadline` for them to load. Returns true if a watch was
-    /// started or the set of objects over budget has changed; [`Caches::changed`] then returns too.
+    /// started or the set of objects over budget has changed. Either case also wakes [`Caches::changed`].
     pub async fn watch_referents(
         &mut self,
         wanted: &BTreeSet<Reference>,
@@ -147,7 +149,8 @@ impl Caches {
         let mut started = Vec::new();
         self.referents.over_budget.clear();
         for reference @ (_, (namespace, name)) in wanted {
-            // An Ingress can name anything, including text that would change the selector's meaning.
+            // The name goes into a field selector. An Ingress can contain any text, so reject names that could change
+            // the selector's meaning.
             let is_name = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte));
             if !is_name || name.is_empty() || self.referents.watched.contains_key(reference) {
                 continue;

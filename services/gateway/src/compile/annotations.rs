@@ -1,8 +1,8 @@
 //! Resolves the Secrets, ConfigMaps (together, *referents*) and authentication servers that an Ingress's annotations
 //! name.
 //!
-//! `charge` counts the work against the namespace's budget, and fails once the budget is used up. A charge of 0 only
-//! checks that some budget is left.
+//! Each namespace has a budget that limits the work its objects can cause. `charge` counts work against that budget,
+//! and fails once the budget is used up. A charge of 0 only checks that some budget is left.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -35,7 +35,8 @@ fn secret_text(secret: &Value, key: &str) -> Option<String> {
     Some(String::from_utf8_lossy(&STANDARD.decode(secret["data"][key].as_str()?).ok()?).into_owned())
 }
 
-/// Returns the cache key of a parsed Secret. `option` is the flag that is passed to the parser.
+/// Returns the cache key of a parsed Secret. `option` is the parser's flag, `is_map` or `verifies`, which changes the
+/// result and must therefore be part of the key.
 fn secret_cache_key(secret: &Value, option: bool) -> SecretCacheKey {
     (key(secret), meta::resource_version(secret).to_owned(), option)
 }
@@ -96,6 +97,7 @@ impl Compiler<'_> {
         })
     }
 
+    /// Looks up a Secret or ConfigMap in the Ingress's namespace, and asks for it to be watched even if it is missing.
     fn referent(&mut self, referent: Referent, ingress: &Value, name: &str) -> Result<Arc<Value>, Problem> {
         let reference = (referent, (meta::namespace(ingress).to_owned(), name.to_owned()));
         let found = self.cluster.referent(&reference);
@@ -153,7 +155,7 @@ impl Compiler<'_> {
     fn backend_tls(&mut self, ingress: &Value, ssl: &ProxySsl) -> Result<BackendTls, Problem> {
         let mut tls = BackendTls { name: ssl.name.clone(), sends_name: ssl.sends_name, ..BackendTls::default() };
         let Some(name) = &ssl.secret else { return Ok(tls) };
-        // The Secret may be of either type. `or` is eager, so both are watched.
+        // The Secret may be a TLS Secret or an Opaque one. Both lookups always run, so that both types are watched.
         let typed = self.referent(Referent::TlsSecret, ingress, name);
         let secret = typed.or(self.referent(Referent::OpaqueSecret, ingress, name))?;
         let cache_key = secret_cache_key(&secret, ssl.verifies);

@@ -1,7 +1,7 @@
 //! Resolves references to Services into the addresses of their endpoints.
 //!
-//! `charge` counts the work against the budget of the referring object's namespace, and fails once the budget is used
-//! up. A charge of 0 only checks that some budget is left.
+//! Each namespace has a budget that limits the work its objects can cause. `charge` counts work against the budget of
+//! the referring object `from`, and fails once the budget is used up. A charge of 0 only checks that some is left.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -99,14 +99,15 @@ impl Compiler<'_> {
             return Err(fault("UnsupportedProtocol", "expects TLS, which needs a TLSRoute"));
         }
         let is_http2 = kind == "GRPCRoute" || matches!(protocol, "kubernetes.io/h2c" | "grpc");
-        let id = (key(&service), tree::str_at(entry, &["name"]).to_owned(), is_http2);
+        let port_name = tree::str_at(entry, &["name"]);
+        let id = (key(&service), port_name.to_owned(), is_http2);
         if let Some(known) = self.upstreams.get(&id) {
             return Ok(Arc::clone(known));
         }
         let entries: usize =
             self.slices(&service).iter().map(|slice| 1 + slice.ports.len() + slice.endpoints.len()).sum();
         self.charge(from, entries * COMPARISON_COST)?;
-        let upstream = Arc::new(Upstream { endpoints: self.endpoints(&service, &id.1), is_http2 });
+        let upstream = Arc::new(Upstream { endpoints: self.endpoints(&service, port_name), is_http2 });
         Ok(Arc::clone(self.upstreams.entry(id).or_insert(upstream)))
     }
 
@@ -124,8 +125,8 @@ impl Compiler<'_> {
         by_service.get(meta::name(service)).map(Vec::as_slice).unwrap_or_default()
     }
 
-    /// Lists the ready endpoints of a port, or else those that still serve while they terminate. A pod of a dual-stack
-    /// Service counts once, in the Service's first family.
+    /// Lists the ready endpoints of a port, or else those that still serve while they terminate. Only one IP family is
+    /// used, preferably the Service's first, so that a pod of a dual-stack Service is not listed twice.
     pub(super) fn endpoints(&mut self, service: &Value, port_name: &str) -> Vec<SocketAddr> {
         let prefers_ipv6 = service["spec"]["ipFamilies"][0] == "IPv6";
         let mut found = BTreeSet::new();

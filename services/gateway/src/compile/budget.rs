@@ -15,7 +15,7 @@ use crate::cluster::{age_key, identity, oldest_first, select};
 
 /// The cost of one comparison, expressed as the number of bytes that take about as long to decode.
 pub(super) const COMPARISON_COST: usize = 64;
-/// The field that marks an object as set aside. It lists the hosts of an Ingress.
+/// The field that marks an object as set aside. For an Ingress, its value lists the hosts, separated by spaces.
 const SET_ASIDE: &str = "setAside";
 
 /// The oldest objects of one kind and namespace that fit in the budget.
@@ -33,7 +33,8 @@ impl Oldest {
     /// Removes the youngest object if the total weight exceeds `limit`, or if the object is younger than the cutoff.
     fn pop_excess(&mut self, limit: usize) -> Option<Arc<Value>> {
         let youngest = self.kept.last_entry()?;
-        if self.cutoff.as_ref().is_none_or(|cutoff| youngest.key() < cutoff) {
+        let is_older_than_cutoff = self.cutoff.as_ref().is_none_or(|cutoff| youngest.key() < cutoff);
+        if is_older_than_cutoff {
             if self.weight <= limit {
                 return None;
             }
@@ -111,7 +112,8 @@ impl<'a> UnservedHosts<'a> {
     }
 
     /// Returns true if `ingress` would receive requests meant for an unserved Ingress of its namespace, and so might
-    /// bypass that Ingress's access restrictions.
+    /// bypass that Ingress's access restrictions. This happens through a default backend, a rule without a host, or a
+    /// host or wildcard that matches an unserved host.
     pub(super) fn fall_through_to(&self, ingress: &Value) -> bool {
         self.0.get(meta::namespace(ingress)).is_some_and(|hosts| {
             tree::has(&ingress["spec"], "defaultBackend")

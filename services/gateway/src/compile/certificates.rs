@@ -15,8 +15,8 @@ impl Compiler<'_> {
     /// first.
     ///
     /// A host in the Ingress's rules gets the certificate that `spec.tls` lists for it, or else any certificate of the
-    /// Ingress that is valid for it. Every listed certificate also becomes a *spare*, which is presented for its hosts
-    /// if no valid certificate was found.
+    /// Ingress that is valid for it. Every listed certificate also becomes a *spare* for the hosts of its `spec.tls`
+    /// entry. A spare is presented to clients only if no valid certificate was found for the host.
     pub(super) fn ingress_certificates(&mut self, ingress: &Arc<Value>, listener: &mut Listener) {
         let mut all = Vec::new();
         // The name of the first Secret that is listed for each host, and its certificate.
@@ -42,6 +42,7 @@ impl Compiler<'_> {
             }
             all.push(certificate);
         }
+        // Only the hosts that the Ingress's namespace is allowed to use get a certificate.
         let hosts = tree::items(ingress, &["spec", "rules"]).iter().map(|rule| tree::str_at(rule, &["host"]));
         for host in hosts
             .filter(|host| !host.is_empty() && listener.owners.admits(host, meta::namespace(ingress)))
@@ -52,7 +53,8 @@ impl Compiler<'_> {
                 let message = format!("the certificate in Secret {name} is not valid for {host}");
                 self.warn(ingress, problem("InvalidCertificateRef", message));
             }
-            // Without a matching certificate, all of the Ingress's certificates are searched, which costs budget.
+            // Without a matching certificate, all of the Ingress's certificates are searched. The search is charged to
+            // the namespace's budget, which limits the CPU and memory that one tenant can use in the gateway.
             if listed_for_host.is_none_or(|(_, certificate)| !certificate.is_for(host))
                 && let Err(problem) = self.charge(ingress, all.len() * COMPARISON_COST)
             {

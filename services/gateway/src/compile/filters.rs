@@ -9,7 +9,7 @@ use super::{Compiler, Problem, problem};
 use crate::cluster::port_number;
 use crate::model::{Filter, HeaderEdit, NewPath, Redirect};
 
-/// Headers that no filter may change. A wrong length would corrupt other requests on the same connection.
+/// Headers that no filter may change. A wrong `Content-Length` would corrupt other requests on the same connection.
 pub(super) const RESERVED: [&str; 8] =
     ["connection", "content-length", "host", "keep-alive", "proxy-connection", "te", "transfer-encoding", "upgrade"];
 
@@ -18,9 +18,11 @@ pub(super) fn unsupported(subject: &str) -> Problem {
 }
 
 impl Compiler<'_> {
-    /// Compiles the filters of `holder`, which is a rule or a `backendRef`. Returns `None` if `holder` has an
-    /// `ExtensionRef` filter: none is supported, and Gateway API requires its requests to fail. The first reference
-    /// that cannot be resolved is stored in `unresolved`.
+    /// Compiles the filters of `holder`, which is a rule or a `backendRef`. The first reference that cannot be resolved
+    /// is stored in `unresolved`.
+    ///
+    /// Returns `None` if `holder` has an `ExtensionRef` filter. No extension is supported, and Gateway API requires the
+    /// requests that such a filter would handle to fail.
     pub(super) fn filters(
         &mut self,
         route: &Value,
@@ -115,6 +117,7 @@ fn redirect(spec: &Value) -> Result<Redirect, Problem> {
 
 /// Returns the fraction of requests to mirror, as numerator and denominator. The default is all requests.
 fn share(mirror: &Value) -> (u64, u64) {
+    // The share is given as either `fraction` or `percent`. A percentage uses the default denominator of 100.
     let part = mirror["fraction"]["numerator"].as_u64().or(mirror["percent"].as_u64());
     (part.unwrap_or(100), mirror["fraction"]["denominator"].as_u64().unwrap_or(100).max(1))
 }

@@ -39,6 +39,7 @@ impl Compiler<'_> {
         };
         self.out.dormant = gateways.iter().filter(lacks_class).map(|gateway| frontend::name_for(gateway)).collect();
         gateways.retain(|gateway| class_of(gateway).is_some());
+        // The Gateways with their listeners, to which the routes attach as their `parentRefs` say.
         let mut parents: Parents<'_> =
             gateways.iter().map(|gateway| (key(gateway), (&**gateway, self.listeners(gateway)))).collect();
         let routes = ["HTTPRoute", "GRPCRoute", "TLSRoute"].map(|kind| self.within_budget(kind));
@@ -47,8 +48,9 @@ impl Compiler<'_> {
         }
         for gateway in &gateways {
             if let Some((_, listeners)) = parents.remove(&key(gateway)) {
-                // A Gateway is rejected if its class is, or else for a reason of its own.
+                // The rejection of the Gateway's class takes precedence over the Gateway's own problems.
                 let rejection = class_of(gateway).cloned().flatten().or_else(|| rejection_reason(gateway, &listeners));
+                // A Gateway is also rejected if it exceeds the resource limits (the budget) of its namespace.
                 let over_budget = budget::over_budget_problem(gateway);
                 if let Some(problem) = &over_budget {
                     self.warn(gateway, problem.clone());
@@ -92,10 +94,12 @@ impl Compiler<'_> {
         // Look the Service up even for a rejected Gateway, since the lookup also subscribes to the Service's changes.
         let found = self.service(frontend::NAMESPACE, &wanted.name);
         let service = if rejection.is_none() { found } else { None };
+        // `waiting` is the reason why the Gateway is not Programmed, if any.
         let waiting = match rejection {
             Some(rejection) => Some(problem("Invalid", rejection.message.as_str())),
             None => self.address_problem(&wanted, service.as_deref()),
         };
+        // A Gateway with some invalid listeners is still accepted (`true`), but the reason points them out.
         let accepted = if rejection.is_none() && !listeners.iter().all(ListenerDraft::is_valid) {
             condition("Accepted", true, "ListenersNotValid", "some listeners are not valid")
         } else {
@@ -138,11 +142,11 @@ impl Compiler<'_> {
         let Some(service) = service.filter(has_ports) else {
             return Some(problem("Pending", format!("waiting for the ports of {name}")));
         };
-        let given: Vec<_> = frontend::addresses(service).into_iter().map(str::parse::<IpAddr>).collect();
-        if let Some(address) = wanted.addresses.iter().find(|address| !given.contains(&address.parse())) {
+        let assigned: Vec<_> = frontend::addresses(service).into_iter().map(str::parse::<IpAddr>).collect();
+        if let Some(address) = wanted.addresses.iter().find(|address| !assigned.contains(&address.parse())) {
             return Some(problem("AddressNotUsable", format!("{name} did not get {address}; see its Events")));
         }
-        if given.is_empty() {
+        if assigned.is_empty() {
             return Some(problem(NO_ADDRESS, format!("{name} has no address; see its Events")));
         }
         let is_served = wanted.ports.iter().all(|port| !self.endpoints(service, &format!("tcp-{port}")).is_empty());
@@ -166,7 +170,7 @@ fn rejection_reason(gateway: &Value, listeners: &[ListenerDraft<'_>]) -> Option<
     } else if !spec["infrastructure"]["parametersRef"].is_null() {
         Some(problem("InvalidParameters", "spec.infrastructure.parametersRef: the gateway takes no parameters"))
     } else if !spec["tls"]["frontend"].is_null() {
-        // Ignoring it would let in the clients that it is meant to keep out.
+        // This field requires client certificates. Ignoring it would let in clients that must be kept out.
         Some(problem("Invalid", "spec.tls.frontend: client certificates are not supported"))
     } else if listeners.iter().all(|listener| listener.rejection.is_some()) {
         Some(problem("ListenersNotValid", "no listener is accepted"))

@@ -1,4 +1,6 @@
 //! Checks cross-namespace references against ReferenceGrants, with which a namespace permits such references.
+//!
+//! Each namespace has a budget that limits the work its objects may cause. Searching the grants is charged to it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +28,8 @@ impl Compiler<'_> {
         }
     }
 
-    /// Returns the namespace of a reference to a core object, provided that `from` may refer to it.
+    /// Returns the namespace of the object that `reference` names, provided that the object `from` may refer to it.
+    /// `kind` is the kind of the named object, which is in the core API group.
     pub(super) fn permitted<'r>(
         &mut self,
         from: &'r Value,

@@ -1,7 +1,8 @@
 //! Compiles the Ingresses of our classes, which all share ports 80 and 443 of one address.
 //!
 //! The crate `ingress-annotations` decides what their paths mean; this module resolves the backends and certificates.
-//! An Ingress or a path that cannot be served safely is *closed*: it answers with status 500.
+//! An Ingress or a path that cannot be served safely is *closed*: it answers with status 500. An Ingress is *over
+//! budget*, and is not served, if it exceeds the limits that [`budget`] sets for its namespace.
 
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use super::{Compiler, NO_ADDRESS, problem};
 use crate::frontend::{self, Frontend};
 use crate::model::{Hosts, Listener, Mode, PathMatch, Policy, Port, Referents, Route, Rule, Upstream};
 
-/// The maximum number of findings about one Ingress that become Events. They are sorted by severity.
+/// The maximum number of findings (problems) about one Ingress that become Events. The most severe come first.
 const MAX_FINDINGS: usize = 20;
 
 /// An Ingress with the things that its paths share.
@@ -28,6 +29,7 @@ struct Ingress<'a> {
     closed: Arc<Rule>,
 }
 
+/// Creates an empty listener for Ingresses, in which a wildcard host matches exactly one DNS label.
 fn listener(owners: &Arc<Owners>) -> Listener {
     Listener {
         owners: Arc::clone(owners),
@@ -41,6 +43,7 @@ fn listener(owners: &Arc<Owners>) -> Listener {
 }
 
 impl Compiler<'_> {
+    /// Compiles all Ingresses, and records their status and the *frontend*: the LoadBalancer Service that they share.
     pub(super) fn ingresses(&mut self) {
         let service = self.service(frontend::NAMESPACE, frontend::INGRESS);
         let addresses = service.as_deref().map(frontend::addresses).unwrap_or_default();
@@ -70,7 +73,7 @@ impl Compiler<'_> {
             let port = Port { frontend: name.clone(), number, is_tls: number == 443, listeners };
             self.open(service.as_deref(), port);
         }
-        // The Service outlasts the last Ingress, since DNS records lead to its address.
+        // Keep the Service even after the last Ingress is deleted, since DNS records point to the Service's address.
         if service.is_some() || !ours.is_empty() {
             self.out.frontends.push(Frontend { name, ports: [80, 443].into(), ..Frontend::default() });
         }
@@ -93,13 +96,15 @@ impl Compiler<'_> {
         for (object, _) in ours {
             unserved.add(object);
         }
+        // This is the HTTPS listener for all hosts that do not use TLS passthrough.
         let mut secure = listener(&owners);
         let mut ingresses = Vec::new();
         for ((object, _), planned) in ours.iter().zip(plan.ingresses) {
-            let is_exposed = unserved.fall_through_to(object);
+            // Requests for an unserved Ingress must not reach another Ingress, which may lack its access restrictions.
+            let gets_unserved_requests = unserved.fall_through_to(object);
             if let Some(problem) = budget::over_budget_problem(object) {
                 self.warn(object, problem);
-            } else if is_exposed {
+            } else if gets_unserved_requests {
                 let message = "it would get the requests of an Ingress that is over budget; answering 500";
                 self.warn(object, problem(gateway_class::budget::REASON, message));
             }
@@ -109,8 +114,8 @@ impl Compiler<'_> {
             if !planned.is_too_large {
                 self.ingress_certificates(object, &mut secure);
             }
-            let referents =
-                if planned.is_closed || is_exposed { None } else { self.referents(object, &planned.annotations) };
+            let is_closed = planned.is_closed || gets_unserved_requests;
+            let referents = if is_closed { None } else { self.referents(object, &planned.annotations) };
             let closed = Arc::new(Rule::to(self.source(object), None));
             ingresses.push(Ingress { object, annotations: planned.annotations, referents, closed });
         }
@@ -126,6 +131,8 @@ impl Compiler<'_> {
                 secure.routes.entry(name).clone_from(&routes);
                 secure.fallbacks.entry(name).clone_from(&fallbacks);
             }
+            // The host's certificate is also used for its aliases and for the names that redirect to it, unless those
+            // names have certificates of their own.
             let certificate = secure.certificates.matching(name).flatten().next().cloned();
             for other in host.aliases.iter().chain(&host.redirected_from) {
                 secure.spare_certificates.entry(other).extend(certificate.clone());
@@ -140,6 +147,7 @@ impl Compiler<'_> {
 
     /// Builds a listener that forwards TLS connections to `backend` without terminating them (`ssl-passthrough`).
     fn passthrough(&mut self, ingress: &Ingress<'_>, backend: &Value) -> Listener {
+        // A closed Ingress gets no upstream.
         let upstream = self.ingress_backend(ingress, backend).filter(|_| ingress.referents.is_some());
         let rule = Arc::new(Rule::to(Arc::clone(&ingress.closed.source), upstream));
         let mut listener = Listener { mode: Mode::Passthrough, ..Listener::default() };
@@ -147,6 +155,7 @@ impl Compiler<'_> {
         listener
     }
 
+    /// Builds the routes for some of a host's `locations` (paths). `host` is the host's name and its planned settings.
     fn host_routes(
         &mut self,
         ingresses: &[Ingress<'_>],
@@ -175,6 +184,7 @@ impl Compiler<'_> {
         let referents = ingress.referents.as_ref()?;
         let routing = &ingress.annotations.routing;
         let wants_https = routing.force_ssl_redirect || (routing.ssl_redirect && host.has_tls);
+        // ACME challenges are exempt from the HTTPS redirect and from authentication, so that a CA can fetch them.
         let mut policy = Policy {
             annotations: Arc::clone(&ingress.annotations),
             referents: Arc::clone(referents),
@@ -208,6 +218,7 @@ impl Compiler<'_> {
         Some(Rule { policy, transport: referents.transport.clone(), ..Rule::to(source, upstream) })
     }
 
+    /// Resolves a backend to its endpoints. On failure, records a warning for the Ingress and returns `None`.
     fn ingress_backend(&mut self, ingress: &Ingress<'_>, backend: &Value) -> Option<Arc<Upstream>> {
         let namespace = meta::namespace(ingress.object);
         let port = &backend["service"]["port"];

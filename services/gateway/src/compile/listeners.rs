@@ -31,6 +31,7 @@ pub(super) struct ListenerDraft<'a> {
     lacks_certificate: bool,
     /// The number of routes that are attached to it.
     pub(super) attached: usize,
+    /// The listener as the proxy will use it.
     pub(super) model: Listener,
 }
 
@@ -49,15 +50,12 @@ impl Compiler<'_> {
         // `claims` includes each listener's own entry, so a host name conflicts only if it is claimed more than once.
         for draft in drafts.iter_mut().filter(|draft| draft.rejection.is_none()) {
             let port = draft.port;
+            let same_host_count =
+                claims.iter().filter(|&&(other_port, _, host)| other_port == port && host == draft.hostname).count();
             if claims.iter().any(|&(other_port, is_tls, _)| other_port == port && is_tls != draft.is_tls) {
                 draft.rejection =
                     Some(problem("ProtocolConflict", format!("port {port} is used with and without TLS")));
-            } else if claims
-                .iter()
-                .filter(|&&(other_port, _, hostname)| other_port == port && hostname == draft.hostname)
-                .count()
-                > 1
-            {
+            } else if same_host_count > 1 {
                 draft.rejection = Some(problem("HostnameConflict", format!("port {port} has this host name twice")));
             }
         }
@@ -66,10 +64,12 @@ impl Compiler<'_> {
 
     fn listener<'g>(&mut self, gateway: &Value, spec: &'g Value) -> ListenerDraft<'g> {
         let protocol = tree::str_at(spec, &["protocol"]);
-        let (mode, supported_kinds): (Mode, &[&'static str]) = match (protocol, spec["tls"]["mode"] == "Passthrough") {
+        let is_passthrough = spec["tls"]["mode"] == "Passthrough";
+        let (mode, supported_kinds): (Mode, &[&'static str]) = match (protocol, is_passthrough) {
             ("HTTP", _) | ("HTTPS", false) => (Mode::Http, &["HTTPRoute", "GRPCRoute"]),
             ("TLS", true) => (Mode::Passthrough, &["TLSRoute"]),
             ("TLS", false) => (Mode::Terminate, &["TLSRoute"]),
+            // A listener without supported kinds is rejected below, so its mode does not matter.
             _ => (Mode::Http, &[]),
         };
         let requested_kinds = tree::items(spec, &["allowedRoutes", "kinds"]);
@@ -116,9 +116,11 @@ impl Compiler<'_> {
 
     fn listener_certificate(&mut self, gateway: &Value, reference: &Value) -> Result<Arc<Certificate>, Problem> {
         let name = tree::str_at(reference, &["name"]);
+        // The empty name is the core API group.
         if !refers_to(reference, "", "Secret") {
             return Err(problem("InvalidCertificateRef", format!("the certificate {name} is not a Secret")));
         }
+        // A Secret in another namespace needs a ReferenceGrant.
         let namespace = self.permitted(gateway, "Secret", reference)?;
         self.certificate(namespace, name)
     }

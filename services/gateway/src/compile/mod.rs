@@ -2,6 +2,8 @@
 //! Services (*frontends*) that they need. Nothing here does I/O.
 //!
 //! An error in one object never affects another: it becomes a condition, or for an Ingress an Event.
+//!
+//! Each namespace has a *budget*, which limits the memory that its objects and their references may use in the gateway.
 
 mod annotations;
 mod backends;
@@ -36,11 +38,12 @@ pub const NO_ADDRESS: &str = "AddressNotAssigned";
 pub struct Compiled {
     pub table: Arc<Table>,
     pub frontends: Vec<Frontend>,
-    /// The names of the Services to leave as they are: those of Gateways that are not served at the moment.
+    /// The names of the frontends whose Gateways are not served at the moment. These Services are left unchanged.
     pub dormant: BTreeSet<String>,
     /// The objects whose status is out of date, each with the fields to replace.
     pub statuses: Vec<(Arc<Value>, Value)>,
-    /// The faults of Ingresses, which have no conditions, and of objects that are over budget.
+    /// The problems to report as Events, each with its object. The object is over budget, or is an Ingress, which has
+    /// no conditions.
     pub warnings: Vec<(Arc<Value>, Problem)>,
     /// The Services that were looked for. Changes to other Services or their endpoints need no new compilation.
     pub services: BTreeSet<Key>,
@@ -49,8 +52,9 @@ pub struct Compiled {
     pub budgets: Budgets,
 }
 
-/// The cache key of a parsed Secret: its namespace and name, its resourceVersion, and the parser's flag (whether the
-/// users are a map, or whether the CA is needed).
+/// The cache key of a parsed Secret: its namespace and name, its resourceVersion, and one option of the parser. For
+/// `users`, the option says whether the Secret holds the users as a map. For `credentials`, it says whether the CA is
+/// needed.
 type SecretCacheKey = (Key, String, bool);
 
 /// Caches of expensive results that are reused by the next compilation. They never change the table's content.
@@ -72,7 +76,8 @@ fn problem(reason: &'static str, message: impl Into<String>) -> Problem {
     Problem { reason, message: message.into() }
 }
 
-/// Compiles a cluster. `now` becomes the time of the conditions that change.
+/// Compiles a cluster. `now` becomes the time of the conditions that change. With `host_ownership`, each host name of
+/// Ingresses belongs to the namespace that has claimed it first.
 pub fn compile(cluster: &dyn Cluster, host_ownership: bool, now: &str, memos: &mut Memos) -> Compiled {
     let budgets = Budgets::new(cluster.list("Namespace", None).iter().map(|namespace| &**namespace));
     memos.patterns.renew(&budgets);
@@ -94,6 +99,7 @@ pub fn compile(cluster: &dyn Cluster, host_ownership: bool, now: &str, memos: &m
     };
     compiler.ingresses();
     compiler.gateway_api();
+    // Evict the cached Secrets that this compilation has not used.
     compiler.users.end_round();
     compiler.credentials.end_round();
     Compiled { table: Arc::new(compiler.table), ..compiler.out }
@@ -140,7 +146,7 @@ impl Compiler<'_> {
         })
     }
 
-    /// Asks for a Secret or a ConfigMap to be watched.
+    /// Asks for a Secret or a ConfigMap to be watched. Fails if that reference is over budget.
     fn refer(&mut self, reference: Reference) -> Result<(), Problem> {
         let is_over_budget = self.cluster.is_over_budget(&reference);
         self.out.references.insert(reference);
@@ -154,7 +160,7 @@ impl Compiler<'_> {
         source
     }
 
-    /// Adds a port to the table, if the leader has assigned it a node port in the frontend `service`.
+    /// Adds a port to the table, if it has a node port in the frontend `service`, which the elected leader maintains.
     fn open(&mut self, service: Option<&Value>, port: Port) {
         if let Some(node_port) = service.and_then(|service| frontend::node_port(service, port.number)) {
             self.table.ports.entry(node_port).or_insert_with(|| Arc::new(port));

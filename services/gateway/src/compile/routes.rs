@@ -1,5 +1,8 @@
 //! Attaches Gateway API routes to the listeners that their `parentRefs` name, and reports the outcome for each parent
 //! in the route's status.
+//!
+//! Each namespace has a *budget* in bytes, so that one tenant cannot exhaust the gateway's memory or CPU. The work of
+//! attaching a route is charged to the budget of the route's namespace.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,7 +22,7 @@ const HOST_COST: usize = 256;
 /// The bytes that are charged in addition for each of the route's matches, per host name and listener.
 const MATCH_COST: usize = 32;
 
-/// Our Gateways with their listeners.
+/// The Gateways that this controller manages, each with its listeners, by namespace and name.
 pub(super) type Parents<'a> = BTreeMap<Key, (&'a Value, Vec<ListenerDraft<'a>>)>;
 
 impl Compiler<'_> {
@@ -39,12 +42,13 @@ impl Compiler<'_> {
             // Compile the rules only once, and only if the route has one of our Gateways as a parent.
             let rules = compiled.get_or_insert_with(|| self.rules(route));
             let hosts = tree::items(route, &["spec", "hostnames"]).len().max(1);
-            let cost = hosts * (HOST_COST + rules.routes.len() * MATCH_COST);
+            let listener_cost = hosts * (HOST_COST + rules.routes.len() * MATCH_COST);
+            // Charge for the search among the listeners first, and then for each listener that matches.
             let listener_indexes = self
                 .charge_route(route, listeners.len() * COMPARISON_COST)
                 .and_then(|()| self.listener_indexes(route, reference, gateway, listeners))
                 .and_then(|listener_indexes| {
-                    self.charge_route(route, listener_indexes.len() * cost).map(|()| listener_indexes)
+                    self.charge_route(route, listener_indexes.len() * listener_cost).map(|()| listener_indexes)
                 });
             let rejection = match &listener_indexes {
                 Err(problem) => Some(problem),
@@ -77,7 +81,8 @@ impl Compiler<'_> {
             let conditions = self.complete_conditions(route, before, conditions);
             entries.push(json!({"parentRef": reference, "controllerName": CONTROLLER, "conditions": conditions}));
         }
-        // Only our own entries are compared. Otherwise two controllers would keep moving their entries to the end.
+        // Write the status only if our own entries have changed. Comparing the whole list would make two controllers
+        // keep moving their entries to the end.
         if !old.iter().filter(|entry| is_ours(entry)).eq(&entries) {
             let foreign = old.iter().filter(|entry| !is_ours(entry)).cloned();
             self.report(route, json!({"parents": foreign.chain(entries).collect::<Value>()}));

@@ -15,7 +15,8 @@ use crate::model::{Backend, PathMatch, Route, Rule, Text};
 /// The maximum number of regular expressions in one route. Further matches are dropped.
 const MAX_PATTERNS: usize = 64;
 
-/// A function that compiles a regular expression, and charges it to the budget of the route's namespace.
+/// A function that compiles a regular expression, and counts it towards the limit (the *budget*) that
+/// the route's namespace has for regular expressions.
 type Compile<'a> = &'a dyn Fn(&str) -> Result<Text, Problem>;
 
 /// The rules of one route.
@@ -38,8 +39,8 @@ impl Compiler<'_> {
         let mut patterns = 0;
         for (index, spec) in tree::items(route, &["spec", "rules"]).iter().enumerate() {
             let mut fault = None;
-            // An unsupported rule still matches its requests, and fails them. They might otherwise reach a backend
-            // without the filter that was meant to guard it.
+            // An unsupported rule still matches its requests, and fails them. The requests might otherwise reach a
+            // backend without passing the filter that was meant to guard the backend.
             let rule = self.rule(route, &source, spec, &mut rules.unresolved).unwrap_or_else(|problem| {
                 fault = Some(problem);
                 Rule::to(Arc::clone(&source), None)
@@ -85,6 +86,7 @@ impl Compiler<'_> {
             if weight > 0 {
                 backends.push(match filters {
                     Some(filters) => Backend { weight, filters, upstream },
+                    // The backend has an unsupported extension filter, so its share of the requests must fail.
                     None => Backend { weight, filters: Vec::new(), upstream: None },
                 });
             }
@@ -105,6 +107,7 @@ fn timeout(timeouts: &Value) -> Result<Option<Duration>, Problem> {
     for text in ["request", "backendRequest"].into_iter().filter_map(|field| timeouts[field].as_str()) {
         given.push(duration::parse(text).map_err(|_| unsupported(&format!("the timeout {text:?}")))?);
     }
+    // The key sorts zero last, so it is chosen only if no real timeout is given.
     Ok(given.into_iter().min_by_key(|timeout| (timeout.is_zero(), *timeout)))
 }
 
@@ -163,8 +166,8 @@ fn grpc(wanted: &Value, rule: Arc<Rule>, pattern: Compile<'_>) -> Result<Route, 
                 Some(service) if !is_pattern => PathMatch::prefix(&format!("/{service}")),
                 _ => PathMatch::Whole(pattern(&format!("/{}/{}", part(service), part(method)))?),
             };
-            // The first number ranks the route with regular expressions: below exact paths and above prefixes. Within
-            // that class, the longer service name wins, and then the longer method name.
+            // Rank 2 is that of regular expressions: below exact paths (3) and above prefixes (1). Within that rank,
+            // the longer service name wins, and then the longer method name. The shift packs both into one number.
             let length = |name: Option<&str>| name.map_or(0, str::len);
             Route { rank: (2, length(service) << 16 | length(method)), ..Route::new(path, rule) }
         }

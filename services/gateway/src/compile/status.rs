@@ -19,7 +19,7 @@ pub(super) fn condition(kind: &str, holds: bool, reason: &str, message: &str) ->
     json!({"type": kind, "status": if holds { "True" } else { "False" }, "reason": reason, "message": message})
 }
 
-/// Builds a condition that holds unless there is a problem.
+/// Builds a condition that is true unless there is a problem. A true condition has its type as its reason.
 pub(super) fn condition_unless(kind: &str, problem: Option<&Problem>) -> Value {
     match problem {
         None => condition(kind, true, kind, ""),
@@ -33,6 +33,7 @@ impl Compiler<'_> {
     pub(super) fn complete_conditions(&self, object: &Value, old: Option<&Value>, mut new: Vec<Value>) -> Vec<Value> {
         let old = old.map_or(&[][..], |old| tree::items(old, &["conditions"]));
         for condition in &mut new {
+            // A condition keeps its transition time for as long as its status stays the same.
             let same = old.iter().find(|c| c["type"] == condition["type"] && c["status"] == condition["status"]);
             condition["lastTransitionTime"] =
                 same.map_or(self.now, |c| tree::str_at(c, &["lastTransitionTime"])).into();
@@ -55,8 +56,8 @@ impl Compiler<'_> {
         }
     }
 
-    /// Queues an update of these fields of an object's status, unless the object has them already. A missing field
-    /// counts as equal to an empty list.
+    /// Queues an update of the fields in `status`, unless the object's status already has the same values. A missing
+    /// field counts as equal to an empty list.
     pub(super) fn report(&mut self, object: &Arc<Value>, status: Value) {
         let is_current = |(field, new): (&String, &Value)| {
             let old = &object["status"][field];

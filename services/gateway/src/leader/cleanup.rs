@@ -1,9 +1,9 @@
 //! Cleans up when the gateway is disabled: deletes the LoadBalancer Services that it has created, and removes their
 //! addresses from the statuses of Ingresses and Gateways.
 //!
-//! The gateway is disabled on one control plane machine after another, and only the last may clean up. Otherwise a
-//! leader elsewhere would create the Services again, with other addresses and without the source ranges that an
-//! administrator has added.
+//! The gateway is disabled on one control plane machine after another, and only the last machine may clean up.
+//! Otherwise a leader elsewhere would create the Services again, with other addresses and without the source ranges
+//! that an administrator has added.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -41,7 +41,7 @@ async fn attempt(client: &Client) -> Result<(), Error> {
     if client.list(resource::SERVICES, Some(NAMESPACE), &ours).await?.items.is_empty() || has_leader(client).await? {
         return Ok(());
     }
-    // List them again, since `has_leader` has taken several seconds.
+    // List the Services again, since `has_leader` has taken several seconds.
     let services = client.list(resource::SERVICES, Some(NAMESPACE), &ours).await?.items;
     let addresses: BTreeSet<&str> = services.iter().flat_map(frontend::addresses).collect();
     for resource in [INGRESSES, GATEWAYS] {
@@ -59,8 +59,8 @@ async fn attempt(client: &Client) -> Result<(), Error> {
     Ok(())
 }
 
-/// Watches the Lease for a while, and returns true if another gateway writes it. That includes a gateway that releases
-/// the Lease because it is being disabled too, since that gateway then runs its own cleanup.
+/// Watches the leader election's Lease for a while, and returns true if another gateway writes it. That includes a
+/// gateway that releases the Lease because it is being disabled too, since that gateway then runs its own cleanup.
 async fn has_leader(client: &Client) -> Result<bool, Error> {
     let Some(first) = ignore_not_found(client.get(resource::LEASES, Some(NAMESPACE), NAME).await)? else {
         return Ok(false);
@@ -76,7 +76,7 @@ async fn has_leader(client: &Client) -> Result<bool, Error> {
     Ok(false)
 }
 
-/// Returns the time within which any candidate would have written this Lease.
+/// Returns the time within which any other running gateway would have written this Lease.
 fn observation_time(lease: &Value) -> Duration {
     let ElectionConfig { lease_duration, retry_period, .. } = ElectionConfig::default();
     let is_free = tree::str_at(lease, &["spec", "holderIdentity"]).is_empty();
@@ -102,6 +102,7 @@ async fn withdraw(client: &Client, resource: Resource<'static>, addresses: &BTre
 
 /// Returns the fields to replace in the status of an Ingress or a Gateway that shows one of these addresses.
 fn withdrawal(object: &Value, addresses: &BTreeSet<&str>) -> Option<Value> {
+    // An Ingress has its addresses in `status.loadBalancer`, and a Gateway has them in `status.addresses`.
     if frontend::addresses(object).iter().any(|address| addresses.contains(address)) {
         return Some(json!({"loadBalancer": {"ingress": []}}));
     }
@@ -133,7 +134,8 @@ mod tests {
 
     #[test]
     fn candidates_get_the_time_to_replace_a_leader_that_has_died() {
-        // By default the retry period is 2 seconds, and a Lease lasts 15 seconds.
+        // By default the retry period is 2 seconds, and a Lease lasts 15 seconds. A free Lease is therefore watched
+        // for 3 * 2 seconds, and a held Lease for 15 seconds longer.
         for (holder, seconds) in [(json!(null), 6), (json!(""), 6), (json!("other"), 21)] {
             assert_eq!(observation_time(&json!({"spec": {"holderIdentity": holder}})).as_secs(), seconds, "{holder}");
         }

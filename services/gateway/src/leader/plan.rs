@@ -1,8 +1,9 @@
 //! Computes the Services and EndpointSlices that lead from the load balancer to the gateways on the nodes. This file
 //! does no I/O.
 //!
-//! Each [`Frontend`] gets one LoadBalancer Service without a selector. Each port of that Service is mapped to a port
-//! from [`NODE_PORTS`], on which the gateways listen, and its EndpointSlices list the nodes whose gateway is serving.
+//! A [`Frontend`] describes a wanted LoadBalancer Service, which has no selector. Each port of that Service is mapped
+//! to a *node port*: a port from [`NODE_PORTS`] on which the gateways listen, unrelated to a Service's `nodePort`
+//! field. The Service's EndpointSlices list the nodes whose gateway is serving.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -46,7 +47,8 @@ pub fn managed_by_selector() -> String {
     format!("{MANAGED_BY_LABEL}={MANAGER}")
 }
 
-/// Reduces a Node to the fields that [`ready_nodes`] reads. A Node that is not Ready loses its addresses.
+/// Reduces a Node to the fields that [`ready_nodes`] reads. A Node that is not Ready loses its addresses, so
+/// that `ready_nodes` skips it.
 pub fn trim_node(node: &mut Value) {
     let addresses = node["status"]["addresses"].take();
     let ready = meta::is_condition_true(node, "Ready");
@@ -74,16 +76,18 @@ pub fn ready_nodes(nodes: &[Arc<Value>]) -> Vec<Node> {
 /// Returns the writes that turn the gateway's existing Services and EndpointSlices into the wanted ones.
 pub fn plan(compiled: &Compiled, services: Vec<Arc<Value>>, slices: &[Arc<Value>], nodes: &[Node]) -> Vec<Write> {
     let wanted = &compiled.frontends;
+    // If two Services have the same node port, the older Service keeps it.
     let services = oldest_first(services);
     let mut ports = allocate_ports(wanted, &services);
     let mut writes = Vec::new();
-    let mut kept = BTreeSet::new();
+    let mut wanted_slices = BTreeSet::new();
     for frontend in wanted {
         let ports = ports.remove(frontend.name.as_str()).unwrap_or_default();
         let existing = services.iter().find(|service| meta::name(service) == frontend.name);
         if let Some(write) = service_write(frontend, &ports, existing.map(AsRef::as_ref)) {
             writes.push(write);
         }
+        // The API server chooses the IP families, so a new Service gets its EndpointSlices only once it exists.
         let families = existing.map_or(&[][..], |service| tree::items(service, &["spec", "ipFamilies"]));
         for family in families.iter().filter_map(Value::as_str) {
             let name = format!("{}-{}", frontend.name, family.to_lowercase());
@@ -94,18 +98,18 @@ pub fn plan(compiled: &Compiled, services: Vec<Arc<Value>>, slices: &[Arc<Value>
             if let Some(write) = create_or_patch(resource::ENDPOINTSLICES, &name, slice, existing) {
                 writes.push(write);
             }
-            kept.insert(name);
+            wanted_slices.insert(name);
         }
     }
     for name in services.iter().map(|service| meta::name(service)) {
         let is_wanted = wanted.iter().any(|frontend| frontend.name == name);
-        // A dormant Service belongs to a Gateway that is not served at the moment. It is kept for its address.
+        // A dormant Service belongs to a Gateway that is not served at the moment. It stays to keep its IP address.
         if !is_wanted && !compiled.dormant.contains(name) {
             writes.push(Write::Delete(resource::SERVICES, name.to_owned()));
         }
     }
     for name in slices.iter().map(|slice| meta::name(slice)) {
-        if !kept.contains(name) {
+        if !wanted_slices.contains(name) {
             writes.push(Write::Delete(resource::ENDPOINTSLICES, name.to_owned()));
         }
     }
@@ -127,14 +131,14 @@ fn allocate_ports<'a>(wanted: &'a [Frontend], services: &[Arc<Value>]) -> BTreeM
         let holder = (name, Some(u64::from(port)));
         let service = services.iter().find(|service| meta::name(service) == name);
         let current_target = service.and_then(|service| frontend::node_port(service, port));
+        // The current node port is kept only if this port of this Service is its holder.
         let current_target = current_target.filter(|target| holders.get(&Some(u64::from(*target))) == Some(&holder));
         // Search for a free port from a position given by a hash, and wrap around. A port that was just released then
         // rarely goes straight to another Gateway.
         let start = usize::try_from(frontend::hash(&format!("{name}:{port}")) % NODE_PORTS.len() as u64).unwrap_or(0);
         let mut candidates = NODE_PORTS.skip(start).chain(NODE_PORTS);
-        if let Some(target) =
-            current_target.or_else(|| candidates.find(|free| !holders.contains_key(&Some(u64::from(*free)))))
-        {
+        let target = current_target.or_else(|| candidates.find(|free| !holders.contains_key(&Some(u64::from(*free)))));
+        if let Some(target) = target {
             holders.insert(Some(u64::from(target)), holder);
             allocated.entry(name).or_default().insert(port, target);
         }
@@ -142,6 +146,7 @@ fn allocate_ports<'a>(wanted: &'a [Frontend], services: &[Arc<Value>]) -> BTreeM
     allocated
 }
 
+/// Returns the write that creates or updates a frontend's Service, or `None` if it is up to date or has no ports.
 fn service_write(frontend: &Frontend, ports: &PortMap, existing: Option<&Value>) -> Option<Write> {
     if ports.is_empty() {
         return None;
@@ -149,7 +154,8 @@ fn service_write(frontend: &Frontend, ports: &PortMap, existing: Option<&Value>)
     let entry = |(port, to)| json!({"name": format!("tcp-{port}"), "protocol": "TCP", "port": port, "targetPort": to});
     let mut service = json!({"spec": {"ports": ports.iter().map(entry).collect::<Value>()}});
     if existing.is_none() {
-        // The policy Local keeps the client's address. Administrators may change all of this later.
+        // These fields are set only at creation, so administrators may change them. The policy Local preserves the
+        // client's address.
         service["spec"] = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "ports": service["spec"]["ports"],
             "ipFamilyPolicy": "PreferDualStack", "allocateLoadBalancerNodePorts": false});
     }

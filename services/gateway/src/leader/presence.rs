@@ -1,8 +1,8 @@
 //! Finds the nodes whose gateway is serving, without workers having to write to the API.
 //!
-//! The leader keeps a TCP connection to the gateway on each node. A gateway sends one byte on it once it has its
-//! routes, and closes it when it is about to stop. If the gateway crashes, the kernel closes the connection. A healthy
-//! gateway also closes it every few minutes, so after a normal close the leader first tries to connect again.
+//! The leader keeps a TCP connection to the gateway on each node. A gateway sends one byte once its routes are
+//! loaded, and closes the connection just before stopping. If the gateway crashes, the kernel closes the connection. A
+//! healthy gateway also closes the connection every few minutes, so after a normal close the leader first reconnects.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -19,6 +19,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::plan::Node;
 use crate::frontend::PRESENCE_PORT;
 
+/// The timeout for connecting, the interval of TCP keepalives, and the age from which a connection counts as stable.
 const TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2)).jitter(0.5);
 
@@ -68,7 +69,7 @@ async fn monitor(address: IpAddr, serving: watch::Sender<BTreeMap<IpAddr, bool>>
             let since = tokio::time::Instant::now();
             // The gateway sends nothing more, so this read returns only when the connection ends.
             let is_normal_close = matches!(stream.read(&mut [0]).await, Ok(0));
-            // A connection that ends right away must not cause a busy loop, so only a connection that has lasted resets
+            // A connection that ends right away must not cause a busy loop, so only a stable connection resets
             // the backoff and is reopened without delay.
             if since.elapsed() > TIMEOUT {
                 retry.reset();

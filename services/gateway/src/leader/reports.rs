@@ -40,6 +40,7 @@ impl Reports {
         // Rebuild `warned`, so that a problem that was solved is reported again if it returns.
         let before = std::mem::take(&mut self.warned);
         for (object, problem) in &compiled.warnings {
+            // A warning is due unless it was sent before, or is about a missing address during the grace period.
             if before.contains(&self.hash(object, problem)) {
                 self.mark_sent(object, problem);
             } else if problem.reason != NO_ADDRESS || self.next_due.is_none() {

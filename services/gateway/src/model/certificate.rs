@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::Listener;
 
-/// A self-signed certificate like ingress-nginx's "fake certificate", for upstream proxies that do not verify it.
+/// A self-signed certificate like ingress-nginx's "fake certificate", for proxies in front that skip verification.
 static DEFAULT: LazyLock<Option<Arc<Certificate>>> = LazyLock::new(|| {
     let request = pki::IssueRequest {
         common_name: "Corten default certificate".to_owned(),
@@ -80,13 +80,14 @@ impl Listener {
     /// `schemes`.
     ///
     /// The first choice is the best match among the certificates that are configured for the name. Next come the
-    /// *spares*, which an Ingress lists for the name in `spec.tls`: one that is valid for the name, or else any. The
-    /// last resort is the self-signed default.
+    /// *spares*, which are all certificates that any Ingress lists for the name in `spec.tls`. A spare that is valid
+    /// for the name is preferred. The last resort is the self-signed default.
     pub fn certificate(&self, host: &str, schemes: &[SignatureScheme]) -> Option<&Arc<Certificate>> {
         let is_usable = |certificate: &&Arc<Certificate>| {
             // A namespace must not present its certificate for a host name that another namespace owns.
             self.owners.admits(host, &certificate.namespace) && certificate.key.key.choose_scheme(schemes).is_some()
         };
+        // `matching` yields the most specific entry first, and only that entry counts.
         let listed = self.certificates.matching(host).take(1).flatten().filter(is_usable);
         let spares = || self.spare_certificates.matching(host).flatten().filter(is_usable);
         listed

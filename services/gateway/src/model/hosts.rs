@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 /// A map whose keys are host names, wildcards such as `*.example.com`, or empty for any host.
 #[derive(Clone, Debug, Default)]
 pub struct Hosts<T> {
-    /// Wildcards are stored without their star, so a suffix of a name finds them.
+    /// A wildcard is stored without its star (`.example.com`), so that it can be looked up by a suffix of a host name.
     values: BTreeMap<String, T>,
     /// The value for any host. It is not stored under an empty key in `values`, because comparing an empty string can
     /// be slow on CPUs with AVX-512.
@@ -32,6 +32,7 @@ impl<T: Default> Hosts<T> {
 
     /// Iterates over the values for a host, the most specific first.
     pub fn matching<'a>(&'a self, host: &str) -> impl Iterator<Item = &'a T> {
+        // For `a.b.com`, the keys to try are `a.b.com`, `.b.com` and, if a star can match several labels, `.com`.
         let dots = host.bytes().enumerate().filter(|(_, byte)| *byte == b'.');
         let suffixes = dots.map(|(at, _)| &host[at..]).take(if self.is_single_label { 1 } else { usize::MAX });
         std::iter::once(host).chain(suffixes).filter_map(|key| self.values.get(key)).chain(&self.any)

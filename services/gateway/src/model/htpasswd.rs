@@ -52,7 +52,7 @@ impl Users {
 pub struct PasswordHash {
     scheme: Scheme,
     salt: Vec<u8>,
-    /// The result for the right password. For bcrypt it is the whole text.
+    /// The digest of the correct password. For bcrypt this is the whole hash string, including the cost and the salt.
     digest: Vec<u8>,
 }
 
@@ -70,6 +70,7 @@ enum Scheme {
 
 impl PasswordHash {
     fn parse(text: &str) -> Option<PasswordHash> {
+        // The limit on a password's length also applies to the hash string, and thus bounds the salt.
         let new = |scheme, salt: &[u8], digest: &[u8]| {
             (text.len() <= MAX_PASSWORD_BYTES).then(|| PasswordHash {
                 scheme,
@@ -85,6 +86,7 @@ impl PasswordHash {
             let (digest, salt) = bytes.split_at_checked(Sha1::output_size())?;
             return new(Scheme::Sha1, salt, digest);
         }
+        // The other schemes have crypt(3)'s format, `$ID$[rounds=N$]SALT$DIGEST`, or bcrypt's `$ID$COST$REST`.
         let rounds =
             |field: &str| field.strip_prefix("rounds=")?.parse().ok().filter(|rounds| *rounds <= MAX_SHA_ROUNDS);
         let (scheme, salt, digest) = match text.strip_prefix('$')?.split('$').collect::<Vec<_>>()[..] {
@@ -105,6 +107,7 @@ impl PasswordHash {
         password.len() <= MAX_PASSWORD_BYTES && self.compare(password) == Some(true)
     }
 
+    /// Returns whether the password matches, or `None` if the stored hash has invalid parameters.
     fn compare(&self, password: &[u8]) -> Option<bool> {
         let salt = &self.salt;
         let digest: Vec<u8> = match self.scheme {
@@ -126,6 +129,8 @@ fn md5_crypt(password: &[u8], salt: &[u8], prefix: &str) -> Vec<u8> {
     const ORDER: [usize; 16] = [12, 6, 0, 13, 7, 1, 14, 8, 2, 15, 9, 3, 5, 10, 4, 11];
     let mut input = [password, prefix.as_bytes(), salt].concat();
     input.extend(Md5::digest([password, salt, password].concat()).iter().cycle().take(password.len()));
+    // Append one byte for each bit of the password's length, lowest bit first: NUL for a 1, and the password's first
+    // byte for a 0.
     let bits = std::iter::successors(Some(password.len()), |rest| Some(rest / 2)).take_while(|rest| *rest > 0);
     input.extend(bits.map(|rest| if rest % 2 == 1 { 0 } else { password[0] }));
     let digest = (0..1000).fold(Md5::digest(input), |digest, round| {

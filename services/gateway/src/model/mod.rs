@@ -1,6 +1,7 @@
 //! The routing table into which Ingresses and Gateway API objects are compiled, and the lookup of a request in it.
 //!
-//! A port has listeners by host name, a listener has routes by host name, and a route leads to a rule.
+//! A port has listeners by host name, a listener has routes by host name, and a route leads to a rule. The route says
+//! which requests match, and the rule says what to do with them.
 
 mod certificate;
 mod filter;
@@ -43,9 +44,9 @@ pub struct Table {
 
 #[derive(Debug, Default)]
 pub struct Port {
-    /// The name of the Service that leads here.
+    /// The name of the Service through which clients reach this port.
     pub frontend: String,
-    /// The port that clients dial.
+    /// The Service's port, to which clients connect.
     pub number: u16,
     pub is_tls: bool,
     pub listeners: Hosts<Listener>,
@@ -66,7 +67,8 @@ pub struct Listener {
     pub routes: Hosts<Vec<Arc<Route>>>,
     /// The default backends of Ingresses.
     pub fallbacks: Hosts<Vec<Arc<Route>>>,
-    /// Keeps wildcards and rules without a host away from the hosts of other namespaces.
+    /// Records which namespaces own which hosts. A wildcard or a rule without a host must not match a host that
+    /// belongs to another namespace.
     pub owners: Arc<Owners>,
 }
 
@@ -99,7 +101,7 @@ impl Listener {
         let Some(path) = path::alternate_interpretation(&decoded) else { return Ok(Some(route)) };
         Ok(match self.first_match(host, &path, request)? {
             Some(other) if other.rule.is_restricted() && other.rule.source != route.rule.source => {
-                (!route.rule.is_restricted()).then_some(other)
+                if route.rule.is_restricted() { None } else { Some(other) }
             }
             _ => Some(route),
         })
@@ -109,7 +111,7 @@ impl Listener {
         let query = OnceCell::new();
         for route in self.routes.matching(host).chain(self.fallbacks.matching(host)).flatten() {
             let outcome = route.matches(path, request, &query);
-            // An overloaded route might have matched, so it ends the search too.
+            // A route whose regular expression was skipped (`Err`) might have matched, so it ends the search too.
             if outcome != Ok(false) && self.owners.admits(host, route.rule.namespace()) {
                 return outcome.map(|_| Some(route));
             }
@@ -125,7 +127,7 @@ pub struct Route {
     pub headers: Vec<(HeaderName, Text)>,
     pub query: Vec<(String, Text)>,
     /// The precedence by path; the larger value wins. The first number is 3 for an exact path, 2 for a regular
-    /// expression and 1 for a prefix. The second number breaks ties, as the length of a prefix does.
+    /// expression and 1 for a prefix. The second number breaks ties; for a prefix it is the length.
     pub rank: (u8, usize),
     pub rule: Arc<Rule>,
 }

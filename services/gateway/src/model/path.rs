@@ -36,6 +36,7 @@ fn is_plain(path: &str) -> bool {
     path.as_bytes().windows(2).all(|pair| !matches!(pair, [b'%', _] | [b'/', b'/' | b'.']))
 }
 
+/// Resolves `.` and `..`, and merges repeated slashes.
 fn remove_dot_segments(path: &[u8]) -> Vec<u8> {
     let split = || path.split(|byte| *byte == b'/');
     let mut segments = Vec::new();
@@ -84,7 +85,7 @@ fn decode_unreserved(path: &str) -> String {
         match u8::from_str_radix(digits, 16) {
             Ok(byte) if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) => decoded.push(char::from(byte)),
             Ok(_) => decoded.extend(["%", &digits.to_ascii_uppercase()]),
-            // A stray percent sign must not form a new escape with the decoded characters behind it.
+            // A stray percent sign must not form a new escape with the decoded characters after it.
             Err(_) => decoded.push_str("%25"),
         }
         decoded.push_str(&piece[digits.len()..]);
@@ -106,7 +107,9 @@ mod tests {
             ("/a/%2e%2E/b", "/b"),
             ("/%7euser/%41", "/~user/A"),
             ("/a%2fb%20", "/a%2Fb%20"),
+            // A percent sign that starts no valid escape is itself escaped.
             ("/100%/%+1/%é", "/100%25/%25+1/%25é"),
+            // `%34%31` decodes to `41`, which must not join the first percent sign to form the escape `%41`.
             ("/%%34%31", "/%2541"),
             ("/.well-known/x", "/.well-known/x"),
         ] {

@@ -22,7 +22,7 @@ pub enum PathMatch {
     Search(Arc<Pattern>),
     /// Any of these exact paths.
     AnyExact(BTreeSet<String>),
-    /// Any of these prefixes, which all have the given length.
+    /// Any of these prefixes, which all have the given length, so that a single lookup tests them all.
     AnyPrefix(usize, BTreeSet<String>),
     /// Any of these case-insensitive starts, which are in lower case and all have the given length.
     AnyCaselessStart(usize, BTreeSet<String>),
@@ -106,7 +106,8 @@ fn without_line_feed(path: &[u8]) -> &[u8] {
 }
 
 impl From<&Matcher> for PathMatch {
-    /// Makes a test for a listener that decodes paths.
+    /// Converts the path of an Ingress. Its escapes are decoded, because its listener also decodes the paths of
+    /// requests before matching them.
     fn from(matcher: &Matcher) -> PathMatch {
         let decoded = |text: &str| String::from_utf8_lossy(&path::decode(text)).into_owned();
         match matcher {

@@ -2,6 +2,7 @@
 //! matching server. The server name (SNI) decides whether TLS is terminated here or passed through to a backend.
 //!
 //! `watchdog.guard(future)` returns `None` if the connection times out first. The connection is then just closed.
+//! `account.charge(bytes)` counts memory against the connection until the returned guard is dropped.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -45,13 +46,14 @@ pub async fn serve(stream: TcpStream, client: Client) {
 /// and the leader must renew it.
 async fn serve_presence(mut stream: TcpStream, client: &Client) {
     client.watchdog.enter(Phase::Busy);
+    // The read only waits for the peer to close the connection or to send a byte.
     let mut holding = pin!(async {
         stream.write_u8(b'\n').await?;
         stream.read_u8().await
     });
-    let open =
+    let until_drained_or_closed =
         poll_fn(|cx| if client.bound.is_draining() { Poll::Ready(()) } else { holding.as_mut().poll(cx).map(drop) });
-    client.watchdog.guard(open).await;
+    client.watchdog.guard(until_drained_or_closed).await;
 }
 
 async fn serve_plaintext(mut stream: TcpStream, client: Client) {
@@ -66,8 +68,9 @@ async fn serve_plaintext(mut stream: TcpStream, client: Client) {
 
 /// Serves HTTP. `unread` holds the bytes that were already read from `stream` to detect the protocol.
 async fn serve_http(stream: Box<dyn Stream>, unread: Bytes, client: Client, is_http2: bool) {
-    let socket =
-        Socket::new(stream, unread, (!is_http2).then(|| Rc::clone(&client.watchdog)), client.account.charge(0));
+    // The socket reports traffic to the watchdog, except with HTTP/2, whose pings must not count as progress.
+    let watchdog = (!is_http2).then(|| Rc::clone(&client.watchdog));
+    let socket = Socket::new(stream, unread, watchdog, client.account.charge(0));
     if is_http2 {
         Box::pin(serve2::serve(socket, Rc::new(client))).await;
     } else {
@@ -75,7 +78,10 @@ async fn serve_http(stream: Box<dyn Stream>, unread: Bytes, client: Client, is_h
     }
 }
 
-/// Serves TLS. If no listener matches the server name, the connection is closed without a TLS alert, as Gateway API's
+/// Serves TLS according to the listener's [`Mode`]: `Http` decrypts and serves HTTP, `Terminate` decrypts and tunnels
+/// the plaintext to a backend, and `Passthrough` tunnels the encrypted bytes.
+///
+/// If no listener matches the server name, the connection is closed without a TLS alert, as Gateway API's
 /// conformance tests require.
 ///
 /// The handshake's buffers and certificates are charged to the connection's memory account.

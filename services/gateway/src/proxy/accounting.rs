@@ -21,7 +21,8 @@ pub const CONNECTION: usize = 32 << 10;
 pub const REQUEST: usize = 24 << 10;
 /// The bytes that are buffered here and in the kernel while a client does not read.
 pub const BACKLOG: usize = 256 << 10;
-/// Multiplies the rank of an idle connection, so that it is shed early: closing it fails no request.
+/// Connections are shed in descending order of a score, their *rank*. The rank of an idle connection is multiplied by
+/// this factor, because closing such a connection fails no request.
 const IDLE_FACTOR: usize = 8;
 
 /// The accounts of all connections. Lock order: `accounts` first, then the `state` of an account.
@@ -80,13 +81,16 @@ impl ConnectionLimiter {
     /// every new connection. `weigh` returns a connection's weight, which is 1 or its bytes. The clients with the most
     /// weight lose connections first (max-min fairness).
     fn shed_to(&self, accounts: &[Weak<Account>], limit: usize, weigh: fn(&State) -> usize) {
-        // Other threads go on changing the accounts, and sorting needs keys that stay the same.
+        // Copy each account's activity and weight, because other threads could change them during the sort.
         let snapshot = |account: Arc<Account>| {
             let (activity, weight) = account.state.lock().as_ref().map(|state| (state.activity, weigh(state)))?;
-            Some((if account.streams.used() > 0 { Activity::Working } else { activity }, weight, account))
+            // A connection with HTTP/2 requests in flight is working, whatever its recorded activity.
+            let activity = if account.streams.used() > 0 { Activity::Working } else { activity };
+            Some((activity, weight, account))
         };
         // Newest first, so that among equal connections the oldest gets the highest rank and is shed first.
         let mut accounts: Vec<_> = accounts.iter().rev().filter_map(Weak::upgrade).filter_map(snapshot).collect();
+        // Put the connections that are most worth keeping first: working before idle, and light before heavy.
         accounts.sort_by_key(|(activity, weight, _)| (*activity, *weight));
         // A connection's rank is the running total of its client's weights, so heavy clients get the highest ranks.
         let mut client_totals: BTreeMap<IpAddr, usize> = BTreeMap::new();
@@ -99,10 +103,11 @@ impl ConnectionLimiter {
         }
         ranked.sort_by_key(|(rank, ..)| *rank);
         // Keep the lowest ranks until the target is reached, and shed the rest.
+        let target = limit - limit.div_ceil(16);
         let mut kept = 0;
         for (_, weight, account) in ranked {
             kept += weight;
-            if kept > limit - limit.div_ceil(16) {
+            if kept > target {
                 self.shed.fetch_add(1, Relaxed);
                 if let Some(task) = account.close() {
                     task.abort();
@@ -215,6 +220,7 @@ mod tests {
     fn threads_that_shed_each_others_connections_leave_nothing_counted() {
         let address = IpAddr::from([192, 0, 2, 1]);
         let limiter = ConnectionLimiter::new(Settings { connections: 16, memory: 1000, ..Settings::new(address) });
+        // Each round opens 20 connections of 110 bytes each, which exceeds both limits.
         let work = || {
             for _ in 0..50 {
                 let mut charges: Vec<_> = (0..20).map(|_| limiter.open(address).charge(10)).collect();

@@ -68,7 +68,8 @@ pub enum WaitState {
     Read,
 }
 
-/// The timeout for each [`WaitState`]. The [`Watchdog`] enforces idle timeouts, and its [`Phase`] selects their length.
+/// The timeout for each [`WaitState`]. The [`Watchdog`] is the timer that ends a request which makes no progress. Its
+/// current [`Phase`] determines how long it waits.
 #[derive(Clone, Copy)]
 struct Timeouts {
     client: Phase,
@@ -88,7 +89,7 @@ struct MirrorCopy {
 pub struct RequestBody {
     source: Source,
     pub watchdog: Rc<Watchdog>,
-    /// The memory of the request and its response, counted against the client's connection.
+    /// The memory of the request and its response, which counts against the client connection until it is dropped.
     pub charge: Charge,
     /// True once part of the body has been read, so that the request cannot be retried.
     pub is_consumed: bool,
@@ -98,7 +99,7 @@ pub struct RequestBody {
     buffered: Vec<u8>,
     /// Counts this body against the limit on bodies that are read ahead.
     pub slot: Option<Slots>,
-    /// Counts the request against the annotation `limit-connections`.
+    /// Counts the request against the limit that the Ingress annotation `limit-connections` sets.
     pub permit: Option<Permit>,
     /// `None` unless the rule sets a send or read timeout.
     timeouts: Option<Timeouts>,
@@ -199,6 +200,7 @@ impl RequestBody {
             let data = frame.as_ref().and_then(Frame::data_ref);
             self.copy.bytes.extend_from_slice(data.map_or(&[][..], |data| data));
             self.charge.add(length);
+            // A body that is too large is not mirrored: dropping the senders cancels the mirrors.
             if self.copy.bytes.len() > MIRRORED_SIZE {
                 self.copy = MirrorCopy::default();
             } else if data.is_none() || self.is_end_stream() {

@@ -35,8 +35,8 @@ pub fn random_below(limit: u64) -> u64 {
 
 /// Answers a request in any version of HTTP. `inform` passes 1xx responses on to the client.
 ///
-/// `watchdog.enter` selects the idle timeout, and `upload.charge` counts the request's memory against the connection's
-/// limit. The response's headers count twice, since they are also encoded into a buffer.
+/// `upload` is the request's body. `upload.watchdog` enforces the idle timeout of the phase that was entered last, and
+/// `upload.charge` counts the request's memory against the connection's limit.
 pub async fn handle(
     client: &Client,
     mut head: Parts,
@@ -49,7 +49,7 @@ pub async fn handle(
         return metrics(client, &head).map(|answer| ResponseBody::new(answer, upload, None));
     }
     let started = Instant::now();
-    // A request holds only its route. Otherwise a few slow requests could each keep a whole old routing table alive.
+    // Keep only the route, not the port's routing table. Otherwise each slow request could keep an old table alive.
     let found = match_route(client, &client.bound.port(), &mut head);
     let is_grpc = head.headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
     let route_metrics = client.shared.metrics.count_request(found.as_ref().map_or("", |route| &route.rule.source));
@@ -89,6 +89,7 @@ pub async fn handle(
     if let Some(policy_headers) = policy_headers {
         policy_headers.add_to(response.headers_mut());
     }
+    // The response's headers count twice, since they are also encoded into a buffer.
     upload.charge.add(2 * headers::size(response.headers()));
     if head.method == Method::HEAD {
         *response.body_mut() = BodySource::Whole(Bytes::new());
@@ -121,6 +122,8 @@ fn match_route(client: &Client, port: &Port, head: &mut Parts) -> Result<Arc<Rou
         }
     }
     let route = listener.route(&host, head).map_err(|_| OVERLOADED)?.ok_or(NO_ROUTE)?;
+    // Behave like ingress-nginx: reject TRACE, pass on the client's extra `X-Forwarded-*` headers, and drop headers
+    // with unusual names.
     if route.rule.transport.has_nginx_headers {
         if head.method == Method::TRACE {
             return Err((StatusCode::METHOD_NOT_ALLOWED, "TRACE is not supported"));
@@ -134,6 +137,7 @@ fn match_route(client: &Client, port: &Port, head: &mut Parts) -> Result<Arc<Rou
 async fn proxy(client: &Client, route: &Route, call: backend::Call<'_>) -> Result<Response<BodySource>, Rejection> {
     let backend = route.rule.backend(random_below);
     let filters = || route.rule.filters.iter().chain(backend.into_iter().flat_map(|backend| &backend.filters));
+    // All filters are applied, and the first redirect wins.
     let mut redirect = None;
     for filter in filters() {
         redirect = redirect.or(apply(filter, &client.bound.port(), route, call.head)?);
@@ -187,7 +191,7 @@ fn apply(
     route: &Route,
     head: &mut Parts,
 ) -> Result<Option<Response<BodySource>>, Rejection> {
-    let too_long = || (StatusCode::URI_TOO_LONG, "the new path is not valid".into());
+    let invalid_path = || (StatusCode::URI_TOO_LONG, "the new path is not valid".into());
     let with_query = |path: &str| head.uri.query().map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
     let target = |new: Option<&NewPath>| match new {
         Some(new) => with_query(&new.apply(&route.path, &path::normalize(head.uri.path()))),
@@ -196,7 +200,7 @@ fn apply(
     match filter {
         Filter::RequestHeaders(edit) => edit.apply(&mut head.headers),
         Filter::Rewrite { host, path } => {
-            head.uri = Uri::try_from(target(path.as_ref())).map_err(|_| too_long())?;
+            head.uri = Uri::try_from(target(path.as_ref())).map_err(|_| invalid_path())?;
             if let Some(host) = host {
                 head.headers.insert(HOST, host.clone());
             }
@@ -206,7 +210,7 @@ fn apply(
             let location = redirect.origin(port.is_tls, host, port.number) + &target(redirect.path.as_ref());
             let mut response = Response::new(BodySource::Whole(Bytes::new()));
             *response.status_mut() = redirect.status;
-            response.headers_mut().insert(LOCATION, HeaderValue::try_from(location).map_err(|_| too_long())?);
+            response.headers_mut().insert(LOCATION, HeaderValue::try_from(location).map_err(|_| invalid_path())?);
             return Ok(Some(response));
         }
         Filter::ResponseHeaders(_) | Filter::Mirror { .. } => {}

@@ -22,7 +22,7 @@ pub fn head_size(head: &Parts) -> usize {
     size(&head.headers) + head.uri.path_and_query().map_or(0, |target| target.as_str().len())
 }
 
-/// Checks a request's head, and returns its one Host (RFC 9112, section 3.2).
+/// Checks a request's head, and returns its *authority*: the host and optional port (RFC 9112, section 3.2).
 ///
 /// # Errors
 /// The status and text for CONNECT, a target without a path, or a Host that is missing, repeated or malformed.
@@ -48,7 +48,8 @@ pub fn authority(head: &Parts) -> Result<HeaderValue, (StatusCode, &'static str)
     authority.ok_or(bad("the request has no valid host"))
 }
 
-/// Accepts `NAME`, `[ADDRESS]`, and both with a port. A backend might read another host out of anything else.
+/// Accepts `NAME` or `[IPV6_ADDRESS]`, each with an optional port. Anything else is refused, because a backend might
+/// parse a different host from it than the gateway does.
 fn is_authority(text: &[u8]) -> bool {
     let (host, port) = split_port(text);
     let is_host = match host {
@@ -62,6 +63,7 @@ fn is_authority(text: &[u8]) -> bool {
 
 /// Splits an authority into the host and `:PORT`. The second part is empty if there is no port.
 fn split_port(authority: &[u8]) -> (&[u8], &[u8]) {
+    // If a `]` follows the last colon, that colon is part of an IPv6 address.
     let last = authority.iter().rposition(|byte| matches!(byte, b':' | b']'));
     authority.split_at(last.filter(|at| authority[*at] == b':').unwrap_or(authority.len()))
 }
@@ -86,7 +88,7 @@ pub fn is_hop_by_hop(name: &HeaderName) -> bool {
     matches!(name.as_str(), "connection" | "keep-alive" | "proxy-connection" | "te" | "transfer-encoding" | "upgrade")
 }
 
-/// Removes the headers that concern one connection only, with those that `Connection` names.
+/// Removes the headers that apply to a single connection, including the headers that `Connection` lists.
 pub fn remove_hop_by_hop(headers: &mut HeaderMap) {
     let named = elements(headers, &CONNECTION).filter_map(|name| HeaderName::from_bytes(name).ok());
     // `Connection` must not be able to remove the length, which would change the message's framing.
@@ -129,9 +131,11 @@ pub fn prepare(head: &mut Parts, authority: &HeaderValue) -> Result<(), (StatusC
         if elements(headers, &TRANSFER_ENCODING).any(|coding| !coding.eq_ignore_ascii_case(b"chunked")) {
             return Err((StatusCode::NOT_IMPLEMENTED, "the only transfer coding is chunked"));
         }
+        // Transfer-Encoding overrides Content-Length (RFC 9112, section 6.3).
         if headers.contains_key(TRANSFER_ENCODING) {
             headers.remove(CONTENT_LENGTH);
         }
+        // `Upgrade` and `TE: trailers` are hop-by-hop, but the backend needs them, so they are set again below.
         let protocols = if head.version == Version::HTTP_11 { upgrade(headers) } else { None };
         let takes_trailers = lists(headers, &TE, "trailers");
         remove_hop_by_hop(headers);
@@ -153,7 +157,8 @@ pub fn prepare(head: &mut Parts, authority: &HeaderValue) -> Result<(), (StatusC
     Ok(())
 }
 
-/// Returns the protocols in `Upgrade`, except for those that carry further HTTP requests, which no route would check.
+/// Returns the protocols in `Upgrade` that may be forwarded. Protocols that carry HTTP, such as h2c, are dropped,
+/// because the requests inside them would bypass the gateway's routes.
 pub fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
     let is_allowed = |protocol: &&[u8]| {
         let lower = protocol.to_ascii_lowercase();
@@ -172,7 +177,7 @@ pub fn set_upgrade(headers: &mut HeaderMap, protocols: Option<HeaderValue>) {
     }
 }
 
-/// Reads Content-Length, if there is one.
+/// Reads Content-Length, if there is one. It must consist of digits, and repeated headers must be equal.
 pub fn length(headers: &HeaderMap) -> Result<Option<u64>, InvalidLength> {
     let mut values = headers.get_all(CONTENT_LENGTH).iter();
     let Some(first) = values.next() else { return Ok(None) };
@@ -187,7 +192,7 @@ pub fn length(headers: &HeaderMap) -> Result<Option<u64>, InvalidLength> {
 /// A Content-Length that is malformed or ambiguous.
 pub struct InvalidLength;
 
-/// Appends header lines as HTTP/1.1 has them.
+/// Appends header lines in the wire format of HTTP/1.1.
 pub fn write(headers: &HeaderMap, output: &mut Vec<u8>) {
     for (name, value) in headers {
         output.extend_from_slice(name.as_str().as_bytes());
@@ -224,10 +229,13 @@ mod tests {
             "1PUT / HTTP/1.1\r\nHost: [::1]\r\nTransfer-Encoding: chunked\r\nContent-Length: 1\r\nTE: trailers\r\n\r\n",
             "2GET https://a.test/ HTTP/1.1\r\nHost: b.test\r\nCookie: a=1\r\nCookie: b=2\r\nProxy: c\r\n\r\n",
         ];
-        let client = (HeaderValue::from_static("192.0.2.1"), HeaderValue::from_static("443"));
+        let client_address = HeaderValue::from_static("192.0.2.1");
+        let address_and_port = (client_address.clone(), HeaderValue::from_static("443"));
+        // The closure returns false for an input that is rejected, and otherwise checks the forwarded headers.
         fuzzing::check(5000, &seeds, |input| {
             let Some(mut head) = parse(input) else { return false };
             let Ok(checked) = authority(&head) else { return false };
+            // The authority has no delimiter with which a backend could split it differently.
             assert!(!checked.as_bytes().iter().any(|byte| b"/\\@?#, \t".contains(byte)));
             let is_chunked = head.headers.contains_key(TRANSFER_ENCODING);
             if prepare(&mut head, &checked).is_err() {
@@ -235,17 +243,18 @@ mod tests {
             }
             let headers = &mut head.headers;
             let is_tls = true;
-            origin::set_forwarded(headers, &checked, &client, is_tls);
+            origin::set_forwarded(headers, &checked, &address_and_port, is_tls);
             for name in ["transfer-encoding", "keep-alive", "proxy-connection", "forwarded", "proxy"] {
                 assert!(!headers.contains_key(name), "{name}");
             }
             assert!(!(is_chunked && headers.contains_key(CONTENT_LENGTH)));
             assert!(!lists(headers, &UPGRADE, "h2c"));
+            // Each of these headers occurs exactly once, with the gateway's value, whatever the client has sent.
             for (name, expected) in [
                 ("host", &checked),
                 ("x-forwarded-host", &checked),
-                ("x-forwarded-for", &client.0),
-                ("x-real-ip", &client.0),
+                ("x-forwarded-for", &client_address),
+                ("x-real-ip", &client_address),
             ] {
                 assert_eq!(headers.get_all(name).iter().collect::<Vec<_>>(), [expected], "{name}");
             }

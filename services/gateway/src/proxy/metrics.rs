@@ -11,7 +11,8 @@ use http::StatusCode;
 use parking_lot::{Mutex, RwLock};
 
 const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
-/// The kinds of objects that receive HTTP requests. The object that a rule comes from is called its *source*.
+/// The kinds of objects that define HTTP routing rules. The object that a rule comes from is called the rule's
+/// *source*.
 const KINDS: [&str; 3] = ["Ingress", "HTTPRoute", "GRPCRoute"];
 
 /// The metrics of one Ingress or route.
@@ -33,7 +34,7 @@ impl RouteMetrics {
 
 #[derive(Default)]
 pub struct Metrics {
-    /// By the source of the rule, `KIND/NAMESPACE/NAME`, which is empty for requests that match none.
+    /// Keyed by source, in the form `KIND/NAMESPACE/NAME`. The empty key is for requests that match no rule.
     routes: RwLock<BTreeMap<Arc<str>, Arc<RouteMetrics>>>,
     /// The number of connections that were refused because their client had too many.
     pub refused: AtomicU64,
@@ -112,6 +113,7 @@ mod tests {
             let page = metrics.page(0, 0);
             page.lines().filter_map(|line| Some(line.strip_prefix("gateway_route_requests_total")?.into())).collect()
         };
+        // A TLSRoute receives no HTTP requests, so it must get no series. Neither must the empty source.
         metrics.retain(&["GRPCRoute/n/idle", "Ingress/n/busy", "TLSRoute/n/opaque"].map(Arc::from).into());
         for source in ["Ingress/n/busy", "Ingress/n/busy", ""] {
             assert!(metrics.count_request(source).is_some());

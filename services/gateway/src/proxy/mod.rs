@@ -1,4 +1,4 @@
-//! The proxy, which serves a [`Table`] on threads of its own.
+//! The proxy, which serves a routing [`Table`] on threads of its own.
 //!
 //! One thread listens on the [`ports`] and hands each connection to the least loaded [`worker`], where the connection
 //! stays. All limits are in [`state::Shared`], and so apply to the whole node. Only backend connections belong to one
@@ -78,8 +78,8 @@ impl Proxy {
         let _ = applied.await;
     }
 
-    /// Closes the presence port, to which the gateways' leader stays connected. The leader then sends no more clients
-    /// to this node.
+    /// Closes the presence port. The elected leader of all gateways stays connected to this port to see that the
+    /// gateway is alive. Once the port is closed, the leader stops directing clients to this node.
     pub(crate) fn withdraw(&self) {
         let _ = self.commands.send(Command::Withdraw);
     }
@@ -115,7 +115,7 @@ fn start_thread<F: Future<Output = ()>>(
 async fn run(shared: &Arc<Shared>, workers: Workers, mut commands: mpsc::UnboundedReceiver<Command>) {
     let mut ports = Ports::new(Arc::clone(shared), workers);
     let mut table = None::<Arc<Table>>;
-    let mut is_present = true;
+    let mut is_presence_port_open = true;
     let mut ticks = shared.settings.ticks();
     loop {
         tokio::select! {
@@ -127,14 +127,14 @@ async fn run(shared: &Arc<Shared>, workers: Workers, mut commands: mpsc::Unbound
                         table = Some(new);
                         done = Some(sender);
                     }
-                    Some(Command::Withdraw) => is_present = false,
+                    Some(Command::Withdraw) => is_presence_port_open = false,
                     Some(Command::Close) => {
                         table = None;
                         shared.connections.close();
                     }
                 }
                 let served = if shared.connections.is_closed() { None } else { table.as_deref() };
-                ports.reconcile(served, is_present).await;
+                ports.reconcile(served, is_presence_port_open).await;
                 // Tell `Proxy::serve` that the table is in use.
                 drop(done);
             }
@@ -142,6 +142,7 @@ async fn run(shared: &Arc<Shared>, workers: Workers, mut commands: mpsc::Unbound
                 shared.tick();
                 ports.bind_missing(BindAttempt::Retry);
             }
+            // The last connection has ended after `Command::Close`.
             () = shared.connections.wait() => return,
         }
     }

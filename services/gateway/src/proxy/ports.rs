@@ -1,7 +1,7 @@
 //! Listens on the ports of the routing table, and accepts connections for the worker threads.
 //!
-//! A port has one socket. With one for each worker (`SO_REUSEPORT`), the kernel would choose by hash and not by load,
-//! and a pod on the host's network could bind the same port and get a share of the clients.
+//! A port has one socket. With a socket for each worker (`SO_REUSEPORT`), the kernel would choose the worker by hash
+//! and not by load, and a pod on the host's network could bind the same port and get a share of the clients.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -87,6 +87,7 @@ impl Ports {
                 continue;
             }
             let ip = self.shared.settings.address;
+            // Metrics are served only on loopback, unless a specific address is configured.
             let ip = if *purpose == Purpose::Metrics && ip.is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { ip };
             match listen(SocketAddr::new(ip, *number)) {
                 Ok(listener) => {

@@ -36,6 +36,7 @@ pub async fn serve(socket: Socket, client: &Client) {
     let serving = poll_fn(|cx| {
         // The connection is polled first, so that a request that has arrived already gets its answer.
         let polled = Pin::new(&mut connection).poll(cx);
+        // `client.bound` is the listening port. While the port drains, finish the current request and then close.
         if polled.is_pending() && client.bound.is_draining() && !is_closing {
             is_closing = true;
             Pin::new(&mut connection).graceful_shutdown();
@@ -47,6 +48,7 @@ pub async fn serve(socket: Socket, client: &Client) {
     let parts = connection.into_parts();
     let mut socket = parts.io.into_inner();
     if let Some(backend) = client.upgraded.take() {
+        // The connection was upgraded, as for a WebSocket. Bytes that hyper has already read belong to the tunnel.
         socket.unread = [parts.read_buf, socket.unread].concat().into();
         Box::pin(socket.tunnel(backend, &client.watchdog)).await;
     } else if has_body.get() && !is_closing {
@@ -63,8 +65,8 @@ async fn handle(
 ) -> Result<Response<ResponseBody>, Infallible> {
     let (head, body) = request.into_parts();
     let accepts_interim = head.version == Version::HTTP_11;
-    // `100 Continue` is left out: hyper sends it when the body is first read, which happens once the backend has
-    // agreed.
+    // Queues a 1xx response for the client. `100 Continue` is left out: hyper sends that response itself when the
+    // request body is first read, which happens once the backend has agreed to receive the body.
     let inform = |response: Response<()>| {
         if accepts_interim && response.status() != StatusCode::CONTINUE {
             let mut bytes = interim.borrow_mut();

@@ -27,7 +27,7 @@ const STREAMS_PER_CONNECTION: u32 = 100;
 /// The flow-control windows in bytes, for one request and for the whole connection.
 const STREAM_WINDOW: u32 = 256 << 10;
 const CONNECTION_WINDOW: u32 = 1 << 20;
-/// The bytes of one response that wait for the connection.
+/// The maximum number of bytes of one response that are buffered until the connection can send them.
 const SEND_BUFFER: usize = 64 << 10;
 
 pub async fn serve(socket: Socket, client: Rc<Client>) {
@@ -42,16 +42,17 @@ pub async fn serve(socket: Socket, client: Rc<Client>) {
     let mut is_closing = false;
     // Request data that `h2` has received and nobody has read yet counts against the connection's memory.
     let mut windows: Vec<Weak<FlowControl>> = Vec::new();
+    // A charge is an adjustable number of bytes in the connection's memory account.
     let mut uploads = client.account.charge(0);
     let serving = poll_fn(|cx| {
-        // A watchdog is an idle timer, and `enter` restarts it. Each stream has its own, so the connection must not
-        // time out while it has streams.
+        // A watchdog is an idle timer, and `enter` restarts it. Each stream has a separate watchdog, so the
+        // connection's watchdog must not expire while there are streams.
         if streams.used() > 0 {
             watchdog.enter(Phase::Idle);
         }
         if (client.bound.is_draining() || watchdog.is_expired()) && !is_closing {
             is_closing = true;
-            // Give the client the short timeout of this phase to acknowledge the shutdown.
+            // `Phase::Head` has a short timeout, within which the client must acknowledge the shutdown.
             watchdog.enter(Phase::Head);
             connection.graceful_shutdown();
         }
@@ -66,7 +67,8 @@ pub async fn serve(socket: Socket, client: Rc<Client>) {
                 windows.push(Rc::downgrade(&window));
             }
             let client = Rc::clone(&client);
-            // The task holds these until it ends, so that the stream counts against the limits for that long.
+            // The task holds these until it ends. `slot` counts the stream against the shared limits, the clone of
+            // `streams` counts it for this connection, and `window` keeps its entry in `windows` alive.
             let slots = (slot, streams.clone(), window);
             tokio::task::spawn_local(task::local::isolated(async move {
                 let watchdog = client.watchdogs.start(None);
@@ -85,6 +87,7 @@ pub async fn serve(socket: Socket, client: Rc<Client>) {
 async fn handle(client: &Client, watchdog: &Rc<Watchdog>, request: Request<RecvStream>, respond: SendResponse<Bytes>) {
     let (head, body) = request.into_parts();
     let respond = RefCell::new(respond);
+    // Forwards an informational (1xx) response to the client.
     let inform = |response: Response<()>| drop(respond.borrow_mut().send_informational(response));
     let upload = RequestBody::new(Source::Http2(body), Rc::clone(watchdog));
     let mut handling = pin!(forward::handle(client, head, upload, &inform));
@@ -108,7 +111,8 @@ async fn handle(client: &Client, watchdog: &Rc<Watchdog>, request: Request<RecvS
         let mut charge = client.account.charge(0);
         let sending = poll_fn(|cx| {
             let polled = sender.poll(cx, &mut reply);
-            // A large response whose client does not read fills the kernel's buffers too, which `BACKLOG` includes.
+            // If the client does not read a large response, the kernel's buffers fill up too. `BACKLOG` is the estimate
+            // that includes them.
             charge.set(if sender.is_blocked() && buffered == SEND_BUFFER { BACKLOG } else { buffered });
             polled
         });

@@ -15,7 +15,7 @@ use super::backend::Connection;
 use super::headers::MAX_HEAD_BYTES;
 use super::watchdog::{Phase, Watchdog};
 
-/// Any connection. One type for all keeps the protocols from being compiled several times.
+/// A TCP or TLS stream. It is used as a trait object, so that the HTTP code is compiled only once for both.
 pub trait Stream: AsyncRead + AsyncWrite + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Unpin> Stream for T {}
 
@@ -25,19 +25,20 @@ pub struct Socket {
     pub unread: Bytes,
     /// Notified of all traffic. `None` for HTTP/2, where pings must not count as progress.
     watchdog: Option<Rc<Watchdog>>,
-    /// Encoded 1xx responses, which hyper cannot send. They are written when hyper flushes, since it then has nothing
-    /// half written.
+    /// Encoded 1xx responses, which hyper cannot send. They are written when hyper flushes, because at that point they
+    /// cannot end up in the middle of hyper's own output.
     pub interim: Rc<RefCell<Vec<u8>>>,
     /// The 1xx responses that are being written, and must be finished before any other data.
-    urgent: Bytes,
+    interim_in_flight: Bytes,
     buffers: Buffers,
 }
 
 /// Estimates the size of hyper's or h2's buffers from their reads and writes. They grow by doubling and never shrink.
 #[derive(Default)]
 struct Buffers {
+    /// Reports the estimate to the gateway's memory accounting.
     charge: Charge,
-    /// The bytes that have been read and may not be parsed yet.
+    /// The number of bytes that have been read and might not have been parsed yet.
     unparsed: usize,
     /// The largest sizes that the input and the output buffer have reached.
     input: usize,
@@ -49,7 +50,8 @@ struct Buffers {
 impl Buffers {
     /// Records a read. The reads of one request head add up, since the head stays buffered until it is complete.
     fn read(&mut self, length: usize, continues_head: bool) {
-        self.unparsed = (length + if continues_head { self.unparsed } else { 0 }).min(MAX_HEAD_BYTES);
+        let still_buffered = if continues_head { self.unparsed } else { 0 };
+        self.unparsed = (length + still_buffered).min(MAX_HEAD_BYTES);
         self.input = self.input.max(self.unparsed);
         self.update();
     }
@@ -61,15 +63,17 @@ impl Buffers {
     }
 
     fn update(&mut self) {
+        // `BACKLOG` estimates the output that piles up here and in the kernel while the client does not read.
+        let backlog = if self.is_blocked { BACKLOG } else { 0 };
         // A buffer that grows by doubling may be up to twice as large as its content.
-        self.charge.set(2 * (self.input + self.output) + if self.is_blocked { BACKLOG } else { 0 });
+        self.charge.set(2 * (self.input + self.output) + backlog);
     }
 }
 
 impl Socket {
     pub fn new(stream: Box<dyn Stream>, unread: Bytes, watchdog: Option<Rc<Watchdog>>, charge: Charge) -> Socket {
         let buffers = Buffers { charge, ..Buffers::default() };
-        Socket { stream, unread, watchdog, interim: Rc::default(), urgent: Bytes::new(), buffers }
+        Socket { stream, unread, watchdog, interim: Rc::default(), interim_in_flight: Bytes::new(), buffers }
     }
 
     /// Copies between client and backend until both have closed.
@@ -85,17 +89,19 @@ impl Socket {
         watchdog.guard(copying).await;
     }
 
-    /// Reads until the client closes. Unread bytes would make the kernel send a reset, which can destroy the response.
+    /// Discards input until the client closes. Closing a socket with unread bytes would make the kernel send a reset,
+    /// which can destroy the response.
     pub async fn linger(mut self, watchdog: &Watchdog) {
+        // The timeout for a request head also limits this wait.
         watchdog.enter(Phase::Head);
         watchdog.guard(tokio::io::copy(&mut self, &mut tokio::io::sink())).await;
     }
 
-    fn poll_urgent(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while !self.urgent.is_empty() {
-            match ready!(Pin::new(&mut self.stream).poll_write(cx, &self.urgent))? {
+    fn poll_write_interim(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while !self.interim_in_flight.is_empty() {
+            match ready!(Pin::new(&mut self.stream).poll_write(cx, &self.interim_in_flight))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                written => self.urgent.advance(written),
+                written => self.interim_in_flight.advance(written),
             }
         }
         Poll::Ready(Ok(()))
@@ -111,6 +117,7 @@ impl AsyncRead for Socket {
             let length = self.unread.len().min(buffer.remaining());
             buffer.put_slice(&self.unread.split_to(length));
         }
+        // HTTP/2 has no watchdog that tells when a head ends, so all of its reads add up.
         let continues_head = self.watchdog.as_ref().is_none_or(|watchdog| watchdog.phase() == Phase::Head);
         self.buffers.read(buffer.filled().len() - before, continues_head);
         match &self.watchdog {
@@ -125,7 +132,7 @@ impl AsyncRead for Socket {
 
 impl AsyncWrite for Socket {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
-        ready!(self.poll_urgent(cx))?;
+        ready!(self.poll_write_interim(cx))?;
         let polled = Pin::new(&mut self.stream).poll_write(cx, data);
         self.buffers.written(data.len(), polled.is_pending());
         let written = ready!(polled);
@@ -136,10 +143,10 @@ impl AsyncWrite for Socket {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.urgent.is_empty() && !self.interim.borrow().is_empty() {
-            self.urgent = self.interim.take().into();
+        if self.interim_in_flight.is_empty() && !self.interim.borrow().is_empty() {
+            self.interim_in_flight = self.interim.take().into();
         }
-        ready!(self.poll_urgent(cx))?;
+        ready!(self.poll_write_interim(cx))?;
         Pin::new(&mut self.stream).poll_flush(cx)
     }
 

@@ -32,13 +32,14 @@ pub struct Settings {
     pub tick: Duration,
     /// The threads that serve connections; at least one.
     pub threads: usize,
+    /// The maximum number of client connections.
     pub connections: usize,
-    /// The connections of one IPv4 address or IPv6 /64.
+    /// The maximum number of connections from one IPv4 address or IPv6 /64.
     pub connections_per_client: usize,
-    /// The HTTP/2 requests in flight.
+    /// The maximum number of HTTP/2 requests in flight.
     pub streams: usize,
     pub streams_per_client: usize,
-    /// The bytes for all connections and their requests.
+    /// The memory, in bytes, that all connections and their requests may use.
     pub memory: usize,
 }
 
@@ -101,12 +102,13 @@ pub struct Usage {
 
 pub struct Shared {
     pub settings: Settings,
-    /// Has a token for each connection of a client.
+    /// Tracks the open client connections, each of which holds a token.
     pub connections: TaskTracker,
     pub limiter: Arc<ConnectionLimiter>,
     clients: Mutex<BTreeMap<IpAddr, Arc<Usage>>>,
     /// HTTP/2 requests in flight.
     streams: Slots,
+    /// Mirrored requests in flight.
     pub mirrors: Slots,
     /// The requests in flight whose bodies were read ahead.
     pub buffered: Arc<Slots>,
@@ -149,6 +151,7 @@ impl Shared {
         Arc::clone(self.clients.lock().entry(network(client)).or_default())
     }
 
+    /// Does the periodic maintenance, which includes forgetting the clients that have nothing open.
     pub fn tick(&self) {
         self.limiter.tick();
         self.clients.lock().retain(|_, usage| Arc::strong_count(usage) > 1);
@@ -159,12 +162,12 @@ impl Shared {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
     Traffic,
-    /// The leader of the gateways connects to this port to learn that the node can take traffic.
+    /// The elected leader of all gateways stays connected to this port to see that the node can take traffic.
     Presence,
     Metrics,
 }
 
-/// A port of the node, as its connections see it.
+/// The state of a listening port, which all connections to that port share.
 pub struct BoundPort {
     pub purpose: Purpose,
     port: RwLock<Arc<Port>>,
@@ -210,7 +213,7 @@ pub struct Client {
     pub forwarded: (HeaderValue, HeaderValue),
     /// The server name (SNI) from the TLS handshake.
     pub server_name: Option<String>,
-    /// The backend that has agreed to an upgrade.
+    /// The connection to a backend that has accepted a protocol upgrade, such as to WebSocket.
     pub upgraded: Cell<Option<Connection>>,
 }
 

@@ -25,13 +25,14 @@ pub enum Phase {
     Busy,
     /// The next bytes of an upgraded connection, of a TLSRoute, or of a request whose rule asks for no timeout.
     Tunnel,
-    /// Any progress, within a timeout in ticks that a rule has set.
+    /// Any progress. The timeout, in ticks, comes from a routing rule.
     Timeout(u32),
 }
 
 impl Phase {
-    /// Returns the phase of a request with an overall timeout. That timeout has its own timer, which is polled only
-    /// while the client reads the response, so the watchdog is a backstop that expires later.
+    /// Returns the phase of a request with an overall timeout, where zero means no timeout. The request has a separate
+    /// timer for this, but that timer is polled only while the client reads the response. The watchdog therefore
+    /// expires somewhat later, as a fallback.
     pub fn for_request_timeout(timeout: Duration) -> Phase {
         let backstop_ticks =
             u32::try_from(timeout.as_secs()).unwrap_or(u32::MAX).saturating_add(Phase::Busy.timeout_ticks());
@@ -119,6 +120,7 @@ impl Watchdog {
     }
 }
 
+/// All watchdogs of one thread.
 #[derive(Default)]
 pub struct Watchdogs(RefCell<Vec<Weak<Watchdog>>>);
 
@@ -129,6 +131,7 @@ impl Watchdogs {
         watchdog
     }
 
+    /// Counts one tick on every watchdog, wakes the tasks that have timed out, and forgets dropped watchdogs.
     pub fn tick(&self) {
         self.0.borrow_mut().retain(|watchdog| {
             let Some(watchdog) = watchdog.upgrade() else { return false };

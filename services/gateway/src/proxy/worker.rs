@@ -23,23 +23,27 @@ use super::{accept, start_thread};
 /// The connections that may wait for one worker. Further ones wait in the kernel's backlog.
 const QUEUE_CAPACITY: usize = 64;
 
-/// A connection on its way to a worker. It counts against all limits already.
+/// A connection on its way to a worker. It already counts against all connection limits.
 struct Accepted {
     stream: std::net::TcpStream,
     address: IpAddr,
     bound: Arc<BoundPort>,
+    /// The counts of all connections and streams of this client.
     usage: Arc<Usage>,
+    /// The resource usage of this connection, which the limiter reads when it has to close connections.
     account: Arc<Account>,
     /// While held, these count the connection for its client, for its worker, and for the drain at shutdown.
     guards: (Slots, Slots, TaskTrackerToken),
 }
 
+/// The means to reach one worker.
 struct Handle {
     queue: mpsc::Sender<Accepted>,
+    /// Counts the worker's connections: each connection holds a clone.
     connections: Slots,
 }
 
-/// The handles of all workers, which end when this is dropped.
+/// The handles of all workers. The workers end when this value is dropped.
 pub struct Workers {
     shared: Arc<Shared>,
     handles: Vec<Handle>,
@@ -63,7 +67,7 @@ impl Workers {
         Ok(workers)
     }
 
-    /// Hands a connection to the worker that has the fewest, or closes it if its client has too many.
+    /// Hands a connection to the worker with the fewest connections, or closes it if its client has too many open.
     pub async fn dispatch(&self, stream: std::net::TcpStream, address: IpAddr, bound: &Arc<BoundPort>) {
         let shared = &self.shared;
         let usage = shared.usage(address);
@@ -88,7 +92,9 @@ impl Workers {
 
 struct Worker {
     shared: Arc<Shared>,
+    /// The connections to backends.
     pool: Rc<Pool>,
+    /// The timers that enforce the timeouts of connections.
     watchdogs: Rc<Watchdogs>,
 }
 

@@ -31,7 +31,7 @@ async fn only_the_namespace_that_is_over_budget_fails() {
 }
 
 #[tokio::test]
-async fn a_secret_is_parsed_once_for_each_version_and_no_request_keeps_a_table() {
+async fn a_secret_is_parsed_once_per_version_and_a_pending_request_does_not_keep_an_old_table() {
     let mut rig = Rig::new().await;
     let data = format!("ca.crt: '{}', auth: ''", STANDARD.encode(CA.cert_pem()));
     let secret = format!("Secret edge/s {{metadata: {{}}, data: {{{data}}}}}");
@@ -41,6 +41,7 @@ async fn a_secret_is_parsed_once_for_each_version_and_no_request_keeps_a_table()
         "i corten a.test / Prefix a backend-protocol: HTTPS, proxy-ssl-secret: s, proxy-ssl-verify: 'on', \
          auth-type: basic, auth-secret: s",
     );
+    // Use a backend that the test answers by hand, so that a request can be left pending.
     rig.route_to("raw").await;
     let table = rig.settle().await.table;
     let ports: Vec<_> = table.ports.values().map(Arc::downgrade).collect();
@@ -51,18 +52,21 @@ async fn a_secret_is_parsed_once_for_each_version_and_no_request_keeps_a_table()
     assert!(ports.iter().all(|port| port.upgrade().is_none()));
 
     let mut memos = Memos::default();
-    // Compile three times, and update the Secret before the third. Each result is (credentials, users).
+    // Compile three times, and update the Secret before the third. Each result holds the two values that are
+    // parsed from the Secret: the TLS credentials for the backend, and the users for basic authentication.
     let [first, same, changed] = [false, false, true].map(|updates_secret| {
         if updates_secret {
             rig.world.put(&secret);
         }
         let host_ownership = false;
-        let table = compile(&rig.world, host_ownership, "", &mut memos).table;
+        let now = "";
+        let table = compile(&rig.world, host_ownership, now, &mut memos).table;
         let port = table.ports.values().find(|port| port.is_tls).unwrap();
         let rule = &port.listeners.matching("").next().unwrap().routes.matching("a.test").next().unwrap()[0].rule;
         let credentials = rule.transport.tls.as_ref().unwrap().credentials.clone().unwrap();
         (credentials, Arc::clone(&rule.policy.as_ref().unwrap().referents.users))
     });
+    // The parsed values are reused while the Secret is unchanged, and are parsed again after the update.
     assert!(Arc::ptr_eq(&first.0, &same.0) && Arc::ptr_eq(&first.1, &same.1));
     assert!(!Arc::ptr_eq(&first.0, &changed.0) && !Arc::ptr_eq(&first.1, &changed.1));
 }

@@ -13,6 +13,8 @@
 //!
 //! `!WORD` expects that no word starts with WORD. `@a` is short for `backendRefs: [{name: a, port: 80}]`. `␣` is a
 //! space within a word.
+//!
+//! An Ingress *fails closed* if the gateway answers its requests with an error, because it cannot serve them safely.
 
 use apimachinery::{meta, tree};
 use serde_json::Value;
@@ -81,7 +83,7 @@ async fn ingresses_conform() {
 }
 
 #[tokio::test]
-async fn annotations_are_followed_or_close_their_ingress() {
+async fn annotations_are_applied_or_their_ingress_fails_closed() {
     run(include_str!("cases/annotations.txt")).await;
 }
 
@@ -91,7 +93,7 @@ async fn tenants_stay_within_their_bounds() {
 }
 
 #[tokio::test]
-async fn ingresses_beyond_the_limits_are_closed() {
+async fn ingresses_beyond_the_limits_fail_closed() {
     let path = "{pathType: Prefix, path: /pNUMBER, backend: {service: {name: b, port: {number: 80}}}}";
     // The placeholders PATHS and HOSTS stand for lists of 998 entries, which are too long to write out.
     let many = |one: &str| (0..998).map(|n| one.replace("NUMBER", &n.to_string())).collect::<Vec<_>>().join(", ");
@@ -99,7 +101,7 @@ async fn ingresses_beyond_the_limits_are_closed() {
 }
 
 #[test]
-fn a_closed_ingress_costs_a_request_few_comparisons() {
+fn thousands_of_paths_merge_into_a_few_sets() {
     let prefixes = (0..5000).map(|number| PathMatch::prefix(&format!("/{number}")));
     let exact = (0..5000).map(|number| PathMatch::exact(&format!("/{number}")));
     // The result is one set of exact paths, and one set of prefixes for each of the four lengths.
@@ -117,6 +119,7 @@ pub async fn run(text: &str) {
     run_on(Rig::new().await, text).await;
 }
 
+/// Runs all cases in `text`, and reports their failures together.
 async fn run_on(mut rig: Rig, text: &str) {
     let start = rig.world.clone();
     let mut case = "";
@@ -127,6 +130,7 @@ async fn run_on(mut rig: Rig, text: &str) {
     for (mark, line) in text.lines().filter_map(|line| line.split_once(' ')).filter(|(mark, _)| *mark != "#") {
         let (subject, expected) = line.split_once(" => ").unwrap_or((line, ""));
         let (kind, key) = subject.split_once(' ').unwrap_or_default();
+        // Objects are compiled lazily: a change discards the result, and the next check compiles them again.
         if matches!(mark, "==" | "+" | "*" | "-") {
             settled = None;
         } else if settled.is_none() {
@@ -138,7 +142,10 @@ async fn run_on(mut rig: Rig, text: &str) {
             "%" => shares(&rig, subject, expected).await,
             _ => {
                 match mark {
-                    "==" => (rig.world, case) = (start.clone(), line),
+                    "==" => {
+                        rig.world = start.clone();
+                        case = line;
+                    }
                     "+" => rig.world.put(line),
                     "*" => rig.world.put_ingress(line),
                     "-" => rig.world.remove(kind, key),
@@ -162,17 +169,24 @@ async fn run_on(mut rig: Rig, text: &str) {
 /// measured one is within 13 percentage points, and otherwise the measured one. A correct gateway misses that margin
 /// once in 10^8 runs.
 async fn shares(rig: &Rig, request: &str, expected: &str) -> Vec<String> {
+    const REQUESTS_PER_PERCENT: usize = 5;
     let mut all = Vec::new();
-    for _ in 0..500 {
+    for _ in 0..100 * REQUESTS_PER_PERCENT {
         all.extend(rig.ask(request).await);
     }
     let measure = |wanted: &str| {
         let (word, percent) = wanted.rsplit_once('=').unwrap();
         let percent = percent.parse::<usize>().unwrap();
         let found = all.iter().filter(|other| *other == word).count();
-        // One percent is 5 of the 500 requests.
-        let margin = if percent == 0 { 0 } else { 65 };
-        format!("{word}={}", if found.abs_diff(percent * 5) <= margin { percent } else { found / 5 })
+        let margin = if percent == 0 { 0 } else { 13 * REQUESTS_PER_PERCENT };
+        format!(
+            "{word}={}",
+            if found.abs_diff(percent * REQUESTS_PER_PERCENT) <= margin {
+                percent
+            } else {
+                found / REQUESTS_PER_PERCENT
+            }
+        )
     };
     expected.split(' ').map(measure).collect()
 }
@@ -180,6 +194,9 @@ async fn shares(rig: &Rig, request: &str, expected: &str) -> Vec<String> {
 /// Describes a status as words. A condition becomes `PLACE:TYPE` if it is true and `PLACE:not-TYPE` otherwise, and
 /// appears a second time with `=REASON` appended. `PLACE:` names a listener or a parent, and is absent for the object
 /// itself.
+///
+/// The other words are `PLACE:attached=COUNT` and `PLACE:kinds=KINDS` for a listener, `generation=NUMBER`,
+/// `address=IP`, `warning=REASON`, and `reads=NAMESPACE/NAME` for each Secret or ConfigMap that was looked up.
 fn status(object: &Value, compiled: &Compiled) -> Vec<String> {
     let status = &object["status"];
     let mut words = Vec::new();

@@ -2,7 +2,10 @@
 //!
 //! The Services `a` and `h2` echo each request. For the Service `raw`, the test plays the backend through
 //! `Rig::accept`. In `assert_has`, a leading `!` means that the text must be absent. `Rig::ask` reports the headers
-//! that the backend has received as `>name=value`, and those of the response as `<name=value`.
+//! that the backend has received as `>name=value`, and those of the response as `<name=value`. Its argument names the
+//! Gateway, the method, the URL and any headers, separated by spaces.
+//!
+//! The helpers write each `\n` as CRLF, and `rig.send("")` only opens a connection. `soon` awaits with a timeout.
 
 use std::time::Duration;
 
@@ -37,7 +40,9 @@ async fn heads_are_checked_and_may_be_large() {
     let rig = rig("a").await;
     let lines = |count: usize| (0..count).map(|n| format!("h{n}: v\n")).collect::<Vec<_>>().concat();
     let cookie = |size: usize| format!("Cookie: {}\n", "c".repeat(size));
+    // Each row has the method and target, the header lines, and the expected status.
     for (start, rest, status) in [
+        // There must be exactly one Host header, and it must be well-formed.
         ("GET /", String::new(), "400"),
         ("GET /", "Host: a.test\nHost: a.test\n".to_owned(), "400"),
         ("GET /", "Host: a.test:80@b.test\n".to_owned(), "400"),
@@ -45,10 +50,12 @@ async fn heads_are_checked_and_may_be_large() {
         // The limit is 256 header lines.
         ("GET /", format!("Host: a.test\n{}", lines(200)), "200"),
         ("GET /", format!("Host: a.test\n{}", lines(300)), "431"),
+        // A large header and a query that is not ASCII are both accepted.
         ("GET /", format!("Host: a.test\n{}", cookie(20_000)), "200"),
         ("GET /?q=é", "Host: a.test\n".to_owned(), "200"),
         // A known difference from other proxies: hyper refuses what a URI must not contain.
         ("GET /?q=\"<", "Host: a.test\n".to_owned(), "400"),
+        // The gateway supports neither CONNECT nor the transfer coding gzip.
         ("CONNECT a.test:22", "Host: a.test\n".to_owned(), "405"),
         ("POST /", "Host: a.test\nTransfer-Encoding: gzip, chunked\n".to_owned(), "501"),
     ] {
@@ -70,6 +77,7 @@ async fn hop_by_hop_headers_and_forged_forwarding_headers_are_removed() {
         &["GET / HTTP/1.1", "\nhost: a.test:81\n", "x-forwarded-for: 127.0.0.1\n", "x-forwarded-port: 80\n"],
     );
     assert_has(&head, &["x-real-ip: 127.0.0.1\n", "x-original-forwarded-for: 203.0.113.1\n"]);
+    // The forged address survives only in `x-original-forwarded-for`.
     assert_eq!(head.matches("203.0.113.1").count(), 1, "{head}");
     assert_has(&head, &["!secret", "!connection", "!keep-alive", "!te:", "!upgrade", "!for=x", "!b.test"]);
     write(&mut backend, "HTTP/1.1 200 OK\nConnection: inner\nInner: 1\nKeep-Alive: 5\nContent-Length: 0\n\n").await;
@@ -99,14 +107,15 @@ async fn early_hints_and_trailers_reach_the_client() {
 }
 
 #[tokio::test]
-async fn only_the_backend_asks_for_a_body() {
+async fn a_client_gets_100_continue_from_the_backend_or_after_a_timeout() {
     let rig = rig("raw").await;
     let request = "POST / HTTP/1.1\nHost: a.test\nExpect: 100-continue\nContent-Length: 4\n\n";
     let mut client = rig.send(request).await;
     let (mut backend, _) = rig.accept().await;
     write(&mut backend, "HTTP/1.1 401 Unauthorized\nContent-Length: 0\n\n").await;
     assert_has(&read_rest(&mut client).await, &["401", "!100 Continue"]);
-    // The second backend never sends `100 Continue`, so the gateway asks for the body after a timeout.
+    // In the first round the backend sends `100 Continue`. In the second it stays silent, so the gateway sends that
+    // response itself after a timeout.
     for agreement in ["HTTP/1.1 100 Continue\n\n", ""] {
         let mut client = rig.send(request).await;
         let (mut backend, _) = rig.accept().await;
@@ -147,15 +156,18 @@ async fn a_websocket_joins_the_two_streams() {
 async fn only_an_idempotent_request_is_retried_when_a_pooled_connection_closes() {
     let rig = rig("raw").await;
     let mut client = rig.send(GET).await;
+    // The first request leaves a connection in the pool.
     let (mut kept, _) = rig.accept().await;
     write(&mut kept, OK).await;
     read_head(&mut client).await;
+    // The backend closes the pooled connection without answering. The GET is retried on a new connection.
     write(&mut client, GET).await;
     assert_has(&read_head(&mut kept).await, &["GET /"]);
     drop(kept);
     let (mut kept, _) = rig.accept().await;
     write(&mut kept, OK).await;
     assert_has(&read_head(&mut client).await, &["200 OK"]);
+    // The same happens to a POST, which must not be retried.
     write(&mut client, "POST / HTTP/1.1\nHost: a.test\nContent-Length: 0\n\n").await;
     assert_has(&read_head(&mut kept).await, &["POST /"]);
     drop(kept);
@@ -165,17 +177,19 @@ async fn only_an_idempotent_request_is_retried_when_a_pooled_connection_closes()
 #[tokio::test]
 async fn an_endpoint_that_refuses_connections_fails_no_request() {
     let mut rig = Rig::new().await;
-    let alive = rig.world.find("EndpointSlice", "edge/a-0").unwrap()["ports"][0]["port"].as_u64().unwrap();
+    let live_port = rig.world.find("EndpointSlice", "edge/a-0").unwrap()["ports"][0]["port"].as_u64().unwrap();
     // Nothing listens on port 1.
-    let endpoints = [(rig.ip, 1).into(), (rig.ip, u16::try_from(alive).unwrap()).into()];
+    let endpoints = [(rig.ip, 1).into(), (rig.ip, u16::try_from(live_port).unwrap()).into()];
     for protocol in [None, Some("kubernetes.io/h2c")] {
         rig.world.serve("edge/half", protocol, &endpoints);
         rig.route_to("half").await;
+        // Send enough requests that some of them try the dead endpoint first.
         for _ in 0..20 {
             let mut client = rig.send("POST / HTTP/1.1\nHost: a.test\nContent-Length: 2\n\nhi").await;
             assert_has(&read_head(&mut client).await, &["200 OK"]);
         }
     }
+    // Requests do fail if the dead endpoint is the only one.
     rig.world.serve("edge/dead", None, &endpoints[..1]);
     rig.route_to("dead").await;
     assert_has(&read_head(&mut rig.send(GET).await).await, &["502"]);
@@ -188,6 +202,7 @@ async fn the_framing_of_bodies_is_preserved() {
         rig.send("POST / HTTP/1.1\nHost: a.test\nTransfer-Encoding: chunked\n\n2\nhi\n0\nSum: 7\nHost: b\n\n").await;
     let (mut backend, head) = rig.accept().await;
     assert_has(&head, &["transfer-encoding: chunked", "!content-length"]);
+    // `read_head` reads up to a blank line, which here is the chunked body. The forbidden trailer `Host` is gone.
     assert_eq!(read_head(&mut backend).await, "2\nhi\n0\nsum: 7\n\n");
     write(&mut backend, OK).await;
     read_head(&mut client).await;
@@ -216,10 +231,11 @@ async fn large_bodies_flow_in_both_directions_at_once() {
     }
 }
 
-/// Answers one gRPC stream with each message that it gets, and then with trailers.
+/// Answers one gRPC stream with each message that it gets, and then with the arbitrary `grpc-status` 5.
 async fn grpc_echo(listener: TcpListener) {
     let mut connection = h2::server::handshake(listener.accept().await.unwrap().0).await.unwrap();
     let (mut request, mut respond) = connection.accept().await.unwrap().unwrap();
+    // The connection makes progress only while it is polled.
     tokio::spawn(async move { connection.accept().await.is_some() });
     assert_eq!(request.headers()["te"], "trailers");
     let mut stream = respond.send_response(Response::new(()), MORE_FOLLOWS).unwrap();
@@ -229,7 +245,7 @@ async fn grpc_echo(listener: TcpListener) {
     stream.send_trailers(HeaderMap::from_iter([("grpc-status".parse().unwrap(), 5.into())])).unwrap();
 }
 
-/// Opens a stream to [`grpc_echo`]. Requests for other services go to `edge/raw`.
+/// Opens a stream to [`grpc_echo`]. Requests for other gRPC services go to `edge/raw`.
 async fn grpc_stream(rig: &mut Rig) -> (h2::SendStream<Bytes>, h2::RecvStream) {
     let listener = TcpListener::bind((rig.ip, 0)).await.unwrap();
     rig.world.serve("edge/chat", None, &[listener.local_addr().unwrap()]);
@@ -248,6 +264,7 @@ async fn grpc_stream(rig: &mut Rig) -> (h2::SendStream<Bytes>, h2::RecvStream) {
 
 #[tokio::test]
 async fn a_quiet_grpc_stream_outlasts_other_requests() {
+    // Timeouts are counted in ticks, which normally last a second. A short tick makes them expire quickly.
     let mut rig = Rig::with(|settings| settings.tick = Duration::from_millis(20)).await;
     let (mut stream, mut body) = grpc_stream(&mut rig).await;
     // Use a second request as a timer. It starts after the stream, and fails once the normal idle timeout has passed.
@@ -309,12 +326,13 @@ async fn a_backend_that_breaks_at_once_gives_502_with_a_date() {
 }
 
 #[tokio::test]
-async fn a_backend_that_breaks_later_gives_all_that_it_has_sent() {
+async fn a_client_gets_all_data_that_precedes_a_malformed_chunk() {
     let rig = rig("raw").await;
     let mut client = rig.send(GET).await;
     let (mut backend, _) = rig.accept().await;
     write(&mut backend, "HTTP/1.1 200 OK\nTransfer-Encoding: chunked\n\n").await;
     assert_has(&read_head(&mut client).await, &["200 OK"]);
+    // `x` is not a valid chunk size.
     write(&mut backend, "2\nhi\nx\n").await;
     assert_eq!(read_rest(&mut client).await, "2\nhi\n");
 }

@@ -2,7 +2,8 @@
 //! of ports and nodes.
 //!
 //! The Services `a`, `b` and `h2` echo each request. For the Service `raw`, the test plays the backend through
-//! `Rig::accept`.
+//! `Rig::accept`. Clients connect to the Gateway `edge/web`. `Rig::ask` takes a request as `GATEWAY METHOD URL` and
+//! returns the response as words. `World::put` takes an object as `KIND KEY YAML`.
 
 use std::time::Duration;
 
@@ -38,6 +39,7 @@ async fn clients_share_the_connections_to_a_backend() {
     let mut rig = Rig::new().await;
     for service in ["a", "h2"] {
         rig.route_to(service).await;
+        // The backend echoes its client's address as `peer=`, so equal values mean the same backend connection.
         let peer = |words: Vec<String>| words.into_iter().find(|word| word.starts_with("peer=")).unwrap();
         assert_eq!(
             peer(rig.ask("edge/web GET http://a.test/").await),
@@ -47,13 +49,14 @@ async fn clients_share_the_connections_to_a_backend() {
 }
 
 #[tokio::test]
-async fn connections_spread_over_the_threads_which_all_follow_changes_and_drain() {
+async fn each_thread_gets_connections_applies_route_changes_and_shuts_down() {
     let mut rig = Rig::with(|settings| settings.threads = 3).await;
     rig.route_to("raw").await;
     let mut pairs = Vec::new();
     for _ in 0..3 {
         let mut client = rig.send(GET).await;
-        // A new backend connection proves that this client is on a new thread. An earlier thread would reuse its own.
+        // A new backend connection proves that this client is on a new thread. A thread that has served an earlier
+        // client would reuse its idle backend connection.
         let (mut backend, _) = rig.accept().await;
         write(&mut backend, OK).await;
         assert_has(&read_head(&mut client).await, &["200 OK"]);
@@ -76,6 +79,8 @@ async fn connections_spread_over_the_threads_which_all_follow_changes_and_drain(
 async fn a_stopping_proxy_withdraws_first_and_finishes_its_requests() {
     let mut rig = Rig::new().await;
     rig.route_to("raw").await;
+    // The leader holds a connection to each proxy's presence port. The proxy sends a newline to show that it serves,
+    // and closes the connection to withdraw from the load balancer.
     let mut leader = TcpStream::connect((rig.ip, PRESENCE_PORT)).await.unwrap();
     assert_eq!(read_until(&mut leader, "\n").await, "\n");
     rig.proxy.withdraw();
@@ -83,6 +88,7 @@ async fn a_stopping_proxy_withdraws_first_and_finishes_its_requests() {
     // The gateway rejects this request itself, since it has no Host, and the connection then stays idle.
     let mut idle = rig.send("GET / HTTP/1.1\n\n").await;
     read_head(&mut idle).await;
+    // Shut down while an HTTP/1.1 request and an HTTP/2 request are waiting for the backend. Both must finish.
     let mut busy = rig.send(GET).await;
     let (mut first, _) = rig.accept().await;
     let (multiplexed, ()) = tokio::join!(rig.ask("edge/web GET h2c://a.test/"), async {
@@ -102,8 +108,10 @@ async fn a_stopping_proxy_withdraws_first_and_finishes_its_requests() {
 async fn slow_clients_and_silent_backends_are_cut_off() {
     let mut rig = Rig::with(|settings| settings.tick = Duration::from_millis(10)).await;
     rig.route_to("raw").await;
+    // The backend never answers this request, so it must end with a 504.
     let mut waiting = rig.send(GET).await;
-    // Each of these connections falls silent and must be closed: at once, after a request, and after HTTP/2's preface.
+    // The gateway must close each connection that falls silent: one that sends nothing, one that sends a single
+    // request, and one that sends only HTTP/2's preface.
     for start in ["", "GET / HTTP/1.1\n\n", "PRI * HTTP/2.0\n\nSM\n\n"] {
         read_rest(&mut rig.send(start).await).await;
     }
@@ -127,6 +135,7 @@ async fn one_client_cannot_take_all_connections() {
     })
     .await;
     rig.route_to("a").await;
+    // Two connections reach the limit, so the third is closed at once.
     let _held = [rig.send("").await, rig.send("").await];
     assert_eq!(read_rest(&mut rig.send("").await).await, "");
     // Sends a request from another source address than the connections above.
@@ -158,7 +167,8 @@ fn world_with_gateway() -> World {
 fn the_load_balancer_leads_to_the_nodes_that_serve() {
     let mut world = world_with_gateway();
     let both = json!([["192.0.2.1"], ["2001:db8::1"]]);
-    // `None` means that the node's state is unknown, which keeps the result of the previous step.
+    // Each step says whether the only node serves traffic, and has the addresses expected in the EndpointSlices. `None`
+    // means that the node's state is unknown, which keeps the result of the previous step.
     for (serves, expected) in [(None, &both), (Some(false), &json!([])), (None, &json!([])), (Some(true), &both)] {
         world.nodes[0].serves = serves;
         world.settle();
@@ -176,7 +186,7 @@ fn the_load_balancer_leads_to_the_nodes_that_serve() {
 }
 
 #[test]
-fn the_older_service_keeps_a_port_of_the_nodes() {
+fn the_older_service_keeps_a_node_port_that_two_services_claim() {
     let mut world = world_with_gateway();
     let port = |world: &World, gateway| frontend::node_port(&world.frontend(gateway).unwrap(), 80).unwrap();
     let held = port(&world, "edge/web");
@@ -208,7 +218,7 @@ fn ready_endpoints_of_the_first_family_are_preferred() {
 }
 
 #[tokio::test]
-async fn a_gateways_service_outlasts_its_class() {
+async fn the_service_of_a_gateway_is_kept_when_the_gateway_class_is_deleted() {
     let mut rig = Rig::new().await;
     let services = |rig: &mut Rig| {
         rig.world.settle();
@@ -216,13 +226,14 @@ async fn a_gateways_service_outlasts_its_class() {
     };
     let before = services(&mut rig);
     rig.world.remove("GatewayClass", "corten");
-    assert_eq!((before.len(), services(&mut rig)), (1, before));
+    assert_eq!(before.len(), 1);
+    assert_eq!(services(&mut rig), before);
     rig.world.remove("Gateway", "edge/web");
     assert!(services(&mut rig).is_empty());
 }
 
 #[tokio::test]
-async fn annotations_for_load_balancers_come_and_go_with_the_gateways() {
+async fn only_load_balancer_annotations_are_synced_from_a_gateway_to_its_service() {
     let mut rig = Rig::new().await;
     let spec = "gatewayClassName: corten, listeners: [{name: http, port: 80, protocol: HTTP}]";
     for (annotations, pool) in [("{metallb.io/address-pool: lan, other: x}", Some("lan")), ("{}", None)] {

@@ -1,4 +1,5 @@
-//! Tests of the compiler, the leader's plan and the proxy together, without an API server.
+//! Tests the gateway's parts together, without an API server: the compiler of routing tables, the elected leader's plan
+//! of API writes, and the proxy.
 
 mod budgets;
 mod cases;

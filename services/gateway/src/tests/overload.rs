@@ -28,8 +28,9 @@ async fn rig() -> Rig {
 }
 
 /// Runs `flood`, and checks that two clients from another address are still served: one whose request is in flight
-/// during the flood, and one that connects afterwards.
-async fn others_outlast<T>(rig: &Rig, flood: impl Future<Output = T>) {
+/// during the flood, and one that connects afterwards. The result of `flood` is kept, so that its connections stay
+/// open.
+async fn assert_others_are_served<T>(rig: &Rig, flood: impl Future<Output = T>) {
     let connect = async |request| {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind((rig.ip, 0).into()).unwrap();
@@ -49,15 +50,16 @@ async fn others_outlast<T>(rig: &Rig, flood: impl Future<Output = T>) {
 #[tokio::test]
 async fn too_many_connections_or_unfinished_heads_are_closed() {
     // The first flood exceeds the connection limit. The second exceeds the memory limit with unfinished headers.
-    for (count, start) in [(8, String::new()), (5, format!("GET / HTTP/1.1\r\nA: {}", "a".repeat(60_000)))] {
+    for (count, partial_head) in [(8, String::new()), (5, format!("GET / HTTP/1.1\r\nA: {}", "a".repeat(60_000)))] {
         let rig = rig().await;
-        others_outlast(&rig, async {
+        assert_others_are_served(&rig, async {
             let mut flood = JoinSet::new();
             for _ in 0..count {
                 let mut stream = rig.send("").await;
-                let _ = stream.write_all(start.as_bytes()).await;
+                let _ = stream.write_all(partial_head.as_bytes()).await;
                 flood.spawn(async move { stream.read_u8().await });
             }
+            // Wait until the gateway has closed one of the connections.
             flood.join_next().await.unwrap().unwrap().unwrap_err();
             flood
         })
@@ -68,7 +70,7 @@ async fn too_many_connections_or_unfinished_heads_are_closed() {
 #[tokio::test]
 async fn the_requests_of_an_http2_connection_count_together() {
     let rig = rig().await;
-    others_outlast(&rig, async {
+    assert_others_are_served(&rig, async {
         let (mut sender, connection) = h2::client::handshake(rig.send("").await).await.unwrap();
         let request = Request::get("http://a.test/").body(()).unwrap();
         // Together, 30 requests exceed the memory limit, so the gateway closes the connection.
@@ -84,7 +86,7 @@ async fn the_requests_of_an_http2_connection_count_together() {
 #[tokio::test]
 async fn clients_that_do_not_read_are_closed() {
     let rig = rig().await;
-    others_outlast(&rig, async {
+    assert_others_are_served(&rig, async {
         let mut flood = JoinSet::new();
         for (client, (mut backend, _)) in
             [(rig.send(GET).await, rig.accept().await), (rig.send(GET).await, rig.accept().await)]
@@ -106,5 +108,7 @@ async fn clients_that_do_not_read_are_closed() {
 async fn a_connection_to_the_presence_port_times_out() {
     let mut rig = Rig::with(|settings| settings.tick = Duration::from_millis(2)).await;
     rig.settle().await;
+    // The leader connects to this port to learn that the gateway is serving. The gateway sends one line break, and
+    // `read_rest` returns only once the gateway has closed the connection.
     assert_eq!(read_rest(&mut TcpStream::connect((rig.ip, PRESENCE_PORT)).await.unwrap()).await, "\n");
 }

@@ -31,7 +31,8 @@ async fn the_server_of_auth_url_decides_and_names_the_user() {
     rig.world.put("ConfigMap edge/more {metadata: {}, data: {X-Site: $host}}");
     let url = "auth-url: 'http://raw.edge.svc.cluster.local/check?m=$request_method', auth-proxy-set-headers: more";
     let signin = "location: https://a.test/in?rd=http://a.test%2Fx%3Fy%3D1\n";
-    // Each row has further annotations, the authentication server's status, and parts of the client's response.
+    // Each row has further annotations, the authentication server's status, and parts of the client's response. The
+    // client forges identity headers with the value `boss`, which `auth-response-headers` must remove.
     for (more, status, expected) in [
         ("auth-response-headers: 'X-User, X-Role'", 202, &["200 OK", ">x-user=ann", "!boss", "set-cookie: s=2"][..]),
         ("", 401, &["1.1 401", "www-authenticate: Bearer", "!set-cookie"]),
@@ -57,9 +58,11 @@ async fn the_server_of_auth_url_decides_and_names_the_user() {
 async fn a_request_counts_as_a_connection_until_its_answer_ends() {
     let mut rig = Rig::new().await;
     serve(&mut rig, "raw", "limit-connections: '1'").await;
+    // The second round shows that a finished request no longer counts.
     for _ in 0..2 {
         let mut client = send(&rig, GET).await;
         let (mut backend, _) = rig.accept().await;
+        // The backend sends only half of the body, so the first request is still open when another arrives.
         write(&mut backend, "HTTP/1.1 200 OK\nConnection: close\nContent-Length: 2\n\nh").await;
         read_head(&mut client).await;
         assert_has(&read_head(&mut send(&rig, GET).await).await, &["1.1 503"]);
@@ -98,7 +101,8 @@ fn gather(rig: &mut Rig, services: &[&str]) {
     rig.world.serve("edge/many", None, &endpoints);
 }
 
-/// Returns the endpoint that answers, and the cookie that is set.
+/// Sends a request with a cookie, whose attributes are stripped. Returns the name of the echo Service that has
+/// answered, and the cookie that the response sets.
 async fn visit(rig: &Rig, cookie: &str) -> (String, Option<String>) {
     let words = rig.ask(&format!("ingress GET http://a.test/ cookie:{}", cookie.split(';').next().unwrap())).await;
     let after = |start| words.iter().find_map(|word| word.strip_prefix(start).map(str::to_owned));
@@ -113,6 +117,7 @@ async fn a_cookie_keeps_a_client_with_its_endpoint_and_with_the_canary() {
     let affinity = "affinity: cookie, session-cookie-name: s, session-cookie-max-age: '9', session-cookie-expires: '9'";
     serve(&mut rig, "many", affinity).await;
     let mut sessions = Vec::new();
+    // Each visit with an unknown cookie starts a new session. 60 sessions are enough to reach every endpoint.
     for _ in 0..60 {
         let (endpoint, cookie) = visit(&rig, "s=stale").await;
         let cookie = cookie.unwrap();

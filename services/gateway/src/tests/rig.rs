@@ -36,6 +36,7 @@ pub async fn soon<T>(future: impl Future<Output = T>) -> T {
 
 pub struct Rig {
     pub ip: IpAddr,
+    /// The cluster's API objects.
     pub world: World,
     pub proxy: Proxy,
     /// The endpoint of the Service `edge/raw`, on which a test acts as the backend itself.
@@ -73,7 +74,7 @@ impl Rig {
         compiled
     }
 
-    /// Gives `edge/web` one HTTPRoute with one rule.
+    /// Gives `edge/web` one HTTPRoute with one rule. `rule` has the rule's fields in YAML flow style, without braces.
     pub async fn route(&mut self, rule: &str) {
         self.world.put(&format!("HTTPRoute edge/only {{parentRefs: [{{name: web}}], rules: [{{{rule}}}]}}"));
         self.settle().await;
@@ -84,6 +85,7 @@ impl Rig {
         self.route(&format!("backendRefs: [{{name: {service}, port: 80}}]")).await;
     }
 
+    /// Returns the address at which the proxy serves a port of the Gateway `NAMESPACE/NAME`.
     pub fn address(&self, gateway: &str, port: u16) -> Option<SocketAddr> {
         Some(SocketAddr::new(self.ip, frontend::node_port(&*self.world.frontend(gateway)?, port)?))
     }
@@ -127,6 +129,7 @@ impl Rig {
             stream = Box::new(secured);
         }
         let mut headers: Vec<(&str, &str)> = headers.iter().map(|header| header.split_once(':').unwrap()).collect();
+        // A `host` header overrides the URL's host. HTTP/2 sends the host in the URI, and HTTP/1.1 in a header.
         let host = headers.extract_if(.., |(name, _)| *name == "host").next();
         let host = host.map_or(uri.authority().unwrap().as_str(), |h| h.1);
         let target = uri.path_and_query().unwrap();
@@ -145,6 +148,7 @@ impl Rig {
     }
 }
 
+/// Performs a TLS handshake as a client that trusts the test CA.
 async fn secure(
     stream: Box<dyn Io>,
     host: &str,
@@ -244,7 +248,7 @@ pub async fn read_head(stream: &mut TcpStream) -> String {
     read_until(stream, "\n\n").await
 }
 
-/// Reads until the connection closes. No test sends a NUL byte in text.
+/// Reads until the connection closes. It waits for a NUL byte, which no test sends.
 pub async fn read_rest(stream: &mut TcpStream) -> String {
     read_until(stream, "\0").await
 }

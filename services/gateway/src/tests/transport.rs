@@ -2,6 +2,7 @@
 //! certificate.
 //!
 //! The Service `a` echoes each request. For the Service `raw`, the test plays the backend through `Rig::accept`.
+//! `soon` fails a test whose future would otherwise hang.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use tokio_rustls::client::TlsStream;
 
 use super::rig::{Rig, assert_has, exchange, read_head, read_rest, read_until, soon, write};
 
-/// Serves an Ingress with one annotation or several, as `NAME=VALUE…`.
+/// Serves an Ingress whose default backend is `service`. `annotations` holds `NAME=VALUE` pairs, separated by spaces.
 async fn rig(service: &str, annotations: &str) -> Rig {
     let mut rig = Rig::new().await;
     let pairs = annotations.split(' ').filter_map(|word| word.split_once('='));
@@ -74,6 +75,7 @@ async fn the_read_timeout_spares_a_slow_client() {
     assert_has(&read_head(&mut send(&rig, "GET / HTTP/1.1\nHost: a.test\n\n").await).await, &["504"]);
     write(&mut slow, "ho").await;
     assert_eq!(read_until(&mut backend, "ho").await, "hiho");
+    // The backend sends only 4 of 9 bytes, so now the read timeout does end the connection.
     write(&mut backend, "HTTP/1.1 200 OK\nContent-Length: 9\n\nhalf").await;
     assert_has(&read_rest(&mut slow).await, &["200 OK", "half"]);
 }
@@ -83,13 +85,14 @@ async fn the_read_timeout_ends_a_silent_upgrade() {
     let rig = rig("raw", "proxy-read-timeout=2").await;
     let mut client = send(&rig, "GET / HTTP/1.1\nHost: a.test\nConnection: upgrade\nUpgrade: h2c, DERP\n\n").await;
     let (mut backend, head) = rig.accept().await;
+    // The gateway strips `h2c` from the offered protocols. DERP stands for any other protocol.
     assert_has(&head, &["upgrade: DERP\n"]);
     write(&mut backend, "HTTP/1.1 101 Switching Protocols\nUpgrade: DERP\n\n").await;
     assert_has(&read_rest(&mut client).await, &["101", "upgrade: DERP"]);
 }
 
 #[tokio::test]
-async fn the_send_timeout_ends_a_request_that_is_not_taken() {
+async fn the_send_timeout_ends_a_request_that_the_backend_does_not_read() {
     let rig = rig("raw", "proxy-send-timeout=1 proxy-read-timeout=3600 proxy-body-size=0").await;
     let mut client = send(&rig, "PUT / HTTP/1.1\nHost: a.test\nContent-Length: 99000000\n\n").await;
     // The backend never reads, and 32 MiB is more than the socket buffers hold.
@@ -100,6 +103,7 @@ async fn the_send_timeout_ends_a_request_that_is_not_taken() {
 #[tokio::test]
 async fn the_connect_timeout_covers_the_handshake() {
     let rig = rig("raw", "proxy-connect-timeout=4 backend-protocol=HTTPS").await;
+    // The backend never answers the TLS handshake.
     let started = std::time::Instant::now();
     assert_has(&read_head(&mut send(&rig, "GET / HTTP/1.1\nHost: a.test\n\n").await).await, &["504"]);
     assert!(started.elapsed() >= Duration::from_secs(4));
@@ -110,6 +114,7 @@ async fn a_streamed_body_is_limited_too() {
     for protocol in ["HTTP", "GRPC"] {
         let rig =
             rig("raw", &format!("proxy-body-size=3 proxy-request-buffering=off backend-protocol={protocol}")).await;
+        // The only chunk has 4 bytes, which is one more than the limit.
         let mut client = send(&rig, "PUT / HTTP/1.1\nHost: a.test\nTransfer-Encoding: chunked\n\n4\nhiho\n").await;
         assert_has(&read_head(&mut client).await, &["413"]);
     }
@@ -121,10 +126,12 @@ async fn tls_to_backends_carries_large_bodies_and_is_reused() {
     let data: Bytes = (0..3_000_000u32).map(|n| (n % 251) as u8).collect();
     for protocol in ["HTTPS", "GRPCS"] {
         let rig = rig("a", &format!("proxy-body-size=0 backend-protocol={protocol}")).await;
+        // The backend echoes the address of its client as `peer=`. Equal addresses show that the connection is reused.
         let peer = async || rig.ask("ingress GET http://a.test/").await.into_iter().find(|w| w.starts_with("peer="));
         assert_eq!(peer().await.unwrap(), peer().await.unwrap());
         let request = Request::put("http://a.test/").body(Full::new(data.clone())).unwrap();
         let is_http2 = true;
+        // With an empty text, `send` only opens a connection.
         let response = soon(exchange(Box::new(send(&rig, "").await), request, is_http2)).await.unwrap();
         assert!(soon(response.collect()).await.unwrap().to_bytes() == data, "{protocol}");
     }

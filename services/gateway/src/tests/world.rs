@@ -1,4 +1,5 @@
-//! A fake cluster in memory for the gateway's tests. The writes of the gateway's leader take effect at once.
+//! A fake cluster in memory for the gateway's tests. The elected gateway instance (the leader) writes Services,
+//! EndpointSlices and statuses, and here those writes take effect at once.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -27,13 +28,14 @@ pub fn issue(common_name: &str, names: &[&str]) -> pki::Issued {
 
 #[derive(Clone)]
 pub struct World {
-    /// By kind and key.
+    /// Keyed by kind and by `NAMESPACE/NAME`, or `NAME` for a cluster-scoped object.
     objects: BTreeMap<(String, String), Arc<Value>>,
     /// The one loopback address that endpoints may have.
     ip: IpAddr,
     /// A counter that serves as both the time and the resource version.
     clock: u32,
     pub nodes: Vec<Node>,
+    /// True if a host name belongs to the namespace that claimed it first.
     pub host_ownership: bool,
 }
 
@@ -100,10 +102,10 @@ impl World {
     pub fn put_ingress(&mut self, line: &str) {
         let words: Vec<&str> = line.split(' ').collect();
         let [name, class, host, path, kind, service, rest @ ..] = &words[..] else { panic!("{line}") };
-        let (short, _) = apimachinery::yaml::parse(format!("{{{}}}", rest.join(" ")).as_bytes()).expect(line);
-        let whole = |key: &str| [if key.contains('/') { "" } else { gateway_class::NGINX_PREFIX }, key].concat();
+        let (pairs, _) = apimachinery::yaml::parse(format!("{{{}}}", rest.join(" ")).as_bytes()).expect(line);
+        let full_key = |key: &str| [if key.contains('/') { "" } else { gateway_class::NGINX_PREFIX }, key].concat();
         let annotations: Value =
-            short.as_object().unwrap().iter().map(|(key, value)| (whole(key), value.clone())).collect();
+            pairs.as_object().unwrap().iter().map(|(key, value)| (full_key(key), value.clone())).collect();
         let backend = json!({"service": {"name": service, "port": {"number": 80}}});
         let path =
             json!({"path": path, "pathType": kind.replace("Other", "ImplementationSpecific"), "backend": backend});
@@ -114,6 +116,7 @@ impl World {
         self.store("Ingress", &key, json!({"metadata": {"annotations": annotations}, "spec": spec}));
     }
 
+    /// Stores an object as the API server would: fills in its metadata, and keeps the previous status.
     fn store(&mut self, kind: &str, key: &str, mut object: Value) {
         let old = self.find(kind, key).unwrap_or_default();
         let (namespace, name) = meta::split_key(key);
@@ -182,7 +185,8 @@ impl World {
         panic!("the leader does not come to rest")
     }
 
-    /// Returns the Service of a Gateway, or that of the Ingresses for `ingress`.
+    /// Returns the Service that exposes the Gateway with this key. The key `ingress` selects the Service of all
+    /// Ingresses.
     pub fn frontend(&self, gateway: &str) -> Option<Arc<Value>> {
         let name = if gateway == "ingress" {
             frontend::INGRESS.into()

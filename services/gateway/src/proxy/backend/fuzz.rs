@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::parse::{self, Decoder};
 use crate::proxy::headers::MAX_HEADER_LINES;
 
-/// Beyond this many bytes, hyper has limits that we lack.
+/// Inputs are cut to this many bytes, because hyper applies limits to longer ones that the gateway does not have.
 const INPUT_SIZE: usize = 8 << 10;
 
 const SEEDS: [&str; 5] = [
@@ -56,14 +56,15 @@ fn parse_with_gateway(response: &[u8], step: usize) -> Option<Message> {
 /// Returns what hyper has read when the body ends or fails. A failure is ignored, because hyper rejects trailers
 /// without carriage returns, which the gateway accepts.
 async fn parse_with_hyper(response: &[u8]) -> Option<Message> {
-    let (near, mut far) = tokio::io::duplex(INPUT_SIZE);
+    let (client_end, mut backend_end) = tokio::io::duplex(INPUT_SIZE);
     let mut builder = hyper::client::conn::http1::Builder::new();
-    let (mut sender, connection) = builder.max_headers(MAX_HEADER_LINES).handshake(TokioIo::new(near)).await.unwrap();
+    let (mut sender, connection) =
+        builder.max_headers(MAX_HEADER_LINES).handshake(TokioIo::new(client_end)).await.unwrap();
     let backend = async {
         // Respond only after the request has begun to arrive.
-        far.read_u8().await.unwrap();
-        far.write_all(response).await.unwrap();
-        far.shutdown().await.unwrap();
+        backend_end.read_u8().await.unwrap();
+        backend_end.write_all(response).await.unwrap();
+        backend_end.shutdown().await.unwrap();
     };
     let client = async move {
         let (head, mut body) = sender.send_request(Request::new(Empty::<Bytes>::new())).await.ok()?.into_parts();
@@ -79,13 +80,16 @@ async fn parse_with_hyper(response: &[u8]) -> Option<Message> {
 #[test]
 fn fuzz_http1_response() {
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-    fuzzing::check(5000, &SEEDS, |input| {
+    let rounds = 5000;
+    // The closure returns true if both parsers have accepted the input.
+    fuzzing::check(rounds, &SEEDS, |input| {
         let input = &input[..input.len().min(INPUT_SIZE)];
         let whole = parse_with_gateway(input, INPUT_SIZE);
+        // The result must be the same if the response arrives one byte at a time.
         assert_eq!(whole, parse_with_gateway(input, 1));
         let Some(ours) = whole.filter(|message| !message.status.is_informational()) else { return false };
         let Some(theirs) = runtime.block_on(parse_with_hyper(input)) else {
-            // hyper refuses chunks in HTTP/1.0. We read them, and do not use the connection again.
+            // hyper rejects chunked encoding in HTTP/1.0. The gateway accepts it, but does not reuse the connection.
             assert!(input.starts_with(b"HTTP/1.0"), "hyper refuses {ours:?}");
             return false;
         };

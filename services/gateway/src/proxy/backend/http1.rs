@@ -47,16 +47,18 @@ enum Encoder {
 pub struct Exchange {
     pool: Rc<Pool>,
     connection: Option<Connection>,
-    /// The bytes of the connection's output that have been sent.
+    /// The number of bytes of the connection's output buffer that have been sent.
     sent: usize,
     encoder: Encoder,
     /// Set while the body is held back for the backend's `100 Continue`.
-    expecting: Deadline,
-    /// The bytes of the input that have been searched for the end of the response's headers.
+    continue_deadline: Deadline,
+    /// The number of bytes of the input buffer that have been searched for the end of the response's headers.
     searched: usize,
     /// The number of 1xx responses so far.
-    interim: u8,
+    interim_responses: u8,
+    /// The state of the response's body. `Decoder::Length(0)` means that the body is complete, whatever its framing.
     decoder: Decoder,
+    /// True if the response's head allows another request on this connection.
     is_reusable: bool,
 }
 
@@ -72,16 +74,17 @@ pub async fn send(
         if is_pooled { pool.take(peer).ok_or(ProxyError::Refused)? } else { super::open(peer, call).await? };
     let encoder = write_head(call, &mut connection.0.output)?;
     // A backend may stop reading a larger body for a while, which must not trigger the TCP user timeout.
-    connection.allow_pauses(!matches!(encoder, Encoder::Length(..=SMALL_BODY)));
+    let is_small_body = matches!(encoder, Encoder::Length(..=SMALL_BODY));
+    connection.allow_pauses(!is_small_body);
     let expects = encoder != Encoder::Length(0) && headers::lists(&call.head.headers, &EXPECT, "100-continue");
     let mut exchange = Box::new(Exchange {
         pool: Rc::clone(pool),
         connection: Some(connection),
         sent: 0,
         encoder,
-        expecting: expects.then(|| Box::pin(tokio::time::sleep(CONTINUE_TIMEOUT))),
+        continue_deadline: expects.then(|| Box::pin(tokio::time::sleep(CONTINUE_TIMEOUT))),
         searched: 0,
-        interim: 0,
+        interim_responses: 0,
         decoder: Decoder::UntilClose,
         is_reusable: false,
     });
@@ -92,12 +95,13 @@ pub async fn send(
         }
         BodySource::Upgraded(exchange.connection.take())
     } else {
-        let mut end = None;
-        call.wait(|cx, call| exchange.poll_preread(cx, call.upload, &mut end)).await?;
+        let mut preread_deadline = None;
+        call.wait(|cx, call| exchange.poll_preread(cx, call.upload, &mut preread_deadline)).await?;
         BodySource::Http1(exchange)
     };
     let mut response = Response::new(answer);
     *response.status_mut() = status;
+    // `poll_head` has stored the response's headers in the request's header map.
     *response.headers_mut() = std::mem::take(&mut call.head.headers);
     if let Some(reason) = reason {
         response.extensions_mut().insert(reason);
@@ -144,12 +148,12 @@ impl Exchange {
         let Some(Connection(connection)) = &mut self.connection else { return Ok(()) };
         let Buffered { stream, output, .. } = &mut **connection;
         while self.encoder != Encoder::Broken {
-            if self.expecting.is_some() && has_passed(&mut self.expecting, cx) {
-                self.expecting = None;
+            if self.continue_deadline.is_some() && has_passed(&mut self.continue_deadline, cx) {
+                self.continue_deadline = None;
             }
-            // A small body goes out together with the head.
+            // Fill the buffer before writing, so that a small body goes out together with the head.
             while !matches!(self.encoder, Encoder::Length(0))
-                && self.expecting.is_none()
+                && self.continue_deadline.is_none()
                 && output.len() < OUTPUT_BUFFER_BYTES
                 && let Poll::Ready(frame) = Pin::new(&mut *upload).poll_frame(cx)
             {
@@ -160,7 +164,7 @@ impl Exchange {
             }
             match Pin::new(&mut *stream).poll_write(cx, &output[self.sent..]) {
                 Poll::Pending => break,
-                // The backend may have answered before it closed.
+                // A failed write is not an error yet, because the backend may have answered before it closed.
                 Poll::Ready(Ok(0) | Err(_)) => self.encoder = Encoder::Broken,
                 Poll::Ready(Ok(written)) => self.sent += written,
             }
@@ -181,7 +185,8 @@ impl Exchange {
         Ok(())
     }
 
-    /// Appends a frame of the body to `output`, and returns the encoder's next state. `None` is the end of the body.
+    /// Appends a frame of the body to `output`, and returns the encoder's next state. `None` or a trailers frame ends
+    /// the body.
     fn encode(encoder: Encoder, frame: Option<Frame<Bytes>>, output: &mut Vec<u8>) -> Result<Encoder, ProxyError> {
         match (encoder, frame.as_ref().and_then(Frame::data_ref)) {
             (Encoder::Length(rest), Some(data)) => {
@@ -205,6 +210,7 @@ impl Exchange {
                 output.extend_from_slice(b"\r\n");
                 Ok(Encoder::Length(0))
             }
+            // The body has ended before its declared length.
             _ => Err(ProxyError::Client),
         }
     }
@@ -222,25 +228,32 @@ impl Exchange {
                     break block;
                 }
                 if !matches!(ready!(poll_fill(connection, cx)), Ok(1..)) {
-                    let is_silent = connection.input.is_empty() && self.interim == 0;
+                    // `Closed` tells the caller that the backend closed the connection without sending anything.
+                    let is_silent = connection.input.is_empty() && self.interim_responses == 0;
                     return Poll::Ready(Err(if is_silent { ProxyError::Closed } else { ProxyError::Backend }));
                 }
             };
             let line = parse::status_line(&block)?;
             let is_upgrade = line.status == StatusCode::SWITCHING_PROTOCOLS;
-            if (is_upgrade && !call.head.headers.contains_key(UPGRADE)) || self.interim == MAX_INTERIM_RESPONSES {
+            // Reject an upgrade that the client has not asked for, and an endless series of 1xx responses.
+            if (is_upgrade && !call.head.headers.contains_key(UPGRADE))
+                || self.interim_responses == MAX_INTERIM_RESPONSES
+            {
                 return Poll::Ready(Err(ProxyError::Backend));
             }
             if is_upgrade || !line.status.is_informational() {
                 call.head.headers.clear();
                 let is_head = call.head.method == Method::HEAD;
-                (self.decoder, self.is_reusable) = parse::head(&block, &line, is_head, &mut call.head.headers)?;
-                // A backend that has declined the body does not get it.
-                if self.expecting.take().is_some() && !line.status.is_success() {
+                let (decoder, is_reusable) = parse::head(&block, &line, is_head, &mut call.head.headers)?;
+                self.decoder = decoder;
+                self.is_reusable = is_reusable;
+                // A status other than 2xx in place of `100 Continue` declines the body, so the body is not sent.
+                if self.continue_deadline.take().is_some() && !line.status.is_success() {
                     self.encoder = Encoder::Broken;
                 }
                 return Poll::Ready(Ok(line));
             }
+            // This is a 1xx response. Pass it on to the client, and keep waiting.
             let mut response = Response::new(());
             let mut headers = HeaderMap::new();
             let is_head = false;
@@ -248,19 +261,20 @@ impl Exchange {
             *response.status_mut() = line.status;
             *response.headers_mut() = headers;
             (call.inform)(response);
-            self.interim += 1;
+            self.interim_responses += 1;
             if line.status == StatusCode::CONTINUE {
-                self.expecting = None;
+                self.continue_deadline = None;
             }
         }
     }
 
-    /// Reads the beginning of the body into the buffer, and fails if it is malformed or cut short.
+    /// Reads the beginning of the body into the buffer, and fails if it is malformed or cut short. It stops when the
+    /// body may be complete, after [`PREREAD_SIZE`] bytes, or at `deadline`, which is set when it first has to wait.
     fn poll_preread(
         &mut self,
         cx: &mut Context<'_>,
         upload: &mut RequestBody,
-        end: &mut Deadline,
+        deadline: &mut Deadline,
     ) -> Poll<Result<(), ProxyError>> {
         while let Some(Connection(connection)) = &mut self.connection
             && !self.decoder.may_end_within(&connection.input)?
@@ -271,7 +285,7 @@ impl Exchange {
                 Poll::Ready(_) => return Poll::Ready(Err(ProxyError::Backend)),
                 Poll::Pending => {
                     self.send(cx, upload)?;
-                    return end
+                    return deadline
                         .get_or_insert_with(|| Box::pin(tokio::time::sleep(PREREAD_TIME)))
                         .as_mut()
                         .poll(cx)
@@ -299,8 +313,9 @@ impl Exchange {
     }
 }
 
+/// Reads from the backend into the input buffer, and returns the number of new bytes.
 fn poll_fill(connection: &mut Buffered, cx: &mut Context<'_>) -> Poll<std::io::Result<usize>> {
-    // Start at the front of the buffer again, which is still in the CPU cache.
+    // If the buffer is empty, reuse its front, which is still in the CPU cache.
     let is_rewound = connection.input.is_empty() && connection.input.try_reclaim(READ_BYTES);
     if !is_rewound && connection.input.capacity() - connection.input.len() < MIN_READ_BYTES {
         connection.input.reserve(READ_BYTES);

@@ -18,8 +18,8 @@ use crate::proxy::body::{BodySender, Next, ProxyError, RequestBody, WaitState, p
 use crate::proxy::headers::MAX_HEAD_BYTES;
 use crate::proxy::socket::Socket;
 
-/// The flow-control window of a stream in bytes. The connection's window covers all its streams, so that a slow client
-/// blocks no other.
+/// The flow-control window of a stream in bytes. The connection's window is the sum of all its streams' windows, so
+/// that a slow client cannot block other clients.
 const WINDOW: u32 = 128 << 10;
 /// The most bytes of one request that are buffered for sending.
 const SEND_BUFFER_BYTES: usize = 64 << 10;
@@ -29,7 +29,9 @@ pub struct Exchange {
     response: RecvStream,
     /// The part of the body that came with the head.
     first: Option<Frame<Bytes>>,
+    /// Uploads the request's body. `None` if there is nothing left to send.
     request: Option<BodySender>,
+    /// Keeps the connection alive until the exchange ends.
     _connection: Rc<Multiplexed>,
 }
 
@@ -44,7 +46,7 @@ pub async fn send(
     let connection =
         if is_pooled { pool.share(peer).ok_or(ProxyError::Refused)? } else { open(pool, peer, call).await? };
     let is_empty = call.upload.is_end_stream();
-    let sent = connection.sender.clone().send_request(request(call).ok_or(ProxyError::Client)?, is_empty);
+    let sent = connection.sender.clone().send_request(http2_request(call).ok_or(ProxyError::Client)?, is_empty);
     let (mut answer, stream) = sent.map_err(|_| {
         connection.is_usable.set(false);
         ProxyError::Refused
@@ -53,6 +55,7 @@ pub async fn send(
     let mut interim = 0;
     let response = call.wait(|cx, call| {
         poll_upload(&mut request, cx, call.upload)?;
+        // Forward interim (1xx) responses to the client. Status 101 is not allowed in HTTP/2.
         while let Poll::Ready(Some(Ok(response))) = answer.poll_informational(cx) {
             interim += 1;
             if interim > MAX_INTERIM_RESPONSES || response.status() == StatusCode::SWITCHING_PROTOCOLS {
@@ -69,7 +72,7 @@ pub async fn send(
         _ => Poll::Ready(Ok(None)),
     });
     let first = first.await?;
-    // The client's connection may be HTTP/1.1, and an HTTP/2 server ignores this field.
+    // This version suits every client: an HTTP/1.1 connection needs it, and an HTTP/2 connection ignores it.
     head.version = Version::HTTP_11;
     Ok(Response::from_parts(
         head,
@@ -78,7 +81,7 @@ pub async fn send(
 }
 
 /// Converts a request's head to HTTP/2, where `Host` becomes the authority of the URI.
-fn request(call: &Call<'_>) -> Option<Request<()>> {
+fn http2_request(call: &Call<'_>) -> Option<Request<()>> {
     let mut request = Request::new(());
     *request.headers_mut() = call.head.headers.clone();
     let host = request.headers_mut().remove(HOST)?;
@@ -101,6 +104,7 @@ fn failure(error: &h2::Error) -> ProxyError {
     }
 }
 
+/// Opens an HTTP/2 connection to the backend, and adds it to the pool.
 async fn open(pool: &Pool, peer: &Peer, call: &mut Call<'_>) -> Result<Rc<Multiplexed>, ProxyError> {
     let (stream, _) = super::open(peer, call).await?.into_parts();
     let mut builder = h2::client::Builder::new();

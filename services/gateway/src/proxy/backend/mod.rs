@@ -63,7 +63,8 @@ impl Call<'_> {
         .await
     }
 
-    /// Applies the rule's limits to the body, and buffers a body of unknown length if the rule asks for buffering.
+    /// Applies the routing rule's limits to the request body. If the rule asks for buffering, a body of unknown length
+    /// is read in advance, so that an HTTP/1 backend gets a `Content-Length`.
     async fn prepare(&mut self, pool: &Pool, is_http2: bool) -> Result<(), ProxyError> {
         self.upload.limit(self.transport);
         if self.upload.is_end_stream() {
@@ -108,13 +109,14 @@ pub fn candidates(upstream: &Upstream, first: Option<usize>) -> impl Iterator<It
 /// Returns the response of the first endpoint that gives one, like nginx with `proxy_next_upstream error`.
 ///
 /// # Errors
-/// The failure of the last attempt, or of one after which a retry is not safe (RFC 9110, section 9.2.2).
+/// The error of the last attempt. There are no further attempts once a retry is unsafe (RFC 9110, section 9.2.2).
 pub async fn send(
     pool: &Rc<Pool>,
     upstream: &Upstream,
     first: Option<usize>,
     mut call: Call<'_>,
 ) -> Result<Response<BodySource>, ProxyError> {
+    // A protocol upgrade, as for a WebSocket, exists only in HTTP/1.1.
     let is_http2 = (upstream.is_http2 || call.transport.is_http2) && !call.head.headers.contains_key(UPGRADE);
     // Count the encoded copy of the head against the connection's memory, twice since buffers grow by doubling.
     call.upload.charge.add(2 * headers::head_size(call.head));
@@ -129,6 +131,7 @@ pub async fn send(
             } else {
                 http1::send(pool, &peer, is_pooled, &mut call).await
             };
+            // The wait for the backend is over, so the client's timeout applies again.
             call.upload.begin(WaitState::Client);
             last_error = match outcome {
                 Ok(mut response) => {
@@ -139,6 +142,7 @@ pub async fn send(
                 }
                 Err(failure) => failure,
             };
+            // A retry is safe if the backend cannot have processed the request, or if repeating it is harmless.
             let is_safe = match last_error {
                 ProxyError::Unreachable | ProxyError::ConnectTimeout | ProxyError::Handshake | ProxyError::Refused => {
                     true
@@ -146,6 +150,7 @@ pub async fn send(
                 ProxyError::Closed => call.head.method.is_idempotent(),
                 ProxyError::Client | ProxyError::TooLarge | ProxyError::Backend | ProxyError::Timeout => false,
             };
+            // A body that has been partly read cannot be sent again.
             if !is_safe || call.upload.is_consumed {
                 return Err(last_error);
             }
@@ -165,7 +170,7 @@ pub enum BodySource {
     Whole(Bytes),
     Http1(Box<http1::Exchange>),
     Http2(Box<http2::Exchange>),
-    /// No body follows, but another protocol.
+    /// The connection has switched to another protocol, such as WebSocket, so there is no body.
     Upgraded(Option<Connection>),
     /// The rest of the body is lost.
     Broken(ProxyError),

@@ -41,7 +41,7 @@ fn line_length(bytes: &[u8]) -> usize {
     memchr::memchr(b'\n', bytes).unwrap_or(bytes.len())
 }
 
-/// Adds the header lines of a block to `headers`, whose values then share its memory.
+/// Parses `lines`, which must be a part of `block`, into `headers`. The values share the block's memory.
 fn fields(block: &Bytes, lines: &[u8], headers: &mut HeaderMap) -> Result<(), ProxyError> {
     let mut storage = [httparse::EMPTY_HEADER; MAX_HEADER_LINES];
     let Ok(Status::Complete((_, fields))) = httparse::parse_headers(lines, &mut storage) else { return Err(MALFORMED) };
@@ -111,6 +111,7 @@ pub fn head(
     let status = line.status;
     if status.is_informational() || status == StatusCode::NO_CONTENT {
         headers.remove(CONTENT_LENGTH);
+        // These responses have no body. If one announces a body anyway, stray bytes may follow on the connection.
         return Ok((Decoder::Length(0), is_reusable && length.unwrap_or(0) == 0 && !is_chunked));
     }
     Ok(match length {
@@ -127,8 +128,11 @@ pub enum Decoder {
     /// The number of bytes that remain. `Length(0)` also marks a body of any other framing as complete.
     Length(u64),
     UntilClose,
+    /// Expecting the line with a chunk's size.
     ChunkSize,
+    /// Reading a chunk, with the number of bytes that remain.
     Chunk(u64),
+    /// Expecting the CRLF after a chunk.
     ChunkEnd,
     /// Reading the trailers, with the number of bytes that have been searched for their end.
     Trailers(usize),
@@ -186,6 +190,7 @@ impl Decoder {
     }
 }
 
+/// Removes a chunk's size line from the input and returns the size, or `None` if the line is incomplete.
 fn chunk_size(input: &mut BytesMut) -> Result<Option<u64>, ProxyError> {
     let length = line_length(input);
     if length >= CHUNK_LINE_SIZE {
@@ -254,20 +259,29 @@ mod tests {
             (format!("{chunked}\r\n"), None),
             // The size line lacks its carriage return.
             (format!("{chunked}1\n"), None),
+            // The size line is too long.
             (format!("{chunked}1;{}\r\n", "x".repeat(CHUNK_LINE_SIZE)), None),
+            // An empty line precedes the status line.
             ("\r\nHTTP/1.1 200 OK\r\n\r\n".into(), None),
+            // The reason phrase contains a NUL.
             ("HTTP/1.1 200 O\0K\r\n\r\n".into(), None),
             // No space may precede the colon.
             ("HTTP/1.1 200 OK\r\nA : b\r\n\r\n".into(), None),
+            // There are too many headers.
             (format!("HTTP/1.1 200 OK\r\n{}\r\n", "A: b\r\n".repeat(MAX_HEADER_LINES + 1)), None),
+            // The chunk size is not hexadecimal.
             (format!("{chunked}one\r\n"), None),
             // The chunk size overflows 64 bits.
             (format!("{chunked}{}\r\n", "f".repeat(17)), None),
+            // The framing of the next three responses is ambiguous or unsupported.
             ("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nContent-Length: 1\r\n\r\n".into(), None),
             ("HTTP/1.1 200 OK\r\nTransfer-Encoding: gzip, chunked\r\n\r\n".into(), None),
             ("HTTP/1.1 200 OK\r\nContent-Length: 1\r\nContent-Length: 2\r\n\r\n".into(), None),
+            // Obsolete line folding.
             ("HTTP/1.1 200 OK\r\nA: b\r\n folded\r\n\r\n".into(), None),
+            // Another protocol.
             ("SSH-2.0\r\n\r\n".into(), None),
+            // The headers are too large.
             (format!("HTTP/1.1 200 OK\r\nA: {}\r\n\r\n", "b".repeat(MAX_HEAD_BYTES)), None),
         ] {
             for step in [1, 3, 1 << 20] {

@@ -21,13 +21,13 @@ const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(Duration::from_secs(15)).with_interval(Duration::from_secs(5)).with_retries(3);
 /// `TCP_USER_TIMEOUT`: how long sent data may stay unacknowledged. Keepalive probes are not sent during that time.
 const USER_TIMEOUT: Duration = Duration::from_secs(30);
-/// The number of ticks (normally seconds) for which an idle connection is kept.
+/// The number of ticks for which an idle connection is kept. A tick is a call of [`Pool::tick`], normally one a second.
 const IDLE_TICKS: u32 = 30;
 /// The unused HTTP/1.1 connections that one thread keeps for one endpoint.
 const MAX_IDLE_PER_ENDPOINT: usize = 256;
 /// The maximum number of idle HTTP/1.1 connections for all threads and endpoints together.
 const MAX_IDLE: usize = 4096;
-/// The requests that share one HTTP/2 connection.
+/// The maximum number of requests that share one HTTP/2 connection.
 pub const STREAMS: u32 = 100;
 /// The capacity to which an idle connection's output buffer is reduced.
 const IDLE_BUFFER_BYTES: usize = 8 << 10;
@@ -42,7 +42,9 @@ pub struct Buffered {
     pub(super) output: Vec<u8>,
     /// The number of ticks that the connection has spent in the pool since its last use.
     idle: u32,
+    /// True while [`USER_TIMEOUT`] is disabled, so that the backend may stop reading for any length of time.
     may_pause: bool,
+    /// The idle timeout after a protocol upgrade.
     idle_timeout: Option<Duration>,
 }
 
@@ -69,9 +71,10 @@ impl Connection {
         })))
     }
 
-    /// Prepares for another protocol, which may have an idle timeout of its own.
+    /// Prepares for an upgrade to another protocol, such as WebSocket, which may have an idle timeout of its own.
     pub(super) fn upgrade(&mut self, idle_timeout: Option<Duration>) {
-        self.allow_pauses(true);
+        let may_pause = true;
+        self.allow_pauses(may_pause);
         self.0.idle_timeout = idle_timeout;
     }
 
@@ -82,7 +85,8 @@ impl Connection {
     /// Disables [`USER_TIMEOUT`] if `may_pause`, and enables it otherwise. That timeout would also disconnect a healthy
     /// backend that merely stops reading.
     pub fn allow_pauses(&mut self, may_pause: bool) {
-        if std::mem::replace(&mut self.0.may_pause, may_pause) != may_pause {
+        if self.0.may_pause != may_pause {
+            self.0.may_pause = may_pause;
             let _ = SockRef::from(self.0.stream.tcp()).set_tcp_user_timeout((!may_pause).then_some(USER_TIMEOUT));
         }
     }
@@ -103,7 +107,7 @@ pub struct Multiplexed {
 
 /// The connections of one thread.
 pub struct Pool {
-    /// The requests in flight whose bodies were read ahead, on all threads.
+    /// Counts the requests, on all threads, whose bodies are buffered in memory before they are forwarded.
     pub(super) buffered: Arc<Slots>,
     max_idle: usize,
     http1: RefCell<BTreeMap<Peer, Vec<Connection>>>,
@@ -124,7 +128,8 @@ impl Pool {
         }
     }
 
-    /// Takes the connection that was used last, so that the others can expire.
+    /// Takes the HTTP/1.1 connection that was used last, so that the others can expire. Drops any connection that the
+    /// backend has closed or has sent unexpected data on.
     pub(super) fn take(&self, peer: &Peer) -> Option<Connection> {
         let mut all = self.http1.borrow_mut();
         let kept = all.get_mut(peer)?;
@@ -152,7 +157,8 @@ impl Pool {
     pub(super) fn share(&self, peer: &Peer) -> Option<Rc<Multiplexed>> {
         let has_capacity = |shared: &&Rc<Multiplexed>| {
             let limit = shared.sender.current_max_send_streams().min(STREAMS as usize);
-            // The pool holds one reference, and each request holds another.
+            // The pool holds one reference, and each request holds another. The count is therefore the number of
+            // requests that there would be with one more.
             shared.is_usable.get() && Rc::strong_count(shared) <= limit
         };
         let connections = self.http2.borrow();

@@ -59,6 +59,8 @@ impl MaybeTlsStream {
     }
 
     /// True if the peer has neither closed nor sent anything.
+    ///
+    /// If the peer has sent data, this check may consume one byte, so the stream must then be discarded.
     pub fn is_idle(&self) -> bool {
         // rustls stops wanting to read when it holds unread data or has seen the peer's close.
         let has_tls_input = matches!(self, MaybeTlsStream::Tls(stream) if !stream.get_ref().1.wants_read());
@@ -73,6 +75,7 @@ impl MaybeTlsStream {
     }
 }
 
+/// Builds the TLS configuration. Without `credentials`, the backend's certificate is not verified.
 fn config(tls: &BackendTls) -> ClientConfig {
     let mut config = tls.credentials.as_ref().map_or_else(pki::unverified_client, |parsed| parsed.config.clone());
     config.enable_sni = tls.sends_name;

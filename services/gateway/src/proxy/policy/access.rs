@@ -15,6 +15,7 @@ use crate::proxy::state::Client;
 #[derive(Default)]
 struct CheckResults {
     satisfy_any: bool,
+    /// True once any check has passed.
     has_passed: bool,
     /// The status of a failed check. 401 takes precedence over 403, since a client can retry with credentials.
     denial: Option<StatusCode>,
@@ -66,7 +67,8 @@ pub async fn check(
         let (status, answer) = Box::pin(external_auth::ask(client, request, policy, auth)).await?;
         results.record(status.is_success(), status);
         results.challenge = results.challenge.or_else(|| answer.get(WWW_AUTHENTICATE).cloned());
-        // The server's cookies reach the client on success, on request, or with the redirect to the sign-in page.
+        // The `auth-url` server's cookies reach the client on success, if the Ingress asks to always set them, or with
+        // the redirect to the sign-in page.
         if status.is_success()
             || auth.always_set_cookie
             || (status == StatusCode::UNAUTHORIZED && auth.signin.is_some())
@@ -105,6 +107,7 @@ pub fn identify(request: &mut HeaderMap, policy: &Policy, identity: HeaderMap) {
         request.remove(AUTHORIZATION);
     }
     let Some(auth) = &access.external else { return };
+    // The listed headers that may be copied. Those that describe the `auth-url` server's own message are excluded.
     let trusted =
         || auth.response_headers.iter().filter(|name| *name != CONTENT_LENGTH && !headers::is_hop_by_hop(name));
     // Some backends read an underscore as a dash, so remove the client's headers in both spellings.

@@ -15,12 +15,12 @@ use crate::frontend::hash;
 use crate::model::{Policy, Upstream};
 
 /// Returns the backend and, with session affinity or `upstream-hash-by`, the index of the endpoint to try first. A new
-/// affinity cookie is put into `added`.
+/// affinity cookie is put into `response_headers`.
 pub fn choose<'p>(
     request: &Request<'_>,
     policy: &'p Policy,
     main: &'p Upstream,
-    added: &mut HeaderMap,
+    response_headers: &mut HeaderMap,
 ) -> (&'p Upstream, Option<usize>) {
     let canary = policy.canary.as_ref().and_then(|(annotations, to)| Some((annotations.canary.as_ref()?, &**to)));
     let chosen_canary = canary.filter(|(canary, _)| routes_to_canary(canary, request));
@@ -31,10 +31,11 @@ pub fn choose<'p>(
     };
     let session = request.cookie(&affinity.name).and_then(parse_cookie);
     if let Some((key, cookie_score)) = session {
-        let sticky = canary.filter(|(canary, _)| canary.is_sticky).map(|(_, upstream)| upstream);
+        // A session can stay on the canary only if the canary is sticky, meaning that it takes part in affinity.
+        let sticky_canary = canary.filter(|(canary, _)| canary.is_sticky).map(|(_, upstream)| upstream);
         // The score in the cookie identifies the session's endpoint, and so its backend. A persistent session stays on
         // that endpoint. Any other session moves if an endpoint with a higher score has appeared.
-        for candidate in [main].into_iter().chain(sticky) {
+        for candidate in [main].into_iter().chain(sticky_canary) {
             if let Some(index) = candidate.endpoints.iter().position(|endpoint| score(key, endpoint) == cookie_score) {
                 return (candidate, if affinity.is_persistent { Some(index) } else { best(key, candidate) });
             }
@@ -43,13 +44,14 @@ pub fn choose<'p>(
     // There is no session, or its endpoint is gone. Reuse an existing key, so that several Services can share one
     // cookie.
     let key = session.map_or_else(rand::random, |(key, _)| key);
+    // A canary that is not sticky gets neither a preferred endpoint nor a cookie.
     let sets_cookie = chosen_canary.is_none_or(|(canary, _)| canary.is_sticky);
-    let first = if sets_cookie { best(key, upstream) } else { None };
-    let value = first.map(|index| format!("{key:x}.{:x}", score(key, &upstream.endpoints[index])));
+    let endpoint_index = if sets_cookie { best(key, upstream) } else { None };
+    let value = endpoint_index.map(|index| format!("{key:x}.{:x}", score(key, &upstream.endpoints[index])));
     if let Some(cookie) = value.and_then(|value| set_cookie(&value, affinity, policy, request.is_tls)) {
-        added.append(SET_COOKIE, cookie);
+        response_headers.append(SET_COOKIE, cookie);
     }
-    (upstream, first)
+    (upstream, endpoint_index)
 }
 
 /// Decides by header, else by cookie, else by weight (`route_to_alternative_balancer` in ingress-nginx).

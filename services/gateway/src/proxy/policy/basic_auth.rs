@@ -25,13 +25,14 @@ type Attempt = (Arc<PasswordHash>, [u8; 32]);
 
 #[derive(Default)]
 pub struct Verifier {
-    /// The passwords that were verified recently. A browser repeats the password with every request.
+    /// The passwords that were verified recently. A browser repeats the password with every request. The last
+    /// parameter of an `LruMap` is its capacity.
     accepted: Mutex<LruMap<Attempt, (), 4096>>,
-    /// A lock per namespace, so that each namespace has only one request waiting for `thread`. A flood of guesses then
+    /// A lock per namespace, so that each namespace has only one request waiting for `hashing`. A flood of guesses then
     /// delays other namespaces by only one check.
     namespaces: Mutex<LruMap<String, Queue, 1024>>,
     /// Held while a hash is being computed.
-    thread: Queue,
+    hashing: Queue,
 }
 
 impl Verifier {
@@ -49,12 +50,12 @@ impl Verifier {
             return true;
         }
         let queue = Arc::clone(self.namespaces.lock().entry(namespace.to_owned()));
-        // Check the cache again after the wait, since an earlier request may have verified the same password.
         let _namespace_guard = queue.lock().await;
+        // Check the cache again after the wait, since an earlier request may have verified the same password.
         if self.accepted.lock().contains(&attempt) {
             return true;
         }
-        let guard = Arc::clone(&self.thread).lock_owned().await;
+        let guard = Arc::clone(&self.hashing).lock_owned().await;
         let work = tokio::task::spawn_blocking(move || {
             // The computation continues if the client disconnects, so the closure must own the lock.
             let _guard = guard;

@@ -27,8 +27,9 @@ use crate::proxy::state::Client;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout for the response's body, which is read only so that the connection can be reused.
 const BODY_TIMEOUT: Duration = Duration::from_millis(200);
-/// How long a successful DNS lookup is cached, and a failed one.
+/// How long a successful DNS lookup is cached.
 const ADDRESS_LIFETIME: Duration = Duration::from_secs(30);
+/// How long a failed DNS lookup is cached.
 const FAILURE_LIFETIME: Duration = Duration::from_secs(1);
 /// The name and value of the header that marks a subrequest. Some servers use it to recognize ingress-nginx's format.
 const SENT_FROM: (&str, &str) = ("x-sent-from", "nginx-ingress-controller");
@@ -37,7 +38,8 @@ fn failure(text: &'static str) -> Rejection {
     (StatusCode::INTERNAL_SERVER_ERROR, text.into())
 }
 
-/// Returns the server's headers and its status, which is a success, 401 or 403.
+/// Sends the subrequest, and returns the status and headers of the response. Any status other than 2xx, 401 or 403 is
+/// an error.
 pub async fn ask(
     client: &Client,
     request: &Request<'_>,
@@ -59,6 +61,7 @@ pub async fn ask(
         };
         let mut upload = RequestBody::new(Source::Whole(Bytes::new()), Rc::default());
         let transport = &server.transport;
+        // Informational (1xx) responses are dropped. The timeout below takes the place of a deadline.
         let call = Call { head: &mut head, upload: &mut upload, transport, inform: &drop, deadline: &mut None };
         let (answer, body) = backend::send(&client.pool, &upstream, None, call).await.ok()?.into_parts();
         let _ = tokio::time::timeout(BODY_TIMEOUT, ResponseBody::new(body, upload, None).discard()).await;
@@ -71,7 +74,8 @@ pub async fn ask(
     }
 }
 
-/// Makes the request for the server: the client's headers, the facts about its request, and no body.
+/// Builds the subrequest. It has the client's headers, further headers that describe the original request, and no
+/// body.
 fn subrequest(
     request: &Request<'_>,
     policy: &Policy,
@@ -101,6 +105,7 @@ fn subrequest(
     ] {
         head.headers.insert(name, header_value(value.to_owned())?);
     }
+    // Add the headers that the Ingress configures. They must not replace the marker that detects loops.
     for (name, template) in policy.referents.auth_headers.iter().filter(|(name, _)| name != SENT_FROM.0) {
         head.headers.insert(name, header_value(request.render(template))?);
         // Each template can expand to the size of a whole head, so limit the total.
@@ -114,7 +119,8 @@ fn subrequest(
 /// The cached addresses of a name, with their expiry time.
 type Addresses = Arc<tokio::sync::Mutex<Option<(Instant, Arc<Upstream>)>>>;
 
-/// A DNS cache for names outside the cluster, with at most one lookup in flight per name.
+/// A DNS cache for names outside the cluster, with at most one lookup in flight per name. It holds up to
+/// 1024 pairs of name and port.
 #[derive(Default)]
 pub struct Resolver(Mutex<LruMap<(String, u16), Addresses, 1024>>);
 
@@ -129,12 +135,15 @@ impl Resolver {
         // A lookup cannot be cancelled, so it keeps the lock even if the client leaves.
         let lookup = tokio::spawn(task::isolated(async move {
             let found = tokio::net::lookup_host(name).await.into_iter().flatten();
+            // An Ingress must not reach the node itself or a link-local address, such as a cloud's metadata service.
             let mut endpoints: Vec<_> = found.filter(|address| is_remote(address.ip())).collect();
             // Keep only one IP family. The system's resolver sorts the family that this node can reach first.
             let family = endpoints.first().map(|address| address.is_ipv4());
             endpoints.retain(|address| Some(address.is_ipv4()) == family);
             let until = Instant::now() + if endpoints.is_empty() { FAILURE_LIFETIME } else { ADDRESS_LIFETIME };
-            Arc::clone(&known.insert((until, Arc::new(Upstream { endpoints, is_http2: false }))).1)
+            let upstream = Arc::new(Upstream { endpoints, is_http2: false });
+            *known = Some((until, Arc::clone(&upstream)));
+            upstream
         }));
         lookup.await.ok()
     }

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use super::lru::LruMap;
 
-/// The pairs of Ingress and client that are remembered.
+/// The maximum number of (Ingress, client) pairs whose usage is remembered.
 const CLIENTS: usize = 65_536;
 
 #[derive(Default)]
@@ -28,14 +28,15 @@ struct Usage {
 }
 
 impl Limiter {
-    /// Counts a request, unless it is beyond a limit.
+    /// Counts a request of `client` to the Ingress `source`. Returns `None` if the request exceeds a limit.
     pub fn admit(&self, source: &Arc<str>, client: IpAddr, limits: &Limits, now: Instant) -> Option<Permit> {
         if limits.exempt.iter().any(|network| network.contains(&client)) {
             return Some(Permit::default());
         }
         let mut clients = self.0.lock();
         let usage = clients.entry((Arc::clone(source), client));
-        // `usage` holds one reference, and each request in flight holds another.
+        // A limit of zero means no limit. `usage` holds one reference and each request in flight holds another, so the
+        // reference count is the number of requests including this new request.
         if limits.connections > 0 && Arc::strong_count(&usage.in_flight.0) > limits.connections as usize {
             return None;
         }
@@ -77,6 +78,7 @@ mod tests {
             let admit = |_| state.limiter.admit(&source.into(), [192, 0, 2, client].into(), &limits, now);
             (0..100).filter_map(admit).count()
         };
+        // Four threads send at the same time, as the same client to the same Ingress.
         let together: usize = std::thread::scope(|scope| {
             [(); 4].map(|()| scope.spawn(|| admitted("a", 1, 0))).map(|thread| thread.join().unwrap()).iter().sum()
         });

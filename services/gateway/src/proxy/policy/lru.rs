@@ -40,6 +40,7 @@ mod tests {
     fn an_entry_in_use_outlasts_a_flood_of_others() {
         let mut recent = super::LruMap::<u32, u32, 4>::default();
         for other in 1..=100 {
+            // Entry 0 counts the rounds. An eviction would reset its count.
             *recent.entry(0) += 1;
             recent.entry(other);
         }

@@ -53,7 +53,8 @@ impl ResponseHeaders {
     }
 }
 
-/// Answers a request whose rule has a policy.
+/// Answers a request whose rule has a policy, which is the parsed annotations of an Ingress. Headers for the response
+/// are collected in the last argument, `added`, so that the caller has them even if the request is rejected.
 ///
 /// # Errors
 /// A limit or an access rule rejects the request, or the backend fails.
@@ -88,20 +89,23 @@ pub async fn proxy(
         let permit = client.shared.policies.limiter.admit(&route.rule.source, client.address, limits, Instant::now());
         call.upload.permit = Some(permit.ok_or((StatusCode::SERVICE_UNAVAILABLE, "too many requests".into()))?);
     }
+    // `identity` holds the response headers of the `auth-url` server, some of which are passed to the backend.
     let identity = access::check(client, &request, policy, added).await?;
     let upstream = route.rule.backends.first().and_then(|backend| backend.upstream.as_deref());
+    // Choose between the main backend and a canary. The choice may also name the endpoint to try first.
     let choice = upstream.map(|main| balance::choose(&request, policy, main, added));
-    // `proxy-redirect-from` and `-to` replace a prefix of the response's Location. Render them before the rewrite
-    // below.
+    // `proxy-redirect-from` and `-to` replace a prefix of the response's Location. Their variables are expanded
+    // now, because `rewrite::Changes` below modifies the request.
     let location_rewrite =
         annotations.routing.proxy_redirect.as_ref().map(|(from, to)| [from, to].map(|t| request.render(t)));
+    // Count the memory that is held while the backend is awaited.
     call.upload
         .charge
         .add(location_rewrite.iter().flatten().map(String::len).sum::<usize>() + super::headers::size(added));
     rewrite::Changes::of(&request, policy)?.apply(call.head);
     access::identify(&mut call.head.headers, policy, identity);
-    let (upstream, first) = choice.ok_or(forward::NO_BACKEND)?;
-    let mut response = forward::send(client, upstream, first, call).await?;
+    let (upstream, first_endpoint) = choice.ok_or(forward::NO_BACKEND)?;
+    let mut response = forward::send(client, upstream, first_endpoint, call).await?;
     if let Some([from, to]) = location_rewrite
         && let Some(rest) = response.headers().get(LOCATION).and_then(|old| old.to_str().ok()?.strip_prefix(&from))
     {
@@ -115,6 +119,7 @@ pub async fn proxy(
 fn add_cors(request: &Request<'_>, policy: &Policy, added: &mut HeaderMap) -> bool {
     let Some(cors) = &policy.annotations.cors else { return false };
     let allowed = cors.allow_origin(request.head.headers.get(ORIGIN));
+    // Unless every origin is allowed, the response depends on the request's origin, and caches must know that.
     if allowed.as_ref().is_none_or(|origin| origin != "*") {
         added.append(VARY, HeaderValue::from_static("Origin"));
     }

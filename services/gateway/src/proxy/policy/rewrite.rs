@@ -59,6 +59,7 @@ impl Changes {
     }
 }
 
+/// Returns the annotation `rewrite-target`, if it applies to the request's path.
 fn rewrite_target(policy: &Policy) -> Option<&Template> {
     if policy.rewrites { policy.annotations.routing.rewrite_target.as_ref() } else { None }
 }

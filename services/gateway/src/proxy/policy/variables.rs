@@ -35,7 +35,7 @@ pub struct Request<'a> {
     pub client: IpAddr,
     pub is_tls: bool,
     pub route: &'a Route,
-    /// The groups of the route's pattern in the decoded path.
+    /// The byte ranges in the decoded path of the capture groups (`$1`, `$2`, ...) of the route's regular expression.
     pub groups: OnceCell<Vec<Range<usize>>>,
 }
 
@@ -90,7 +90,7 @@ impl Request<'_> {
                 Part::Arg(name) => value_of(name, query.split('&')).unwrap_or_default().into(),
             };
             text.push_str(&value);
-            // No header and no target can be this long, so the rest would only take memory.
+            // The text is already too long for a header or a URL, so expanding the rest would only waste memory.
             if text.len() > headers::MAX_HEAD_BYTES {
                 break;
             }
