@@ -22,7 +22,7 @@ use crate::resources::event_subject;
 /// The delays between failed attempts. They are long, because each attempt briefly freezes the volume's file system.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(15 * 60));
 /// How often to check whether the last pod of a sealed volume has gone. A volume is sealed against new pods before it
-/// is moved, and its final backup waits for the running ones.
+/// is moved, and its final backup waits until the running pods have ended.
 const SEALED_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The consecutive failed attempts to back up one volume.
@@ -51,7 +51,8 @@ impl Backups {
         Backups { schedule, queue: WorkQueue::new(), failures: Mutex::default(), recorder }
     }
 
-    /// Queues a backup of the volume if one may be due, and returns the backup status to report.
+    /// Queues a backup of the volume if one may be due, and returns the backup status to report. `record` is the
+    /// volume's state as this node has stored it.
     pub fn observe(&self, driver: &Driver, spec: &Spec, record: &Record) -> BackupStatus {
         let request = plan::pending_request(spec, record);
         if request.is_some() || plan::is_backup_due(spec, record, driver.is_in_use(&record.id), self.period_start()) {
@@ -105,6 +106,7 @@ impl Backups {
         }
         if !plan::is_backup_due(spec, &record, agent.driver.is_in_use(name), self.period_start()) {
             self.failures.lock().remove(name);
+            // If a backup is requested but not due, the volume is being erased, or sealing it has not finished yet.
             let waits_for_pods = request.is_some() && !spec.erase;
             return if waits_for_pods { Action::Requeue(SEALED_POLL_INTERVAL) } else { Action::AwaitChange };
         }

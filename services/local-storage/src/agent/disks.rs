@@ -19,7 +19,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 struct Reporter<'a> {
     agent: &'a Agent,
-    /// True if the next pass must publish even the smallest difference.
+    /// True if the next pass must publish even the smallest difference. This is set at startup, after a change by the
+    /// driver, and after a failed write.
     must_be_exact: AtomicBool,
     /// The names of the disks that were usable in the previous pass.
     usable_disks: Mutex<Vec<String>>,
@@ -68,6 +69,7 @@ impl Reporter<'_> {
         Ok(Action::Requeue(POLL_INTERVAL))
     }
 
+    /// Queues the volumes and snapshots whose status meets `condition` for reconciliation.
     fn enqueue_matching(&self, condition: fn(&Status) -> bool) {
         self.agent.enqueue_matching(&self.agent.volumes, condition);
         self.agent.enqueue_matching(&self.agent.snapshots, condition);

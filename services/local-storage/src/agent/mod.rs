@@ -58,9 +58,9 @@ impl fmt::Display for Key {
     }
 }
 
-/// The permission for a namespace to run one copy. Filling a volume from its source can take hours. To keep one tenant
-/// from occupying all workers, each namespace has only two slots: one for a local copy, and one for a restore from a
-/// backup.
+/// The permission for a namespace to fill one volume or snapshot from its source. Such a copy can take hours. To keep
+/// one tenant from occupying all workers, each namespace has only two slots: one for a local copy, and one for a
+/// restore from a backup.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct CopySlot {
     namespace: String,
@@ -80,7 +80,7 @@ struct Agent {
     backups: Backups,
 }
 
-/// Runs until the future is dropped. `schedule` is that of the backups, if they are configured.
+/// Runs until the future is dropped. `schedule` says when to take backups, if backups are configured.
 pub async fn run(client: Client, node: String, driver: Arc<Driver>, schedule: Option<Schedule>) -> Outcome {
     let agent = Agent {
         volumes: start_informer(&client, &node),
@@ -137,7 +137,7 @@ impl Agent {
         };
         status.problem = outcome.err();
         status.observed_generation = object.metadata().generation;
-        // The scheduler must learn of the lack of space first, or it would choose this node again.
+        // Publish the free space before the status reports the problem, or the scheduler would choose this node again.
         if status.has_problem(Reason::NoRoom)
             && let Err(error) = disks::publish(self, self.driver.disks().await).await
         {
@@ -197,7 +197,8 @@ impl Agent {
 
     /// Has the driver take the steps that bring the data in line with the spec.
     async fn apply_spec(&self, key: &Key, spec: &Spec, status: &mut Status) -> Result<(), Problem> {
-        let (kind, id) = (key.kind, key.name.as_str());
+        let kind = key.kind;
+        let id = key.name.as_str();
         for _ in 0..MAX_STEPS {
             // Measuring the disks is slow. It is only needed to tell lost data from a disk that is not mounted.
             let is_missing = status.created.is_some() && self.driver.record(kind, id).is_none();

@@ -1,5 +1,5 @@
-//! The decisions of the agent. They compare a LocalVolume or LocalSnapshot with the driver's record of the data on the
-//! disk. All functions are pure.
+//! The decisions of the agent that runs on each node. They compare a LocalVolume or LocalSnapshot with the CSI driver's
+//! record of the data on the disk. All functions are pure.
 
 use jiff::Timestamp;
 use storage_api::{Disk, Kind, Problem, Reason, Record, Spec, Status};
@@ -8,7 +8,7 @@ use storage_api::{Disk, Kind, Problem, Reason, Record, Spec, Status};
 #[derive(Debug, PartialEq, Eq)]
 pub enum Step {
     Create,
-    /// Copies `sealed` and `claim_ref` from the spec into the record.
+    /// Copies `sealed` (no further pod may start to use the volume) and `claim_ref` from the spec into the record.
     Update,
     Expand,
     Erase,
@@ -27,7 +27,8 @@ pub fn next_step(spec: &Spec, status: &Status, record: Option<&Record>, disk: Op
         return Step::Erase;
     }
     match record {
-        // A move waits until the final backup of the old volume becomes its source.
+        // A volume that is moving here from another node is created only once the final backup of the old volume has
+        // been set as `spec.source`.
         None if spec.replaces.is_some() && spec.source.is_none() => Step::Nothing,
         None => Step::Create,
         Some(record) if record.sealed != spec.sealed || record.claim_ref != spec.claim_ref => Step::Update,
@@ -109,13 +110,17 @@ mod tests {
             (json!({}), &created, Value::Null, &mounted, report(Reason::Lost, "its disk DATA was reset or replaced")),
             (json!({}), &created, Value::Null, &unmounted, failed("the disk DATA: is not mounted")),
             (json!({}), &created, Value::Null, &Value::Null, failed("the disk DATA: is not in machine.volumes")),
+            // Erasing is refused only if the data may still exist on a disk that is unavailable.
             (json!({"erase": true}), &created, Value::Null, &unmounted, failed(cannot_erase)),
             (json!({"erase": true}), &created, Value::Null, &mounted, Step::Erase),
             (json!({"erase": true}), &new, Value::Null, &unmounted, Step::Erase),
             (json!({"erase": true}), &created, json!({}), &mounted, Step::Erase),
+            // A move has no source yet.
             (json!({"replaces": "old"}), &new, Value::Null, &mounted, Step::Nothing),
+            // An update comes before an expansion.
             (json!({"sealed": true, "bytes": 2}), &created, json!({"bytes": 1}), &mounted, Step::Update),
             (json!({"bytes": 2}), &created, json!({"bytes": 1}), &mounted, Step::Expand),
+            // Snapshots never grow, and volumes never shrink.
             (json!({"bytes": 2}), &created, json!({"bytes": 1, "kind": "snapshot"}), &mounted, Step::Nothing),
             (json!({"bytes": 1}), &created, json!({"bytes": 2}), &mounted, Step::Nothing),
         ] {
@@ -139,8 +144,10 @@ mod tests {
             (json!({"scheduledBackups": true}), json!({}), true, true),
             (json!({"scheduledBackups": true}), backed_up_at("115959"), true, true),
             (json!({"scheduledBackups": true}), backed_up_at("120000"), true, false),
+            // The request "a" is fulfilled already, but "b" is not.
             (json!({"backupRequest": "a"}), backed_up_at("000000"), true, false),
             (json!({"backupRequest": "b"}), backed_up_at("130000"), true, true),
+            // The final backup of a move waits until the record is sealed and the volume is unused.
             (sealed.clone(), json!({}), false, false),
             (sealed.clone(), json!({"sealed": true}), true, false),
             (sealed, json!({"sealed": true}), false, true),

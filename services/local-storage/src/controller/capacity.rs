@@ -15,6 +15,8 @@ use super::plan::Plan;
 use crate::NAME;
 
 const MIB: u64 = 1 << 20;
+/// The number of hexadecimal digits of the hash in the name of a CSIStorageCapacity.
+const NAME_DIGITS: usize = 20;
 
 /// Returns the SHA-256 of `parts` in hexadecimal. Callers use a prefix of it to build short, unique object names.
 pub fn digest(parts: &[&str]) -> String {
@@ -34,7 +36,7 @@ pub fn reconcile_storage_node(plan: &mut Plan<'_>, storage_node: &StorageNode) {
     let node = storage_node.name();
     for class in plan.list::<StorageClass>() {
         let Some(sizes) = size_fields(storage_node, &class) else { continue };
-        let name = format!("{NAME}-{}", &digest(&[node, class.name()])[..20]);
+        let name = format!("{NAME}-{}", &digest(&[node, class.name()])[..NAME_DIGITS]);
         if let Some(existing) = plan.get::<CsiStorageCapacity>(NAMESPACE, &name) {
             plan.patch(&*existing, sizes);
             continue;

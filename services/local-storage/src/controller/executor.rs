@@ -1,8 +1,9 @@
 //! Runs the controller's *decisions*, and carries out their plans. A decision is a pure function that reads the caches
 //! for one object, and records the writes that it wants in a [`Plan`].
 //!
-//! An object is reconciled when it changes, and when anything changes that the last decision about it has read. Writes
-//! may destroy data, so they are made only after the API server has confirmed what the decision read from the caches.
+//! An object is reconciled when it changes, and when any of its *dependencies* changes. These are the objects, lists
+//! and index entries that its last decision has read. Writes may destroy data, so they are made only after the API
+//! server has confirmed what the decision read from the caches.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -137,6 +138,7 @@ impl Reconciler {
             None => {}
         }
         if let Err(error) = self.apply(&plan).await {
+            // A conflict only means that the cache was out of date, so it is retried without an Event.
             if let Some(event) = &plan.failure_event
                 && !error.is_conflict()
             {
@@ -169,6 +171,7 @@ impl Reconciler {
         Ok(())
     }
 
+    /// Asks the API server whether what the decision has read from a cache is still true.
     async fn holds(&self, precondition: &Precondition) -> Result<bool, client::Error> {
         match precondition {
             Precondition::Version(key, version) => {
@@ -193,6 +196,7 @@ impl Reconciler {
                 self.client.delete(object.resource, Some(&object.namespace), &object.name, &params).await?;
             }
             Write::SaveSuccessor(successor) => {
+                // Build the patch for the LocalVolume from the PersistentVolume as the API server has it now.
                 let volume = self.fetch(&successor.persistent_volume).await?;
                 let patch = volume.and_then(|volume| successor.patch(&volume)).ok_or(Error::StaleCache)?;
                 self.patch(&successor.local_volume, None, patch).await?;

@@ -8,7 +8,8 @@ use storage_api::{Kind, LocalData, Source};
 
 use super::kinds::{Claim, VolumeSnapshot};
 
-/// Finds the LocalVolumes or LocalSnapshots of a namespace on a node, whose number is limited (the *budget*).
+/// Finds the LocalVolumes or LocalSnapshots of a namespace on a node. The limit on their number is called the
+/// *budget*.
 pub fn budget(node: &str, namespace: &str) -> String {
     format!("budget/{node}/{namespace}")
 }
@@ -18,7 +19,7 @@ pub fn unfinished_copies_of(kind: Kind, source: &str) -> String {
     format!("copies/{}/{source}", kind.plural())
 }
 
-/// Finds the LocalVolumes that are about to replace this one.
+/// Finds the LocalVolumes that are about to replace `local_volume`.
 pub fn successors_of(local_volume: &str) -> String {
     format!("successors/{local_volume}")
 }

@@ -1,6 +1,8 @@
-//! Reconciles existing LocalVolumes and LocalSnapshots. It enables scheduled backups, warns a claim whose data is lost
-//! or unreachable, and tells the node to erase the data of a deleted object. All functions are pure: they record writes
-//! in a [`Plan`], whose methods return true if they have added a write.
+//! Reconciles LocalVolumes and LocalSnapshots, the objects that represent data on a node's disks.
+//!
+//! This module enables scheduled backups, records a warning Event on a claim whose data is lost or unreachable, and
+//! tells the node to erase the data of a deleted object. All functions are pure: they record writes in a [`Plan`],
+//! whose methods return true if they have added a write.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,6 +44,7 @@ fn reconcile_provisioned_volume(plan: &mut Plan<'_>, local: &LocalVolume) {
     let claim = plan.get::<Claim>(&spec.claim_ref.namespace, &spec.claim_ref.name);
     let bound_claim = claim.filter(|claim| is_claimed && claim.spec.volume_name == volume_name);
     if local.metadata.is_terminating() {
+        // The data is erased only if no claim uses it and no reclaim policy retains it.
         if !is_claimed && volume.is_none_or(|volume| volume.has_delete_policy()) {
             erase(plan, local);
             return;
@@ -50,7 +53,8 @@ fn reconcile_provisioned_volume(plan: &mut Plan<'_>, local: &LocalVolume) {
         plan.warn(local.identity(), "VolumeInUse", message);
     }
     let wants_backups = bound_claim.as_ref().is_some_and(|claim| claim.metadata.label(BACKUP_LABEL) == Some("true"));
-    // A volume is sealed against new pods while it is being replaced. Unseal it if the replacement has been aborted.
+    // While another LocalVolume (a successor) is replacing this volume, this volume is sealed: no new pod may use it.
+    // If there is no successor, the replacement has been aborted, and the seal is removed.
     let stays_sealed = spec.sealed && !replace::successors(plan, local.name()).is_empty();
     plan.patch(local, json!({"spec": {"scheduledBackups": wants_backups, "sealed": stays_sealed}}));
     if let Some(claim) = bound_claim {
@@ -66,6 +70,7 @@ pub fn reconcile_snapshot(plan: &mut Plan<'_>, local: &LocalSnapshot) {
 
 /// Has the node erase the data of a deleted object, and then removes the object's finalizer.
 fn erase<T: LocalData>(plan: &mut Plan<'_>, local: &T) {
+    // The data must stay while a volume or a snapshot is still being copied from it.
     let key = indexes::unfinished_copies_of(T::KIND, local.name());
     let volume_copies = plan.by_index::<LocalVolume>("", &key);
     let snapshot_copies = plan.by_index::<LocalSnapshot>("", &key);

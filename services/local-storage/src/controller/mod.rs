@@ -89,7 +89,9 @@ fn named<T: Object>(client: &Client, name: &str) -> InformerBuilder<T> {
 }
 
 fn reconcile_claim(plan: &mut Plan<'_>, claim: &Claim) {
-    // If a snapshot's finalizer is being removed from the claim, that write triggers another reconciliation.
+    // `release_source_claim` returns true if it plans to remove the finalizer that protects the claim during a
+    // snapshot. That write triggers another reconciliation, so the rest can wait. A terminating claim needs neither a
+    // volume nor a resize.
     if snapshots::release_source_claim(plan, claim) || claim.metadata.is_terminating() {
         return;
     }

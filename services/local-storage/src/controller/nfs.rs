@@ -25,8 +25,8 @@ const MOUNT_POINTS: &str = "/run/local-storage";
 /// With these mount options, a call to a dead server fails after about half a minute instead of hanging. `timeo` is in
 /// tenths of a second.
 const SOFT_MOUNT_OPTIONS: &str = "soft,timeo=100,retrans=2";
-/// How long a worker waits for an operation. The removal of a large directory continues in the background after that,
-/// and a retry removes what is left.
+/// How long the controller waits for an operation. The removal of a large directory continues in the background after
+/// the timeout, and a retry removes what is left.
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// Limits the threads that talk to NFS servers. The limit is below the number of the controller's workers, so that a
 /// dead server does not hold up other claims.
@@ -83,8 +83,8 @@ impl NfsDirectory {
         Some(NfsDirectory { share: Share::new(server, parent, options), name: name.to_owned() })
     }
 
-    /// Returns the directory of a PersistentVolume, but only if its name ends with that of the volume. This guards
-    /// against removing a directory that the controller did not create.
+    /// Returns the directory of a PersistentVolume, but only if the directory's name ends with the volume's name. This
+    /// guards against removing a directory that the controller did not create.
     pub fn of(volume: &PersistentVolume) -> Option<Self> {
         let nfs = volume.spec.nfs.as_ref()?;
         let directory = NfsDirectory::new(&nfs.server, &nfs.path, &volume.spec.mount_options);
@@ -108,6 +108,7 @@ impl NfsDirectory {
     /// server could otherwise use up the runtime's blocking threads.
     async fn with_mounted_share(&self, work: fn(&PathFd, &Path) -> Result<(), Failure>) -> Result<(), Failure> {
         let outcome = async {
+            // Give up quickly if all threads are busy, so that the controller can go on with other claims.
             let permit = tokio::time::timeout(Duration::from_secs(1), THREADS.acquire()).await;
             let permit = permit.map_err(|_| "other folders are being made or removed")??;
             let (sender, receiver) = oneshot::channel();

@@ -55,6 +55,8 @@ pub fn create(plan: &mut Plan<'_>, claim: &Claim, volume: Value) {
     plan.create::<PersistentVolume>(volume);
 }
 
+/// Keeps the LocalVolume informed of its binding, and applies the reclaim policy once the PersistentVolume has no
+/// claim. Volumes of other drivers are ignored.
 pub fn reconcile(plan: &mut Plan<'_>, volume: &PersistentVolume) {
     let mut local = None;
     if !volume.is_provisioned_on_nfs() {
@@ -90,6 +92,7 @@ fn delete_with_data(plan: &mut Plan<'_>, volume: &PersistentVolume, local: Optio
             return;
         }
     }
+    // The remaining steps follow in a later reconciliation, once the PersistentVolume is terminating.
     if plan.delete(volume) {
         return;
     }
@@ -107,6 +110,7 @@ fn delete_with_data(plan: &mut Plan<'_>, volume: &PersistentVolume, local: Optio
 fn record_binding(plan: &mut Plan<'_>, volume: &PersistentVolume, local: &LocalVolume) -> bool {
     let is_bound = |volume: &PersistentVolume| volume.status.phase == "Bound" && volume.is_backed_by(local.name());
     let mut spec = json!({"persistentVolumeName": volume.name()});
+    // The first PersistentVolume is recorded at once. After that, only a bound one may change the record.
     if let Some(recorded) = &local.spec.persistent_volume_name {
         if !is_bound(volume) {
             return false;

@@ -1,4 +1,5 @@
-//! Decides whether a node can take another volume: by its free space, and by the budget of the claim's namespace.
+//! Decides whether a node can take another volume: by its free space, and by the namespace's budget, which is a limit
+//! on the number of volumes.
 //!
 //! The scheduler chooses the node for most claims. The controller chooses only for a class with `volumeBindingMode:
 //! Immediate`. All functions are pure.
@@ -17,7 +18,7 @@ use super::plan::Plan;
 use super::request::{ProvisionError, SIZE_FIELD};
 
 /// The number of volumes and snapshots that one namespace may have on one node. A label on the Namespace can multiply
-/// it.
+/// this number.
 const BUDGET: usize = 500;
 /// The interval at which a claim that fits on no node is tried again.
 const NO_SPACE_RETRY: Duration = Duration::from_secs(30);

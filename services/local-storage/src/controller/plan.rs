@@ -1,8 +1,10 @@
-//! The plan for one object: what a decision about it has read from the caches, and the writes and Events that follow.
+//! The plan of one reconciliation: what it has read from the caches, and the writes and Events that it asks for.
 //!
-//! A decision is a pure function that reads and writes only through a [`Plan`]. The caches may be out of date, so the
-//! plan records each read. The executor confirms the reads with the API server before it makes any write, and
-//! reconciles the object again when something that was read changes.
+//! A *decision* is a pure function that reconciles one object, and reads and writes only through a [`Plan`]. A separate
+//! *executor* then carries out the plan.
+//!
+//! The caches may be out of date, so the plan records each read. The executor confirms the reads with the API server
+//! before it makes any write, and reconciles the object again when something that was read changes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -74,6 +76,7 @@ pub struct Plan<'a> {
     caches: &'a Caches,
     pub now: Timestamp,
     pub snapshot_controller: SnapshotController,
+    /// The reads whose change causes another reconciliation.
     pub dependencies: Vec<Dependency>,
     pub preconditions: Vec<Precondition>,
     pub incomplete: Option<Incomplete>,
@@ -160,7 +163,7 @@ impl<'a> Plan<'a> {
         informers
     }
 
-    /// Marks the plan as incomplete if an object that `matters` could not be deserialized.
+    /// Marks the plan as incomplete if an object for which `matters` returns true could not be deserialized.
     fn require_readable<T: Cached>(&mut self, matters: impl Fn(&ObjectRef) -> bool) {
         for (object, error) in self.caches.informers::<T>().iter().flat_map(Informer::unreadable) {
             if matters(&object) {

@@ -1,4 +1,5 @@
-//! Provisions the volume of a claim, as external-provisioner does for other CSI drivers. All functions are pure.
+//! Provisions the volume of a claim, as external-provisioner does for other CSI drivers. All functions are pure:
+//! they read objects from a [`Plan`], and record their writes in it.
 //!
 //! This takes two steps. [`reconcile_unbound_claim`] creates a LocalVolume for the chosen node. Once that node reports
 //! that the data exists, [`reconcile_new_volume`] creates the PersistentVolume, which Kubernetes binds to the claim.
@@ -42,6 +43,7 @@ fn provision_local_volume(plan: &mut Plan<'_>, claim: &Claim, class: &StorageCla
     let selected = claim.selected_node().unwrap_or_default();
     if !selected.is_empty() {
         let Some(node) = plan.get::<Node>("", selected) else {
+            // The selected node no longer exists.
             set_selected_node(plan, claim, None);
             return Ok(());
         };
@@ -65,19 +67,22 @@ fn provision_local_volume(plan: &mut Plan<'_>, claim: &Claim, class: &StorageCla
     } else if !selected.is_empty() {
         spec.node_name = selected.to_owned();
     } else if waits_for_scheduler && placement::fits_anywhere(plan, &spec, class) {
+        // The scheduler will choose the node.
         return Ok(());
     } else {
         // Either the class binds immediately, or the volume fits nowhere and this call returns the explanation.
         spec.node_name = placement::node_with_most_space(plan, &spec, class)?;
     }
+    // The claim is valid. Nothing is created until the scheduler and the volume binder have done their part.
     if waits_for_scheduler || !request::is_provisioning_requested(claim, class) {
         return Ok(());
     }
     if spec.node_name != selected {
-        // The scheduler does not know where a source is. It notices the new annotation, and places the pod there.
+        // The scheduler does not know where a source is. It places the pod on the node that the annotation names.
         set_selected_node(plan, claim, Some(&spec.node_name));
         return Ok(());
     }
+    // Each namespace may have only a limited number of volumes and snapshots on a node.
     if placement::check_budget(plan, selected, claim.namespace(), claim.identity()) {
         let metadata = json!({"name": local_volume_name(claim, selected), "finalizers": [FINALIZER]});
         plan.warn_on_failure(claim.identity(), PROVISIONING_FAILED);
@@ -142,7 +147,10 @@ fn is_waiting_for(claim: &Claim, spec: &Spec) -> bool {
 /// Reports that the node could not create the volume, and starts over if that can help.
 fn handle_problem(plan: &mut Plan<'_>, local: &LocalVolume, claim: &Claim, problem: &Problem) {
     plan.warn(claim.identity(), PROVISIONING_FAILED, format!("node {}: {}", local.spec.node_name, problem.message));
+    // A copy of a volume or snapshot can be made only on the node of its source.
     let is_tied_to_node = matches!(local.spec.source, Some(Source::Volume(_) | Source::Snapshot(_)));
+    // If the data was lost, deleting the LocalVolume causes a new one to be created. If the node lacks space, another
+    // node is chosen.
     if problem.reason == Reason::Lost {
         plan.delete(local);
     } else if problem.reason == Reason::NoRoom

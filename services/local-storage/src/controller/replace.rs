@@ -12,6 +12,7 @@
 //! The replacement can be aborted before step 3. After that step, any leader can finish it from the annotation.
 //!
 //! All functions are pure: they record writes in a [`Plan`], whose methods return true if they have added a write.
+//! They add no write if the object already has the wanted state.
 
 use std::sync::Arc;
 
@@ -42,6 +43,7 @@ pub fn reconcile(plan: &mut Plan<'_>, new: &LocalVolume, old_name: &str) {
     let Some(volume) = volume.filter(|volume| volume.is_backed_by(old_name) && !volume.is_unclaimed()) else {
         return abort(plan, new);
     };
+    // A restore has its source from the start. A move gets its source in step 2.
     let has_source = new.spec.source.is_some();
     // If the old volume was unsealed after its final backup, pods may have written data that the backup lacks.
     let is_backup_outdated = has_source && is_move(&old, new) && !old.spec.sealed;
@@ -54,6 +56,7 @@ pub fn reconcile(plan: &mut Plan<'_>, new: &LocalVolume, old_name: &str) {
     if !has_source {
         return take_final_backup(plan, &old, new);
     }
+    // A restore has not sealed the old volume yet. Continue only once the seal has been written.
     if plan.patch(&*old, json!({"spec": {"sealed": true}})) {
         return;
     }
@@ -132,6 +135,9 @@ impl Successor {
 }
 
 /// Takes the next part of step 4. `successor` is the saved PersistentVolume.
+///
+/// Successive calls delete the old PersistentVolume, create `successor`, and finally clear the annotation and
+/// `spec.replaces` of the new volume.
 fn recreate_persistent_volume(plan: &mut Plan<'_>, new: &LocalVolume, old: Option<&LocalVolume>, successor: Value) {
     let Some(volume) = plan.get::<PersistentVolume>("", meta::name(&successor)) else {
         plan.warn_on_failure(new.identity(), PROVISIONING_FAILED);
@@ -139,7 +145,8 @@ fn recreate_persistent_volume(plan: &mut Plan<'_>, new: &LocalVolume, old: Optio
         return;
     };
     if volume.local_volume_name() == new.spec.replaces.as_deref() {
-        // The deletion comes first, because the protection controller would otherwise put its finalizer back.
+        // This is still the old PersistentVolume. Delete it before removing its finalizers, because the protection
+        // controller would otherwise put its finalizer back.
         if !plan.delete(&*volume) {
             plan.patch(&*volume, json!({"metadata": {"finalizers": null}}));
         }

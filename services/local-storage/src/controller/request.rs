@@ -58,6 +58,7 @@ pub fn check_unsupported_fields(claim: &Claim) -> Result<(), ProvisionError> {
 /// Builds the spec of a claim's LocalVolume. The spec names a node only if the claim's data source is on one.
 pub fn volume_spec(plan: &mut Plan<'_>, claim: &Claim, class: &StorageClass) -> Result<Spec, ProvisionError> {
     check_unsupported_fields(claim)?;
+    // Reject ReadOnlyMany and ReadWriteMany, since only one node can reach a local volume.
     if let Some(mode) = claim.spec.access_modes.iter().find(|mode| mode.ends_with("Many")) {
         let remedy = "use ReadWriteOnce, which pods on one node can share, or a class for an NFS server";
         return invalid(format!("spec.accessModes: a local volume cannot be {mode}; {remedy}"));
@@ -80,7 +81,7 @@ pub fn volume_spec(plan: &mut Plan<'_>, claim: &Claim, class: &StorageClass) -> 
     Ok(spec)
 }
 
-/// Enters the claim's data source or backup into `spec`. Returns the size of the source, or 0 if that is not known.
+/// Records the claim's data source or backup in `spec`. Returns the size of the source, or 0 if that is not known.
 fn resolve_source(plan: &mut Plan<'_>, claim: &Claim, spec: &mut Spec) -> Result<u64, ProvisionError> {
     let reference = claim.spec.data_source_ref.as_ref().or(claim.spec.data_source.as_ref());
     let backup = claim.metadata.annotation(RESTORE_ANNOTATION);

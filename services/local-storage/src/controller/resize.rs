@@ -1,5 +1,5 @@
 //! Expands the volume of a bound claim, as external-resizer does for other CSI drivers. The states in the claim's
-//! status are those of KEP-1790. All functions are pure.
+//! status are those of KEP-1790. The functions do no I/O, and only add writes to a [`Plan`].
 //!
 //! The node first grows the image file. The controller then raises the capacity of the PersistentVolume, and the
 //! kubelet finally grows the file system. Directories, whether local or on NFS, have no real size and need only the
@@ -14,8 +14,10 @@ use super::kinds::{Claim, format_bytes};
 use super::plan::Plan;
 use super::request::{self, ProvisionError, SIZE_FIELD};
 
-/// A state in the claim's `allocatedResourceStatuses`. The next three constants are condition types.
+/// A state in the claim's `allocatedResourceStatuses`.
 const IN_PROGRESS: &str = "ControllerResizeInProgress";
+
+// The types of conditions in the claim's status.
 const RESIZING: &str = "Resizing";
 const NODE_RESIZE_PENDING: &str = "FileSystemResizePending";
 const RESIZE_ERROR: &str = "ControllerResizeError";
@@ -24,10 +26,12 @@ const OWN_CONDITIONS: [&str; 3] = [RESIZING, NODE_RESIZE_PENDING, RESIZE_ERROR];
 
 pub fn reconcile_bound_claim(plan: &mut Plan<'_>, claim: &Claim) {
     let needs_expansion = claim.requested_bytes() > claim.status.capacity.bytes();
+    // A claim with a VolumeAttributesClass continues, so that it gets the warning below that this is unsupported.
     if !needs_expansion && claim.spec.volume_attributes_class_name.is_empty() {
         return;
     }
     let Some(volume) = request::bound_volume(plan, claim) else { return };
+    // A LocalVolume is the object through which a node manages a volume. An NFS volume has none.
     let local = if volume.is_provisioned_on_nfs() {
         None
     } else {
@@ -55,6 +59,7 @@ pub fn reconcile_bound_claim(plan: &mut Plan<'_>, claim: &Claim) {
     if is_directory {
         finish(plan, claim, size);
     } else if !is_handed_to_kubelet || claim.status.allocated_resources.bytes() < size {
+        // Hand the last step to the kubelet, or do so again if the size has grown since.
         let message = "Waiting for a pod to use the volume, to finish the resize on its node";
         set_state(plan, claim, size, "NodeResizePending", &[(NODE_RESIZE_PENDING, message)]);
         let message = "Require file system resize of volume on node".to_owned();
@@ -70,6 +75,7 @@ fn expand_on_node(plan: &mut Plan<'_>, claim: &Claim, local: &LocalVolume, wante
     let LocalVolume { metadata, spec, status } = local;
     let is_status_current = status.observed_generation == metadata.generation;
     let failure = if is_status_current { status.problem.as_ref() } else { None };
+    // `status.bytes` is the actual size, which never shrinks. `spec.bytes` is the size that the node was asked for.
     let mut minimum = wanted.max(status.bytes);
     if failure.is_none() {
         minimum = minimum.max(spec.bytes);
@@ -83,6 +89,7 @@ fn expand_on_node(plan: &mut Plan<'_>, claim: &Claim, local: &LocalVolume, wante
     };
     // Ask the node only once the claim's allocated size covers the new size. Until then, `set_state` below raises it.
     let is_counted_by_quota = size <= claim.status.allocated_resources.bytes();
+    // `patch` returns true if it changes the LocalVolume, in which case the node has yet to act.
     if is_counted_by_quota && plan.patch(local, json!({"spec": {"bytes": size}})) {
         return None;
     }

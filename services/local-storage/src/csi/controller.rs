@@ -120,6 +120,7 @@ impl Controller for Plugin {
             source: source(request.volume_content_source)?,
             ..Record::default()
         };
+        // If the request restricts the topology, this node must be among the allowed ones.
         let requisite = request.accessibility_requirements.unwrap_or_default().requisite;
         if !requisite.is_empty() && !requisite.iter().any(|topology| self.is_in(topology)) {
             return Err(Status::resource_exhausted(format!("this driver makes volumes only on node {}", self.node)));
@@ -136,7 +137,8 @@ impl Controller for Plugin {
         let mut record = self.driver.create(wanted.clone()).await?;
         let fits = range.contains(record.bytes) && record.source == wanted.source && check_accesses(&record).is_ok();
         if wanted.source.is_some() {
-            // A copy keeps the format of its source, so a different format is not a conflict.
+            // A copy keeps the format of its source, so exclude the format from the comparison below. This changes only
+            // the local variable.
             record.layout.format = wanted.layout.format;
         }
         if !fits || record.layout != wanted.layout {
@@ -161,6 +163,7 @@ impl Controller for Plugin {
         }
         let accesses = accesses(&volume_capabilities)?;
         let record = self.driver.find(Kind::Volume, id).await?;
+        // `message` is the reason why the capabilities are not supported, or `None` if they are.
         let message = match accesses {
             Some(accesses) => {
                 accesses.iter().find_map(|access| access.check(&record).err()).map(|error| error.to_string())
@@ -195,6 +198,7 @@ impl Controller for Plugin {
             }
         }
         let layout = request::layout(&request.parameters, &accesses)?;
+        // An unknown disk has a capacity of zero.
         let disk = self.driver.disks().await.into_iter().find(|disk| disk.name == layout.disk).unwrap_or_default();
         Ok(Response::new(csi::GetCapacityResponse {
             available_capacity: disk.available_bytes.cast_signed(),
@@ -272,6 +276,7 @@ impl Controller for Plugin {
         let record = self.driver.find(Kind::Volume, id).await?;
         let format = record.layout.format;
         if range.required > record.bytes {
+            // The format may round the size up, and the result must still be within the requested range.
             range.check(format.size_for(range.required).map_err(driver::Error::from)?)?;
         }
         if let Some(capability) = &request.volume_capability {

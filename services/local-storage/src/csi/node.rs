@@ -12,6 +12,7 @@ use super::request::{self, ONE_NODE, Range, path, required};
 use super::{Plugin, Reply};
 use crate::driver::{Access, Statistics};
 
+/// Reads how a volume is to be accessed. Fails if the access mode is not limited to one node.
 fn access(capability: Option<&VolumeCapability>) -> Result<Access, Status> {
     request::access(capability)?.ok_or_else(|| Status::failed_precondition(ONE_NODE))
 }
@@ -122,8 +123,9 @@ impl Node for Plugin {
     }
 
     async fn node_get_info(&self, _: Request<csi::NodeGetInfoRequest>) -> Reply<csi::NodeGetInfoResponse> {
+        let node_id = self.node.clone();
+        let accessible_topology = Some(self.topology());
         // A `max_volumes_per_node` of 0 tells Kubernetes that there is no limit.
-        let (node_id, accessible_topology) = (self.node.clone(), Some(self.topology()));
         Ok(Response::new(csi::NodeGetInfoResponse { node_id, accessible_topology, max_volumes_per_node: 0 }))
     }
 }

@@ -11,7 +11,7 @@ use tonic::Status;
 
 use crate::driver::Access;
 
-/// The sidecars add parameters with this prefix, to say what a volume or snapshot is for.
+/// The CSI sidecars, such as external-provisioner, add parameters with this prefix to name the claim or snapshot.
 const SIDECAR_PREFIX: &str = "csi.storage.k8s.io/";
 
 pub fn missing(field: &str) -> Status {
@@ -91,8 +91,8 @@ pub fn claim_ref(parameters: &HashMap<String, String>, kind: &str) -> ClaimRef {
     ClaimRef { namespace: get("namespace"), name: get("name"), uid: String::new() }
 }
 
-/// Returns the layout that serves all `accesses`. A file system type in an access is treated like the class parameter
-/// `fsType`.
+/// Returns the layout (disk, format and so on) of a volume that supports all `accesses`. A file system type in an
+/// access is treated like the class parameter `fsType`.
 pub fn layout(parameters: &HashMap<String, String>, accesses: &[Access]) -> Result<Layout, Status> {
     let fs_types =
         accesses.iter().map(|access| ("fsType", access.fs_type.as_str())).filter(|(_, name)| !name.is_empty());

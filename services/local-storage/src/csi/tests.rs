@@ -91,7 +91,7 @@ fn pair(name: &str, value: &str) -> HashMap<String, String> {
     [(name.to_owned(), value.to_owned())].into()
 }
 
-fn on(node: &str) -> Topology {
+fn topology(node: &str) -> Topology {
     Topology { segments: pair(TOPOLOGY_KEY, node) }
 }
 
@@ -103,6 +103,7 @@ fn text(path: &Path) -> String {
     path.display().to_string()
 }
 
+/// Builds a valid request for a volume of 20 MiB.
 fn new_volume(name: &str, fs_type: &str) -> CreateVolumeRequest {
     let (capacity_range, volume_capabilities) = (Some(range(20, 0)), vec![writer(fs_type)]);
     CreateVolumeRequest { name: name.to_owned(), capacity_range, volume_capabilities, ..Default::default() }
@@ -119,19 +120,20 @@ fn the_plugin_describes_itself() {
         let plugin = call!(identity, get_plugin_capabilities, GetPluginCapabilitiesRequest {}).await.unwrap();
         let of_controller = call!(controller, controller_get_capabilities, ControllerGetCapabilitiesRequest {}).await;
         let of_node = call!(node, node_get_capabilities, NodeGetCapabilitiesRequest {}).await.unwrap();
+        // These are the numbers of capabilities that the Identity, Controller and Node services advertise.
         assert_eq!(plugin.capabilities.len(), 3);
         assert_eq!(of_controller.unwrap().capabilities.len(), 8);
         assert_eq!(of_node.capabilities.len(), 4);
         let info = call!(node, node_get_info, NodeGetInfoRequest {}).await.unwrap();
-        assert_eq!((info.node_id.as_str(), info.accessible_topology), ("n1", Some(on("n1"))));
+        assert_eq!((info.node_id.as_str(), info.accessible_topology), ("n1", Some(topology("n1"))));
 
         let request = GetCapacityRequest::default();
-        let space = call!(controller, get_capacity, request, accessible_topology = on("n1")).await.unwrap();
+        let space = call!(controller, get_capacity, request, accessible_topology = topology("n1")).await.unwrap();
         // The test's default disk has 14 GiB, of which a part is kept free.
         assert!(space.available_capacity > 10240 * MIB && space.maximum_volume_size == Some(space.available_capacity));
         // There is no capacity on another node, on an unknown disk, or for access from several nodes.
         for response in [
-            call!(controller, get_capacity, request, accessible_topology = on("n2")).await,
+            call!(controller, get_capacity, request, accessible_topology = topology("n2")).await,
             call!(controller, get_capacity, request, parameters = pair("disk", "no")).await,
             call!(controller, get_capacity, request, volume_capabilities = [multi_node_writer()]).await,
         ] {
@@ -142,7 +144,7 @@ fn the_plugin_describes_itself() {
 
 #[test]
 #[ignore = "needs root, xfsprogs and e2fsprogs"]
-fn volumes_are_created_once_or_refused() {
+fn creating_and_deleting_volumes_is_idempotent_and_invalid_requests_fail() {
     run(async |lab, controller, _| {
         let request = new_volume("a", "");
         refuses!(controller, create_volume, request,
@@ -160,7 +162,7 @@ fn volumes_are_created_once_or_refused() {
             capacity_range = range(1, 2) => OutOfRange;
             capacity_range = range(1 << 30, 0) => OutOfRange;
             capacity_range = range(1 << 20, 0) => ResourceExhausted;
-            accessibility_requirements = TopologyRequirement { requisite: vec![on("n2")] } => ResourceExhausted;
+            accessibility_requirements = TopologyRequirement { requisite: vec![topology("n2")] } => ResourceExhausted;
             volume_content_source = from(Content::Volume(VolumeSource { volume_id: "a".into() })) => NotFound;
             volume_content_source = from(Content::Snapshot(SnapshotSource { snapshot_id: "../x".into() })) => NotFound;
         );
@@ -169,8 +171,9 @@ fn volumes_are_created_once_or_refused() {
             capacity_bytes: 20 * MIB,
             volume_id: "a".into(),
             content_source: None,
-            accessible_topology: vec![on("n1")],
+            accessible_topology: vec![topology("n1")],
         };
+        // Concurrent identical requests all succeed. Afterwards, a different request for the same name is a conflict.
         for made in join_all((0..8).map(|_| call!(controller, create_volume, request))).await {
             assert_eq!(made.unwrap().volume.as_ref(), Some(&expected));
         }
@@ -180,6 +183,7 @@ fn volumes_are_created_once_or_refused() {
             volume_capabilities = [writer("xfs")] => AlreadyExists;
             parameters = pair("disk", "old") => AlreadyExists;
         );
+        // CSI allows any text as a name, and a request without a size.
         let oddly_named =
             call!(controller, create_volume, request, name = "../ü b", capacity_range = None).await.unwrap();
 
@@ -200,6 +204,7 @@ fn volumes_are_created_once_or_refused() {
         );
         let delete = DeleteVolumeRequest::default();
         assert_eq!(call!(controller, delete_volume, delete).await, Err(InvalidArgument));
+        // Deleting succeeds even if it is repeated, or if the ID is unknown or invalid.
         let ids = ["a", "a", "no", "..", &oddly_named.volume.unwrap().volume_id].map(str::to_owned);
         let deleted =
             join_all(ids.iter().map(|id| call!(controller, delete_volume, delete, volume_id = id.as_str()))).await;
@@ -222,6 +227,7 @@ fn snapshots_outlive_their_volumes_and_lists_have_pages() {
             parameters = pair("x", "y") => InvalidArgument;
             source_volume_id = "no" => NotFound;
         );
+        // Concurrent identical requests all return the same snapshot.
         let made = join_all((0..4).map(|_| call!(controller, create_snapshot, request))).await;
         let snapshot = made[0].clone().unwrap().snapshot.unwrap();
         assert!(made.iter().all(|other| *other == made[0]));
@@ -229,6 +235,7 @@ fn snapshots_outlive_their_volumes_and_lists_have_pages() {
         refuses!(controller, create_snapshot, request, source_volume_id = "b" => AlreadyExists;);
         call!(controller, create_snapshot, request, name = "t", source_volume_id = "b").await.unwrap();
 
+        // The two pages list `a`, `b` and `c`, although `a` is deleted between the requests.
         let list = ListVolumesRequest { max_entries: 2, ..Default::default() };
         let first = call!(controller, list_volumes, list).await.unwrap();
         call!(controller, delete_volume, DeleteVolumeRequest { volume_id: "a".into() }).await.unwrap();
@@ -248,18 +255,21 @@ fn snapshots_outlive_their_volumes_and_lists_have_pages() {
             assert_eq!(ids.collect::<String>(), expected);
         }
 
-        let source = from(Content::Snapshot(SnapshotSource { snapshot_id: "s".into() }));
-        let restore = CreateVolumeRequest { volume_content_source: Some(source.clone()), ..new_volume("d", "block") };
+        let content = from(Content::Snapshot(SnapshotSource { snapshot_id: "s".into() }));
+        let restore = CreateVolumeRequest { volume_content_source: Some(content.clone()), ..new_volume("d", "block") };
         refuses!(controller, create_volume, restore,
+            // The snapshot has 20 MiB, so the volume must not be smaller.
             capacity_range = range(10, 0) => OutOfRange;
+            // The snapshot of a block volume cannot be mounted as a file system.
             volume_capabilities = [writer("")] => InvalidArgument;
+            // The volume `b` exists, and was not restored from this snapshot.
             name = "b" => AlreadyExists;
         );
         assert_eq!(
             call!(controller, create_volume, restore).await.unwrap().volume.unwrap().content_source,
-            Some(source)
+            Some(content)
         );
-        // Deleting the snapshot twice is not an error.
+        // An empty ID is refused, but deleting the snapshot twice is not an error.
         for (id, expected) in [("", Some(InvalidArgument)), ("s", None), ("s", None)] {
             assert_eq!(
                 call!(controller, delete_snapshot, DeleteSnapshotRequest { snapshot_id: id.into() }).await.err(),
@@ -302,7 +312,8 @@ fn calls(lab: &Lab, id: &str, fs_type: &str) -> Calls {
     }
 }
 
-/// A volume in use has two mounts, one from staging and one from publishing. The block volume `b` has only the latter.
+/// Runs the same calls on three volumes: `a` is an image with a file system, `b` is a raw block image, and `c` is a
+/// directory. A volume in use has two mounts, one from staging and one from publishing. `b` has only the latter.
 #[test]
 #[ignore = "needs root, xfsprogs and e2fsprogs"]
 fn node_calls_may_be_repeated_concurrent_or_out_of_order() {
@@ -313,6 +324,7 @@ fn node_calls_may_be_repeated_concurrent_or_out_of_order() {
             call!(controller, create_volume, new_volume(id, fs_type), parameters = pair("type", kind)).await.unwrap();
             let Calls { stage, publish, unpublish, unstage } = calls(lab, id, fs_type);
             let mounts = || shell(&lab.root, "findmnt -rno TARGET | grep -cE \"^$PWD/(pods|staging)\" || true");
+            // Before staging, unmounting succeeds and publishing fails.
             call!(node, node_unpublish_volume, unpublish).await.unwrap();
             call!(node, node_unstage_volume, unstage).await.unwrap();
             assert_eq!(call!(node, node_publish_volume, publish).await, Err(FailedPrecondition));
@@ -323,6 +335,7 @@ fn node_calls_may_be_repeated_concurrent_or_out_of_order() {
                 volume_capability = None => InvalidArgument;
                 volume_capability = writer(wrong_fs_type) => FailedPrecondition;
                 volume_capability = multi_node_writer() => FailedPrecondition;
+                // Something else is mounted at this path.
                 staging_target_path = "/proc" => AlreadyExists;
                 volume_id = "no" => NotFound;
             );
@@ -331,13 +344,16 @@ fn node_calls_may_be_repeated_concurrent_or_out_of_order() {
                 join_all((0..4).map(|_| call!(node, node_publish_volume, publish))).await.iter().all(Result::is_ok)
             );
             assert_eq!(mounts(), if id == "b" { "1" } else { "2" });
+            // An image uses one loop device, and a directory uses none.
             assert_eq!(devices(&lab.root.join("var")).len(), usize::from(kind == "image"));
-            let (second, exclusive) = (text(&lab.target("second")), capability(fs_type, Mode::SingleNodeSingleWriter));
+            let second = text(&lab.target("second"));
+            let exclusive = capability(fs_type, Mode::SingleNodeSingleWriter);
             refuses!(node, node_publish_volume, publish,
                 volume_id = "" => InvalidArgument;
                 target_path = "" => InvalidArgument;
                 volume_capability = None => InvalidArgument;
                 staging_target_path = "" => FailedPrecondition;
+                // The volume is already published at this path as writable.
                 readonly = true => AlreadyExists;
                 target_path = second.as_str(), volume_capability = exclusive => FailedPrecondition;
                 volume_id = "no" => NotFound;
@@ -406,7 +422,7 @@ fn statistics_are_those_of_df_and_follow_an_expansion() {
                 volume_path = "some/path" => NotFound;
                 volume_id = "no" => NotFound;
             );
-            // The second round checks that both calls are idempotent.
+            // Only the file system of `a` needs an expansion on the node. The second round checks idempotence.
             for _ in 0..2 {
                 let expanded = call!(controller, controller_expand_volume, expand).await.unwrap();
                 assert_eq!((expanded.capacity_bytes, expanded.node_expansion_required), (600 * MIB, id == "a"));
@@ -415,10 +431,12 @@ fn statistics_are_those_of_df_and_follow_an_expansion() {
             let usage = call!(node, node_get_volume_stats, stats).await.unwrap().usage;
             let found: Vec<String> =
                 usage.iter().map(|row| format!("{} {} {}", row.total, row.used, row.available)).collect();
+            // The statistics must equal the output of `df`. The block volume `b` reports only its size.
             let reference_command = match id {
                 "a" => "df -B1 --output=size,used,avail,itotal,iused,iavail pods/a | tail -1 | xargs",
                 _ => "echo $(blockdev --getsize64 pods/b) 0 0",
             };
+            // The file system's metadata takes a part of the 600 MiB.
             assert!(usage[0].total > 500 * MIB);
             assert_eq!(found.join(" "), shell(&lab.root, reference_command));
         }

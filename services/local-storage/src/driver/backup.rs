@@ -56,6 +56,7 @@ impl Driver {
         }
         let (repository, _) = self.repository()?;
         let About { format, bytes } = repository.about(&backup).await?;
+        // Work out the record of the new volume, given the format and size of the backup.
         let record = plan(&wanted, Some((&Layout { format, ..Layout::default() }, bytes)))?;
         let start = move |driver: &Arc<Driver>| {
             // The amount of data in the backup is not known in advance.
@@ -63,6 +64,7 @@ impl Driver {
             let draft = Draft::new(driver, record, content_bytes)?;
             Ok((draft.image(), DropOnBlockingThread(Some((draft, guard)))))
         };
+        // The lock travels with the draft, so that after a cancellation it is held until the draft has been removed.
         let (image, mut draft_and_guard) = self.blocking(start).await?;
         let restored = repository.restore(&backup, &image).await;
         self.blocking(move |driver| {
@@ -90,8 +92,8 @@ impl Driver {
                 }
                 Err(failure) => status.failure = Some(failure),
             }
-            // If the disk is full, the outcome is kept in memory only. After a restart, that merely causes one backup
-            // too many.
+            // If the disk is full, the outcome is kept in memory only. After a restart, the worst result is
+            // one unnecessary backup.
             if let Err(error) = driver.save(&volume) {
                 warn!("{error}");
                 driver.update_entry(&volume.record, |entry| entry.record.backup = volume.record.backup.clone());
@@ -112,6 +114,7 @@ impl Driver {
     /// Uploads a temporary snapshot of a volume. Returns the ID of the backup and the number of bytes sent.
     async fn upload(self: &Arc<Self>, id: &str, last_attempt: &mut Option<BackupId>) -> Result<(BackupId, u64), Error> {
         let (repository, _) = self.repository()?;
+        // A failed attempt is not recorded in `backup.last`, but its ID must not be used again either.
         let attempt = last_attempt.as_ref().filter(|attempt| attempt.volume == id).map(|attempt| attempt.time);
         let snapshot = self.with_volume(id, move |driver, volume| {
             let Record { id, claim_ref, layout, bytes, backup, .. } = &volume.record;

@@ -77,7 +77,8 @@ struct ImageUsage {
 /// charges a shared block to each file that has it. `disk_free` is what `fstatvfs` reports for a file, which is the
 /// free space of the whole file system.
 fn unreserved_bytes(free: u64, disk_free: u64, images: &[ImageUsage]) -> u64 {
-    // The quota has yet to be charged for the holes. The disk must also have room to replace the shared blocks.
+    // Holes are reserved but not yet allocated, so the quota has yet to be charged for them. The disk must also have
+    // room to replace the shared blocks.
     let holes = images.iter().map(|image| image.reserved.saturating_sub(image.allocated));
     let holes_and_shared =
         images.iter().map(|image| image.reserved.saturating_sub(image.allocated.saturating_sub(image.shared)));
@@ -132,8 +133,10 @@ impl Driver {
                 .filter(|reservation| reservation.disk == store.name)
                 .collect()
         };
+        // Only copies on XFS share blocks, through reflinks.
         let may_share = store.is_xfs() && reservations.iter().any(|reservation| reservation.is_copy);
         let mut images = Vec::new();
+        // Any open image will do to read the free space of the whole file system; see `unreserved_bytes`.
         let mut any_file = None;
         for reservation in reservations.into_iter().filter(|reservation| reservation.bytes > 0) {
             let file = match reservation.image {
@@ -213,6 +216,7 @@ mod tests {
         // A volume of 100 with 30 written, and its snapshot, on a disk of 1000.
         let with_snapshot = [image(100, 100, 30), image(100, 30, 0)];
         // With the snapshot, 70 holes and 30 shared blocks are still to be allocated. A quota counts only the holes.
+        // Under a quota of 950, the two images are charged 100 + 30, which leaves 820 free.
         for (name, free, disk_free, images, expected) in [
             ("reserved", 900, 900, &[image(100, 100, 0)][..], 900),
             ("being made", 1000, 1000, &[image(100, 0, 0)], 900),

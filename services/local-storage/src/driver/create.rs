@@ -1,5 +1,8 @@
 //! Creates, expands and deletes volumes and snapshots. A new one is built as a [`Draft`], which becomes visible only
 //! once it is complete and durable.
+//!
+//! An *image* is the file that holds a volume's data. It is either *reserved* (preallocated) or sparse. Calls of
+//! `fault::point` mark the places at which tests kill the process, and do nothing in production.
 
 #![expect(clippy::disallowed_methods, reason = "the driver runs its steps on blocking threads")]
 
@@ -20,7 +23,8 @@ use super::volume::Volume;
 use super::{Driver, check_id, fault, image};
 
 /// Computes the record of a new volume or snapshot. `source` is the layout and size of the original, if the new one is
-/// a copy. Nothing is written to disk.
+/// a copy. Directory volumes have no image, so they can be neither the source nor the result of a copy. Nothing is
+/// written to disk.
 pub fn plan(wanted: &Record, source: Option<(&Layout, u64)>) -> Result<Record, Error> {
     let (layout, bytes) = match (wanted.kind, source) {
         (Kind::Volume, None) => (wanted.layout.clone(), wanted.layout.format.size_for(wanted.bytes)?),
@@ -76,12 +80,14 @@ impl Driver {
         let mut permit = None;
         if let Some((kind, id)) = &source {
             keys.push((*kind, id.clone()));
+            // Copying every block is slow, so the number of such copies that run at once is limited.
             if self.record(*kind, id).is_some_and(|source| !self.can_reflink(&source, &wanted)) {
                 permit = Some(self.slow_step_permit().await?);
             }
         }
         self.locked(keys, move |driver| {
             let _permit = permit;
+            // Check again, since a concurrent call may have created the ID while this call waited for the lock.
             match driver.existing(wanted.kind, &wanted.id)? {
                 Some(existing) => Ok(existing),
                 None => driver.commit(driver.fill(&wanted, source)?),
@@ -160,6 +166,7 @@ impl Driver {
         let (path, layout) = (volume.image(), &volume.record.layout);
         let file = File::options().write(true).open(&path).at(&path)?;
         let store = self.store(&layout.disk)?;
+        // The lock keeps two volumes from being granted the same free space.
         let admission = store.admission.lock();
         // An interrupted attempt may have grown the image already.
         let missing = bytes.saturating_sub(file.metadata().at(&path)?.len());
@@ -200,13 +207,14 @@ impl Driver {
         if volume.is_staged(&usage) || usage.others.iter().any(|target| target.starts_with(&volume.dir)) {
             return Err(Error::InUse(id.clone()));
         }
+        // The directory is first moved out of the way. Dropping `trash` removes it.
         let trash = self.store(&layout.disk)?.discard(&volume.dir)?;
         self.state.lock().entries.remove(&(*kind, id.clone()));
         fault::point("discarded");
         daemon::fs::sync_parent(&volume.dir).at(&volume.dir)?;
         if usage.devices.is_empty() {
             // Truncating frees the space at once. XFS would free the blocks of a removed file only later, and ext4 at
-            // its next commit.
+            // its next commit. An image that still backs a loop device is not truncated.
             let image = File::options().write(true).open(trash.path().join(image::FILE));
             let _ = image.and_then(|file| file.set_len(0).and_then(|()| file.sync_all()));
         }

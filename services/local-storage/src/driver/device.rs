@@ -2,7 +2,7 @@
 //!
 //! Loop devices are global to the kernel, so other drivers can change them, and in tests so can other nodes. The driver
 //! therefore remembers nothing about them: each step looks its device up again, and holds it open while using it. The
-//! functions of this module do blocking I/O.
+//! functions of this module do blocking I/O. `fault::point` marks the places at which crash tests kill the process.
 
 #![expect(clippy::disallowed_methods, reason = "the driver runs its steps on blocking threads")]
 
@@ -86,6 +86,7 @@ impl Device {
         let autoclear = purpose == Purpose::FileSystem;
         let options = Options { read_only, autoclear, direct: true, sector_size: SECTOR_BYTES };
         let taken = loopdev::numbers();
+        // This error is returned if other processes take every number first.
         let mut result = Err(Errno::EBUSY).at(image);
         for number in (FIRST_NUMBER..).filter(|number| taken.binary_search(number).is_err()).take(ATTEMPTS) {
             match loopdev::add(number) {
@@ -135,6 +136,7 @@ impl Device {
         // This polls, because no event reports that a device has been closed.
         while loopdev::remove(number).is_err_and(|error| error.is(Errno::EBUSY)) {
             let current_image = loopdev::backing_file(number);
+            // If the number now belongs to another image, this device was detached, and there is nothing to wait for.
             let is_reused = current_image.is_some() && current_image != image;
             if is_reused || Instant::now() >= deadline {
                 let is_detached = current_image != image;

@@ -46,8 +46,10 @@ impl Draft {
 
     fn start(driver: &Arc<Driver>, record: Record, content_bytes: u64, lifetime: Lifetime) -> Result<Draft, Error> {
         let store = driver.store(&record.layout.disk)?;
+        // The image file does not exist yet. It is added to the reservation below.
         let mut reservation = Reservation::of(&record, Image::None);
         reservation.bytes = reservation.bytes.max(content_bytes);
+        // The admission lock lets only one draft at a time check the disk's free space and reserve from it.
         let _admission = store.admission.lock();
         driver.admit(store, reservation.bytes, lifetime)?;
         let work = store.work()?;
@@ -58,6 +60,7 @@ impl Draft {
         {
             let mut state = driver.state.lock();
             if lifetime == Lifetime::Permanent && state.entries.len() + state.drafts.len() >= MAX_RECORDS {
+                // Unlock first, because returning drops `draft`, whose destructor takes the same lock.
                 drop(state);
                 return Err(Error::TooMany(driver.node.clone()));
             }
@@ -70,6 +73,7 @@ impl Draft {
         if !is_copy {
             draft.grow()?;
         }
+        // Each `fault::point` marks a place at which tests can inject a fault.
         fault::point("draft started");
         Ok(draft)
     }

@@ -18,6 +18,7 @@ use storage_api::Format;
 
 use super::error::{At as _, Error};
 
+/// The name of the image file in a volume's directory.
 pub const FILE: &str = "image";
 const MKFS_TIMEOUT: Duration = Duration::from_secs(300);
 const FSCK_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -57,8 +58,8 @@ pub fn sum(file: &File, counts: impl Fn(&Extent) -> bool) -> io::Result<u64> {
     Ok(bytes)
 }
 
-/// Extends a file to `bytes`. If `is_reserved`, all its holes are allocated first, so the length changes only on
-/// success.
+/// Extends a file to `bytes`. If `is_reserved`, disk space is allocated for the whole file first, and the length
+/// changes only if the allocation succeeds.
 pub fn grow(file: &File, bytes: u64, is_reserved: bool) -> io::Result<()> {
     let before = file.metadata()?.len();
     if is_reserved && let Err(error) = reserve(file, bytes) {
@@ -69,8 +70,8 @@ pub fn grow(file: &File, bytes: u64, is_reserved: bool) -> io::Result<()> {
     file.set_len(bytes.max(before))
 }
 
-/// Allocates each hole separately, because XFS demands free space for the whole range of a call, even for the parts
-/// that are allocated already.
+/// Allocates the first `bytes` of a file. Each hole is allocated separately, because XFS demands free space for the
+/// whole range of a call, even for the parts that are allocated already.
 fn reserve(file: &File, bytes: u64) -> io::Result<()> {
     let allocate = |start: u64, end: u64| match end.min(bytes).saturating_sub(start) {
         0 => Ok(()),
@@ -107,6 +108,7 @@ pub fn copy(from: &File, to: &File, should_continue: impl Fn() -> bool) -> io::R
     from.sync_all()?;
     let bytes = from.metadata()?.len();
     walk(from, |extent| {
+        // An unwritten extent is only reserved space, and reads as zeros.
         if extent.is_unwritten {
             return Ok(());
         }

@@ -53,6 +53,7 @@ impl<'a> IncrementalClone<'a> {
         let mut gaps = Vec::new();
         let mut end = 0;
         image::walk(self.from, |extent| {
+            // An unwritten extent is allocated but reads as zeroes, so it counts as a gap.
             if extent.is_unwritten {
                 return Ok(());
             }

@@ -77,6 +77,7 @@ struct State {
 
 struct Entry {
     record: Record,
+    /// True between the CSI calls NodeStageVolume and NodeUnstageVolume.
     is_staged: bool,
 }
 
@@ -258,7 +259,7 @@ impl Driver {
             let mut state = self.state.lock();
             state.entries.retain(|_, entry| entry.record.layout.disk != store.name);
             for entry in entries {
-                // If two disks have the same ID, the record that was loaded first is kept.
+                // If the same volume or snapshot ID is on two disks, the record that was loaded first is kept.
                 let kept = &state.entries.entry((entry.record.kind, entry.record.id.clone())).or_insert(entry).record;
                 if kept.layout.disk != store.name {
                     warn!("ignoring {} on disk {}, since disk {} has it too", kept.id, store.name, kept.layout.disk);
@@ -293,6 +294,7 @@ impl Driver {
             Some(record) => Some(record),
             None => self.existing(kind, id)?,
         };
+        // If the record is known, only its own disk is checked. Otherwise any disk might hold it.
         let candidates =
             self.stores.iter().filter(|store| known.as_ref().is_none_or(|known| known.layout.disk == store.name));
         for store in candidates {

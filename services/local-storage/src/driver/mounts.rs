@@ -2,7 +2,8 @@
 //! publishing bind-mounts it for one pod, and growing expands its file system.
 //!
 //! Each step first inspects the kernel's state, so that repeating a step completes an interrupted attempt. The methods
-//! of [`Driver`] run the free functions of this module on blocking threads.
+//! of [`Driver`] run the free functions of this module on blocking threads. `fault::point` marks the places at
+//! which crash tests kill the process. A volume is either a directory, or an image file behind a loop device.
 
 #![expect(clippy::disallowed_methods, reason = "the driver runs its steps on blocking threads")]
 
@@ -48,6 +49,7 @@ impl Access {
     /// Checks that the format of a volume and the mount options allow this access.
     pub fn check(&self, record: &Record) -> Result<(), Error> {
         let format = record.layout.format;
+        // The cases that match return early. In the others, `wanted` describes the request for the error message.
         let wanted = if self.is_block {
             if format == Format::Block {
                 return Ok(());
@@ -110,7 +112,7 @@ impl Driver {
                 mount::unmount(target, NOT_LAZY)?;
                 fault::point("unpublished");
             }
-            // If the kubelet has unstaged the volume too early, this was its last mount.
+            // If the kubelet has unstaged the volume too early, this was the volume's last mount, so check again.
             driver.update_staged_flag(volume);
             Ok(())
         })
@@ -218,6 +220,7 @@ fn check_new(volume: &Volume, usage: &Usage, path: &Path) -> Result<(), Error> {
     if volume.record.sealed {
         return Err(Error::Sealed(volume.record.id.clone()));
     }
+    // `others` holds the mount points of everything but this volume.
     if usage.others.iter().any(|other| other == path) { Err(Error::Occupied(path.to_owned())) } else { Ok(()) }
 }
 
@@ -225,6 +228,7 @@ fn stage(volume: &Volume, path: &Path, access: &Access) -> Result<(), Error> {
     let Record { id, layout, .. } = &volume.record;
     let mut usage = volume.usage()?;
     let is_block = layout.format == Format::Block;
+    // `is_new` is false if an earlier call has already attached the block volume, or mounted the file system.
     let is_new = if is_block { usage.writable_device().is_none() } else { !usage.is_at(path) };
     if is_new {
         check_new(volume, &usage, path)?;
@@ -233,6 +237,7 @@ fn stage(volume: &Volume, path: &Path, access: &Access) -> Result<(), Error> {
     let options = Options::parse(&access.mount_options, layout)?;
     if layout.format == Format::Directory {
         if is_new {
+            // The staging mount is always writable. Read-only access is enforced when the volume is published.
             mount::bind_with(&volume.dir.join(DATA_DIR), path, options.flags - MsFlags::MS_RDONLY)?;
         }
         return Ok(());
@@ -248,6 +253,7 @@ fn stage(volume: &Volume, path: &Path, access: &Access) -> Result<(), Error> {
             Device::attach(&volume.image(), if is_block { Purpose::Block } else { Purpose::FileSystem })?
         }
     };
+    // Discards would free the disk space that is reserved for the image.
     if layout.is_reserved() {
         device.forbid_discard();
     }
@@ -282,8 +288,8 @@ fn prepare(volume: &Volume, device: &Device, path: &Path) -> Result<(), Error> {
         fs::set_permissions(path, Permissions::from_mode(0o777)).at(path)?;
     }
     match grow_file_system(volume, device, path, EXT4_SLACK_BYTES) {
-        // The volume is usable at its old size, and the kubelet will request the expansion again. No expansion is
-        // requested for a copy that is larger than its source, so a copy must fail instead.
+        // The volume is usable at its old size, and the kubelet will request the expansion again. The kubelet makes
+        // no such request for a volume that was created from a smaller source, so there the error is returned.
         Err(error) if volume.record.source.is_none() => warn!("{error}"),
         grown => grown?,
     }
@@ -367,6 +373,7 @@ fn publish(volume: &Volume, staging: &Path, target: &Path, access: &Access) -> R
         fault::point("target made");
         return Ok(mount::bind_with(staging, target, flags)?);
     }
+    // A device with the autoclear flag has been unstaged, and only waits for a process to close it.
     let writable = usage.writable_device().filter(|device| !device.status.autoclear).ok_or_else(not_staged)?;
     // A read-only bind mount does not prevent writes to a device node, so readers get a read-only loop device.
     let device = if !read_only {

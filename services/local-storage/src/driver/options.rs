@@ -33,7 +33,7 @@ const FLAGS: [(&str, MsFlags); 16] = [
 #[derive(Debug, PartialEq, Eq)]
 pub struct Options {
     pub flags: MsFlags,
-    /// The options that only the file system understands.
+    /// The options that are not in [`FLAGS`]. Only the file system understands these data options.
     pub data: Vec<String>,
 }
 
@@ -45,6 +45,7 @@ impl Options {
             let flag = FLAGS.iter().find(|(name, _)| *name == option).map(|(_, flag)| *flag);
             match (option, flag) {
                 ("dev" | "suid", _) => return refuse("is not allowed: volumes are always nodev and nosuid"),
+                // A directory shares its file system, so it takes neither data options nor file-system-wide flags.
                 _ if layout.format == Format::Directory
                     && flag.is_none_or(|flag| flag.intersects(FILE_SYSTEM_WIDE)) =>
                 {

@@ -2,7 +2,8 @@
 //!
 //! A store has a directory for each volume in `localvolumes/`, and one for each snapshot in `localsnapshots/`. Anything
 //! that is unfinished or half deleted is in `work/` instead. A single rename thus makes a volume appear or vanish, and
-//! `work/` can simply be emptied after a crash. The functions of this module do blocking I/O.
+//! `work/` can simply be emptied after a crash. The directory of a volume or snapshot contains its *record*, a JSON
+//! file that describes it. The functions of this module do blocking I/O.
 
 #![expect(clippy::disallowed_methods, reason = "the driver runs its steps on blocking threads")]
 
@@ -106,7 +107,7 @@ impl Store {
         Ok(work)
     }
 
-    /// Moves a directory to `work/`, where it will be removed. This works even if the disk is full.
+    /// Moves a directory to `work/`. Dropping the result removes the directory. This works even if the disk is full.
     pub fn discard(&self, dir: &Path) -> Result<WorkDir, Error> {
         self.create_directories()?;
         let work = self.work_name();
@@ -114,13 +115,14 @@ impl Store {
         Ok(work)
     }
 
+    /// Picks an unused path in `work/`, without creating the directory.
     fn work_name(&self) -> WorkDir {
         static SERIAL: AtomicU64 = AtomicU64::new(0);
         let (now, serial) = (jiff::Timestamp::now().as_microsecond(), SERIAL.fetch_add(1, Ordering::Relaxed));
         WorkDir(self.directory.join(WORK).join(format!("{now}-{serial}")))
     }
 
-    /// Creates the directories of the store. Other users cannot enter them, because the root of each volume is
+    /// Creates the directories of the store. They must be closed to other users, because the root of each volume is
     /// world-writable.
     fn create_directories(&self) -> Result<(), Error> {
         let dirs = [WORK, Kind::Volume.plural(), Kind::Snapshot.plural()].map(|name| self.directory.join(name));

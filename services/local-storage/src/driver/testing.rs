@@ -16,7 +16,7 @@ use storage_api::{ClaimRef, DATA, Format, Kind, Layout, Record, Settings, Source
 use super::{Access, Driver, Error};
 
 pub const MIB: u64 = 1 << 20;
-/// The name of a second disk, which has ext4 and thus no reflinks. The default disk, DATA, has XFS.
+/// The name of a second disk, which has ext4 and thus no reflinks. The default disk, DATA, has XFS and is at `var`.
 pub const OLD: &str = "old";
 /// The environment variable that passes the test's directory to the child process. It is unset in the parent.
 const ROOT: &str = "LOCAL_STORAGE_TEST_ROOT";
@@ -44,13 +44,14 @@ pub fn run(test: impl AsyncFnOnce(&mut Lab)) {
         print!("{text}");
         return assert!(output.status.success() && text.contains("1 passed"));
     };
+    /// Unmounts the disks when it is dropped.
     struct Disks(PathBuf);
     impl Drop for Disks {
         fn drop(&mut self) {
             unmount_all(&self.0);
         }
     }
-    // A test may start further processes, which find the disks mounted.
+    // A test may start further processes of itself. In those, `var` exists and the disks are mounted already.
     let _disks = (!root.join("var").exists()).then(|| {
         let disks = Disks(root.clone());
         // The disk images are in memory, because a real disk takes a minute to free a fragmented file.
@@ -80,9 +81,11 @@ fn mount_all(root: &Path) {
     shell(root, "mkdir -p var; mount -o loop data.img var; mkdir -p var/mnt/old; mount -o loop old.img var/mnt/old");
 }
 
+/// Removes all mounts below `root`, newest first, and the loop devices of the volumes.
 fn unmount_all(root: &Path) {
     let targets = mount::mounted().unwrap().into_iter().rev().map(|mount| mount.target);
     let targets: Vec<PathBuf> = targets.filter(|target| target.starts_with(root) && target != root).collect();
+    // A test may have left a file system frozen.
     for target in targets.iter().filter(|target| target.is_dir()) {
         let _ = filesystem::thaw(target);
     }
@@ -101,6 +104,7 @@ pub fn devices(path: &Path) -> Vec<PathBuf> {
     loopdev::attached().into_iter().filter(|(_, file)| file.starts_with(path)).map(|(device, _)| device).collect()
 }
 
+/// Overwrites the start of a file or block device, and syncs it.
 pub fn write(path: &Path, content: &[u8]) {
     let mut file = File::options().create(true).write(true).truncate(false).open(path).unwrap();
     file.write_all(content).and_then(|()| file.sync_all()).unwrap();
@@ -121,6 +125,7 @@ pub fn volume(id: &str, disk: &str, format: Format, mebibytes: u64) -> Record {
     }
 }
 
+/// Returns the record with which to request a snapshot of the volume `of`.
 pub fn snapshot(id: &str, of: &str) -> Record {
     Record { kind: Kind::Snapshot, source: Some(Source::Volume(of.to_owned())), ..volume(id, DATA, Format::Ext4, 0) }
 }
@@ -203,10 +208,12 @@ impl Lab {
             .collect();
         let list = |path: PathBuf| fs::read_dir(path).into_iter().flatten().map(|entry| entry.unwrap().path());
         let directories = [DATA, OLD].map(|disk| self.root.join(storage_api::directory(disk)));
+        // A disk has one subdirectory for each kind, and below that one for each volume or snapshot.
         let mut found: Vec<PathBuf> = directories.into_iter().flat_map(list).flat_map(list).collect();
         known.sort();
         found.sort();
         assert_eq!(found, known);
+        // No space may still be reserved for an unfinished creation.
         assert!(self.driver.state.lock().drafts.is_empty());
     }
 }

@@ -1,5 +1,7 @@
 //! Inspects the kernel's current view of one volume or snapshot, namely its loop devices and mounts, and takes
 //! consistent copies of it by freezing its file system. The functions of this module do blocking I/O.
+//!
+//! A volume's data is in an *image* file behind a loop device, except that a directory volume is a plain directory.
 
 #![expect(clippy::disallowed_methods, reason = "the driver runs its steps on blocking threads")]
 
@@ -27,8 +29,8 @@ pub const DATA_DIR: &str = "data";
 /// The subdirectory at which a file system is mounted briefly, if it is active but has no usable mount in this mount
 /// namespace.
 const OWN_MOUNT: &str = "mnt";
-/// Flushing is repeated until one round takes less than this. A longer round has left time for more writes, which would
-/// prolong the freeze.
+/// Before a freeze, the file system is flushed repeatedly until one flush takes less than this. During a longer flush,
+/// pods may have written much new data, which would prolong the freeze.
 const SHORT_ROUND: Duration = Duration::from_millis(20);
 const MAX_ROUNDS: usize = 4;
 
@@ -106,6 +108,7 @@ impl Freezer {
 }
 
 /// Flushes a file system and calls `catch_up` while pods can still write, so that the freeze itself is short.
+/// `catch_up` brings the copy up to date with what has been flushed.
 fn flush_before_freeze(mounted: &Path, mut catch_up: impl FnMut() -> Result<(), Error>) -> Result<(), Error> {
     let directory = File::open(mounted).at(mounted)?;
     for _ in 0..MAX_ROUNDS {
@@ -137,6 +140,7 @@ impl Volume {
         let devices = if has_devices { Device::of(&self.image())? } else { Vec::new() };
         let is_own = |mount: &Mounted| match self.format() {
             Format::Directory => self.is_directory_of(mount),
+            // A block volume is a bind mount of the device node, so the mount's root is the node's name.
             Format::Block => devices.iter().any(|device| device.path.file_name() == mount.root.file_name()),
             Format::Ext4 | Format::Xfs => devices.iter().any(|device| device.path == Path::new(&mount.source)),
         };
@@ -154,8 +158,8 @@ impl Volume {
 
     /// Returns true if the volume has a mount or, for a block volume, a loop device.
     ///
-    /// A container may keep the file system active through a copy of a mount, after all mounts in this namespace are
-    /// gone. The volume does not count as staged then.
+    /// The loop device of a file system volume does not count, because a container's mount namespace may keep that
+    /// device attached after all mounts in this namespace are gone.
     pub fn is_staged(&self, usage: &Usage) -> bool {
         !usage.mounts.is_empty() || (self.format() == Format::Block && !usage.devices.is_empty())
     }
@@ -212,6 +216,7 @@ impl Volume {
             }
             _ => return Ok(self.is_staged(&usage)),
         }
+        // A leftover temporary mount, which `with_mount` creates, does not make the volume staged.
         Ok(usage.mounts.iter().any(|mount| mount.target != self.dir.join(OWN_MOUNT)))
     }
 
@@ -222,9 +227,12 @@ impl Volume {
         let copy = || image::copy(&from, to, || freezer.is_open()).at(path);
         let usage = self.usage()?;
         match usage.writable_device() {
+            // Without a writable device, the image cannot change during the copy.
             None => copy()?,
             Some(device) if self.has_file_system() => {
                 self.with_mount(&usage, device, |mounted| {
+                    // If the files can share blocks, most of the copy is made before the freeze. Otherwise, the file
+                    // system stays frozen for the whole copy.
                     let Some(mut clone) = IncrementalClone::start(&from, to).at(path)? else {
                         flush_before_freeze(mounted, || Ok(()))?;
                         return freezer.while_frozen(mounted, copy);

@@ -58,8 +58,8 @@ fn parse_definition(resource: Resource<'_>, yaml: &str) -> Option<Value> {
     Some(definition)
 }
 
-/// Creates the CSIDriver and the StorageClasses. The controller runs such a function only for an existing object, so
-/// this one is attached to the Namespace kube-system, which every cluster has. This function is pure.
+/// Plans the creation of the CSIDriver and the StorageClasses, without doing any I/O. The controller only reconciles
+/// objects that exist, so this work is attached to the Namespace kube-system, which every cluster has.
 pub fn reconcile_namespace(plan: &mut Plan<'_>, namespace: &Namespace) {
     if namespace.name() != NAMESPACE {
         return;
@@ -82,8 +82,8 @@ pub fn reconcile_namespace(plan: &mut Plan<'_>, namespace: &Namespace) {
 
 /// Builds a StorageClass of the local driver, unless it exists already.
 fn missing_class(plan: &mut Plan<'_>, name: &str, parameters: Value) -> Option<Value> {
-    // Before Corten had its own storage, its guide told administrators to create a class with the same name. If that
-    // class exists, use a prefixed name.
+    // The name may be taken by a class of another provisioner, which older versions of Corten's guide told
+    // administrators to create. In that case, use a prefixed name.
     let is_name_taken = plan.get::<StorageClass>("", name).is_some_and(|class| class.provisioner != DRIVER);
     let name = if is_name_taken { format!("corten-{name}") } else { name.to_owned() };
     if plan.get::<StorageClass>("", &name).is_some() {
@@ -98,7 +98,7 @@ fn missing_class(plan: &mut Plan<'_>, name: &str, parameters: Value) -> Option<V
     }))
 }
 
-/// Decides about one of the snapshot CRDs. This function is pure.
+/// Plans the writes for one of the snapshot CRDs, without doing any I/O.
 ///
 /// If the snapshot controller is disabled, an unused CRD that this controller installed is deleted, so that the
 /// administrator can install another. Otherwise the local driver gets a VolumeSnapshotClass, whoever installed the CRD.
@@ -122,7 +122,7 @@ pub fn reconcile_snapshot_definition(plan: &mut Plan<'_>, crd: &CustomResourceDe
     }
 }
 
-/// Returns true if a kind is not defined, or has no objects other than those that the controller made for itself.
+/// Returns true if a kind is not defined, or has no objects other than those that this controller has created.
 fn is_unused<T: Cached>(plan: &mut Plan<'_>) -> bool {
     // Deleting a CRD deletes all its objects, so the cache alone must not decide that there are none.
     plan.get::<CustomResourceDefinition>("", &definition_name(T::RESOURCE)).is_none()
@@ -134,7 +134,7 @@ fn own_metadata(name: &str) -> Value {
     json!({"name": name, "labels": {MANAGED_BY: NAME}})
 }
 
-/// Removes the objects that the controller has made for itself, except for the CRDs that still describe data.
+/// Removes the objects that this controller has installed. CRDs are kept while volumes or snapshots still use them.
 ///
 /// # Errors
 /// The first request that fails.
@@ -147,7 +147,7 @@ pub async fn clean_up(client: &Client) -> Result<(), client::Error> {
         ignore_not_found(client.delete_collection(resource, Some(NAMESPACE), &selector, &params).await)?;
     }
     ignore_not_found(client.delete(Lease::RESOURCE, Some(NAMESPACE), NAME, &params).await)?;
-    // StorageNodes describe no data, so they alone are no reason to keep the CRDs.
+    // StorageNodes represent no user data, so they alone are no reason to keep the CRDs.
     if !has_objects(client, &[LocalVolume::RESOURCE, LocalSnapshot::RESOURCE]).await? {
         delete_definitions(client, &[LocalVolume::RESOURCE, LocalSnapshot::RESOURCE, StorageNode::RESOURCE]).await?;
     }

@@ -1,4 +1,6 @@
 //! The controller's view of the kinds of `snapshot.storage.k8s.io`, which the Kubernetes CSI project defines.
+//!
+//! The last argument of each `Resource::new` is true if the kind is namespaced.
 
 use std::collections::BTreeMap;
 

@@ -19,21 +19,25 @@ pub fn reconcile(plan: &mut Plan<'_>, content: &VolumeSnapshotContent) {
         return;
     }
     let reference = &content.spec.volume_snapshot_ref;
+    // A pre-provisioned content names an existing LocalSnapshot instead of a source volume.
     let pre_provisioned = &content.spec.source.snapshot_handle;
     let name = pre_provisioned.clone().unwrap_or_else(|| format!("snapshot-{}", reference.uid));
     let local = plan.get::<LocalSnapshot>("", &name);
     let snapshot = plan.get::<VolumeSnapshot>(&reference.namespace, &reference.name);
     let has_snapshot = snapshot.is_some_and(|snapshot| content.is_bound_to(&snapshot));
+    // A deleted content keeps its data until its VolumeSnapshot is gone or is being deleted too.
     if content.metadata.is_terminating() && (!has_snapshot || content.metadata.annotation(BEING_DELETED).is_some()) {
         return finalize(plan, content, local.as_deref());
     }
     // A tenant can remove the finalizers of a VolumeSnapshot, which then vanishes without its content being deleted.
+    // Delete the orphaned content here. A pre-provisioned content is exempt: its VolumeSnapshot may not exist yet.
     if !has_snapshot && pre_provisioned.is_none() && content.has_delete_policy() {
         plan.delete(content);
         return;
     }
     match local {
         Some(local) => report_status(plan, content, &local),
+        // The LocalSnapshot should exist already. A new one would hold different data.
         None if pre_provisioned.is_some() || content.status.snapshot_handle.is_some() => {
             report_error(plan, content, &format!("LocalSnapshot {name} does not exist"));
         }
@@ -86,6 +90,7 @@ fn create_local_snapshot(plan: &mut Plan<'_>, content: &VolumeSnapshotContent, n
     }
     let reference = &content.spec.volume_snapshot_ref;
     let subject = event_subject(VolumeSnapshot::RESOURCE, reference);
+    // Each namespace may have only a limited number of volumes and snapshots on a node.
     if !check_budget(plan, &volume.spec.node_name, &reference.namespace, subject) {
         return;
     }
@@ -107,7 +112,8 @@ fn finalize(plan: &mut Plan<'_>, content: &VolumeSnapshotContent, local: Option<
     {
         // The content stays until the data is erased, unless the Node is gone. In that case the deleted LocalSnapshot
         // alone remains, so that the node erases the data if it returns.
-        if plan.delete(local) || plan.get::<Node>("", &local.spec.node_name).is_some() {
+        let has_planned_deletion = plan.delete(local);
+        if has_planned_deletion || plan.get::<Node>("", &local.spec.node_name).is_some() {
             return;
         }
     }

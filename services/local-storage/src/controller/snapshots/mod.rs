@@ -1,6 +1,9 @@
 //! Binds VolumeSnapshots to VolumeSnapshotContents for every CSI driver, with the same names, finalizers and
 //! annotations as upstream's snapshot-controller. [`content`] then takes the snapshots of the local driver. All
 //! functions are pure: they record writes in a [`Plan`], whose methods return true if they have added a write.
+//!
+//! A *content* is a VolumeSnapshotContent, and a *claim* is a PersistentVolumeClaim. A function often returns early
+//! after it has added a write, because the changed object triggers another reconciliation.
 
 pub mod content;
 
@@ -49,6 +52,7 @@ fn is_responsible(plan: &mut Plan<'_>) -> bool {
     // The read is untracked (a change triggers no reconciliation), because each renewal of the Lease would otherwise
     // reconcile all snapshots.
     match plan.untracked::<Lease>().iter().flat_map(Informer::iter).next() {
+        // The informer watches only `UPSTREAM_LEASE`, so this is that Lease.
         Some(lease) => plan.has_elapsed(UPSTREAM_LEASE_TIMEOUT, lease.spec.renew_time.parse().ok()),
         None => true,
     }
@@ -96,7 +100,8 @@ fn bind(plan: &mut Plan<'_>, snapshot: &VolumeSnapshot, content: &VolumeSnapshot
     let name = content.name();
     let reference = &content.spec.volume_snapshot_ref;
     let names_snapshot = reference.namespace == snapshot.namespace() && reference.name == snapshot.name();
-    if !names_snapshot || !(reference.uid.is_empty() || content.is_bound_to(snapshot)) {
+    let is_bound_to_another = !reference.uid.is_empty() && !content.is_bound_to(snapshot);
+    if !names_snapshot || is_bound_to_another {
         let field = "spec.source.volumeSnapshotContentName";
         let message = format!("{field}: the volumeSnapshotRef of {name} names another snapshot");
         return Err(BindError { reason: "SnapshotContentMisbound", message });
@@ -136,6 +141,7 @@ fn create_content(plan: &mut Plan<'_>, snapshot: &VolumeSnapshot, name: &str) ->
     let volume = request::bound_volume(plan, &claim).ok_or_else(|| invalid("is not bound; a pod must use it first"))?;
     let csi = volume.spec.csi.as_ref().ok_or_else(|| invalid("has no CSI volume, so it can have no snapshot"))?;
     let class = choose_class(plan, snapshot, &csi.driver)?;
+    // No finalizer can be added to a claim that is being deleted, so nothing would keep the claim for the snapshot.
     if claim.metadata.is_terminating() && !claim.metadata.has_finalizer(CLAIM_FINALIZER) {
         return Err(invalid("is being deleted"));
     }
@@ -185,7 +191,7 @@ fn choose_class(
 }
 
 /// Builds the annotations that tell another driver's sidecar which Secret it needs to delete the snapshot. The class
-/// names that Secret with templates.
+/// gives the Secret's name and namespace as templates with `${...}` placeholders.
 fn secret_annotations(
     class: &VolumeSnapshotClass,
     snapshot: &VolumeSnapshot,
@@ -217,6 +223,7 @@ fn finalize(plan: &mut Plan<'_>, snapshot: &VolumeSnapshot, content: Option<&Vol
     }
     if let Some(content) = content {
         plan.patch(content, json!({"metadata": {"annotations": {BEING_DELETED: "yes"}}}));
+        // With the policy Delete, the snapshot keeps its finalizers until the content is gone.
         if content.has_delete_policy() {
             plan.delete(content);
             return;

@@ -1,6 +1,8 @@
-//! Tests the installation of the CRDs and classes: in a new cluster, after an upgrade, and when they are removed again.
+//! Tests the installation of the CRDs ("definitions"), the StorageClass and the VolumeSnapshotClass: in a new cluster,
+//! after an upgrade, and when they are removed again.
 //!
 //! `simulate` runs a test against a simulated API server that injects faults, once for each random seed in its range.
+//! The second argument of `create_basic_objects` is a reclaim policy.
 
 use std::time::Duration;
 
@@ -59,6 +61,7 @@ fn a_cluster_gets_its_definitions_and_one_default_class() {
         let is_installed =
             || count_definitions(cluster) == ALL_CRDS && cluster.list::<VolumeSnapshotClass>().len() == 1;
         cluster.wait_until("everything is installed", is_installed).await;
+        // A deleted CRD is installed again.
         cluster.delete(CUSTOMRESOURCEDEFINITIONS, "", &definition_name(LocalVolume::RESOURCE));
         World::new(cluster).settle().await;
         assert_eq!(count_definitions(cluster), ALL_CRDS);
@@ -74,7 +77,7 @@ fn an_upgrade_keeps_all_objects_and_stores_the_fields_that_the_previous_release_
         create_basic_objects(cluster, "Delete");
         for mut definition in previous_definitions() {
             definition["metadata"]["labels"] = json!({MANAGED_BY: NAME});
-            // No field has been added since the previous release, so this one stands in for a new field.
+            // No field has been added since the previous release, so `backupRequest` is removed to simulate one.
             let spec = "/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties";
             definition.pointer_mut(spec).unwrap().as_object_mut().unwrap().remove("backupRequest");
             cluster.create(CUSTOMRESOURCEDEFINITIONS, definition);
@@ -98,6 +101,7 @@ fn the_administrators_snapshot_definitions_are_never_changed() {
         create_basic_objects(cluster, "Delete");
         let mut theirs = Vec::new();
         for mut definition in install::definitions(SnapshotController::Enabled).split_off(OWN_CRDS) {
+            // Make the CRD differ from Corten's, so that an overwrite would be noticed.
             definition["spec"]["names"]["shortNames"] = json!([]);
             theirs.push(cluster.create(CUSTOMRESOURCEDEFINITIONS, definition));
         }
@@ -107,6 +111,7 @@ fn the_administrators_snapshot_definitions_are_never_changed() {
         }
         cluster.set_faults(Faults::NONE);
         clean_up(&cluster.client()).await.unwrap();
+        // Sort by name, to match the order of the list from the API server.
         theirs.sort_by(|left, right| left.name().cmp(right.name()));
         assert_eq!(cluster.read(|objects| objects.list_json(CUSTOMRESOURCEDEFINITIONS)), theirs);
     });
@@ -127,7 +132,7 @@ fn without_the_snapshot_controller_its_definitions_are_removed_once_they_are_unu
 }
 
 #[test]
-fn cleaning_up_keeps_only_the_definitions_that_describe_data() {
+fn cleaning_up_keeps_only_the_groups_of_definitions_that_still_have_objects() {
     simulate(0..1, async |cluster| {
         cluster.set_faults(Faults::NONE);
         create_basic_objects(cluster, "Delete");

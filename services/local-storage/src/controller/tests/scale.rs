@@ -74,6 +74,7 @@ async fn provision_one_claim(world: &World) {
     assert_eq!(world.bound_volume(SHOP).as_deref(), Some(local.name()));
 }
 
+/// Measures the provisioning of one claim in a cluster that has this many volumes. `0..1` runs a single random seed.
 fn work_for_one_claim_among(volumes: usize) -> Work {
     let work = Cell::default();
     simulate(0..1, async |cluster| {
@@ -85,8 +86,8 @@ fn work_for_one_claim_among(volumes: usize) -> Work {
 
 #[test]
 fn the_work_for_a_new_claim_is_the_same_among_50_and_5000_volumes() {
-    /// The controller delays an object's next reconciliation after one that took much CPU time, which can merge two
-    /// reconciliations into one. The counts may thus differ by the cache reads of one reconciliation.
+    /// If a reconciliation takes much CPU time, the controller delays the object's next reconciliation, which can merge
+    /// two of them. The counts may thus differ by the cache reads of one reconciliation.
     const READS_OF_ONE_RECONCILIATION: u64 = 4;
     let small = work_for_one_claim_among(50);
     let large = work_for_one_claim_among(5000);

@@ -79,9 +79,11 @@ fn no_status_that_a_node_can_write_makes_an_object_unreadable() {
     let status = json!({"observedGeneration": 1e30, "bytes": 2.0, "backup": {"last": "../x", "sentBytes": 1e30}});
     let volume = json!({"metadata": {}, "spec": {"nodeName": "a"}, "status": status});
     let volume: LocalVolume = client::nulls::from_value(&volume).unwrap();
+    // The float is read as an integer, and the invalid backup ID is dropped.
     assert_eq!((volume.status.bytes, volume.status.backup.last), (2, None));
     let status = json!({"disks": [{"totalBytes": 1e30, "availableBytes": 1.0}]});
     let node = json!({"metadata": {}, "spec": {"nodeName": "a"}, "status": status});
     let node: StorageNode = client::nulls::from_value(&node).unwrap();
+    // A number that is too large saturates.
     assert_eq!((node.status.disks[0].total_bytes, node.status.disks[0].available_bytes), (u64::MAX, 1));
 }

@@ -1,4 +1,6 @@
 //! The life of a VolumeSnapshot, with and without upstream's snapshot-controller.
+//!
+//! The argument `"Delete"` is the reclaim policy of the StorageClass. `SHOP` and `OTHER` are namespaces.
 
 use api_types::Object as _;
 use controller_testing::simulate;
@@ -21,7 +23,7 @@ fn is_ready(world: &World, namespace: &str, name: &str) -> bool {
 }
 
 #[test]
-fn a_snapshot_that_is_deleted_at_any_time_leaves_nothing_and_upstreams_controller_is_left_alone() {
+fn deleted_snapshots_leave_nothing_behind_with_or_without_the_upstream_controller() {
     // The controller under test handles snapshots only if upstream's controller is not running, that is, if upstream's
     // Lease has expired.
     for (renew_time, is_upstream_running) in
@@ -32,6 +34,7 @@ fn a_snapshot_that_is_deleted_at_any_time_leaves_nothing_and_upstreams_controlle
             cluster.create(Lease::RESOURCE, json!({"metadata": metadata, "spec": {"renewTime": renew_time}}));
             let world = &World::start(cluster, "Delete").await;
             world.create_bound_claim(SHOP).await;
+            // `early` is deleted while it may still be in progress, and `late` only after everything has settled.
             create_snapshot(world, SHOP, "early");
             create_snapshot(world, SHOP, "late");
             // This namespace has no claim of that name.

@@ -1,4 +1,12 @@
 //! The life of a volume: provisioning, expansion, replacement and deletion.
+//!
+//! `run_scenario` takes the reclaim policy of the StorageClass, and runs a test several times with random faults on a
+//! simulated cluster with the nodes `a` and `b`. Tests act on the claim in the namespace `SHOP`; `OTHER` is a second
+//! namespace. `run_for_a_while` waits for a random time, and `settle` waits until nothing changes any more. `data_of`
+//! lists the volumes that a namespace has on the nodes' disks.
+//!
+//! A *replacement* creates a LocalVolume named `new` on node `b`, which takes over the claim from the volume on node
+//! `a`. It either restores a backup or moves the current data.
 
 use api_types::Object as _;
 use node_services::budget;
@@ -56,7 +64,7 @@ fn a_node_without_space_gives_the_claim_back_to_the_scheduler() {
     });
 }
 
-/// A move replaces the claim's LocalVolume with one named `new` on another node. Deleting `new` aborts the move.
+/// Deleting the LocalVolume `new` aborts the move, unless the move has already completed.
 #[test]
 fn a_move_is_made_wholly_or_not_at_all() {
     for is_aborted in [false, true] {
@@ -116,7 +124,7 @@ fn a_restore_keeps_all_fields_of_the_persistent_volume_and_the_data_of_a_node_th
 }
 
 #[test]
-fn a_quota_counts_all_that_a_resize_takes() {
+fn the_quota_counts_the_actual_size_of_a_resized_volume() {
     run_scenario("Delete", async |world| {
         let name = world.create_bound_claim(SHOP).await;
         // The request is raised and then lowered. The volume may have grown to 9Gi in between, and cannot shrink.
@@ -132,9 +140,10 @@ fn a_quota_counts_all_that_a_resize_takes() {
     });
 }
 
-/// The claim is deleted either during the move, or after an attempt to abort the move when it has already completed.
+/// The claim is deleted during the move or, with `is_late`, after the completed move's LocalVolume has been deleted in
+/// a late attempt to abort. Either way, the retained PersistentVolume must point to data that pods can use.
 #[test]
-fn retained_data_stays_usable_after_a_move_that_is_given_up_or_aborted_too_late() {
+fn retained_data_stays_usable_if_the_claim_is_deleted_during_or_after_a_move() {
     for is_late in [false, true] {
         run_scenario("Retain", async |world| {
             world.create_bound_claim(SHOP).await;

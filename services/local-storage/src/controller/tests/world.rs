@@ -37,7 +37,7 @@ const ACTOR_DELAY: Duration = Duration::from_secs(2);
 pub struct Disks {
     /// The IDs of the volumes and snapshots that the nodes hold, each with the namespace that it serves.
     data: BTreeMap<String, String>,
-    /// A node that has no free space.
+    /// The name of a node that has no free space, or empty if all nodes have space.
     pub full_node: &'static str,
 }
 
@@ -46,8 +46,8 @@ pub struct World {
     pub disks: Arc<Mutex<Disks>>,
 }
 
-/// Runs a scenario for each seed, in a cluster whose class has this reclaim policy. The controller is running, but
-/// there are no claims yet.
+/// Runs a scenario for each seed, in a cluster whose StorageClass has this reclaim policy. The controller is
+/// running, but there are no claims yet.
 pub fn run_scenario(reclaim_policy: &str, scenario: impl AsyncFn(&World)) {
     simulate(SEEDS, async |cluster| scenario(&World::start(cluster, reclaim_policy).await).await);
 }
@@ -78,7 +78,7 @@ impl World {
         World { cluster: cluster.clone(), disks: Arc::default() }
     }
 
-    /// Starts the simulated components and two replicas of the controller, and then turns the faults on.
+    /// Starts the simulated components and two replicas of the controller, and then turns fault injection on.
     pub async fn start(cluster: &Cluster, reclaim_policy: &str) -> World {
         create_basic_objects(cluster, reclaim_policy);
         let world = World::new(cluster);
@@ -91,6 +91,7 @@ impl World {
         // Faults are off during the installation, which has tests of its own.
         cluster.set_faults(Faults::NONE);
         cluster.start_replicas(2, |client| run(client, SnapshotController::Enabled));
+        // The installation creates a StorageNode for each of the two nodes, and one VolumeSnapshotClass.
         let is_installed =
             || cluster.list::<StorageNode>().len() == 2 && cluster.list::<VolumeSnapshotClass>().len() == 1;
         cluster.wait_until("the controller has installed itself", is_installed).await;
@@ -102,7 +103,7 @@ impl World {
         self.cluster.create(Claim::RESOURCE, claim(namespace, CLAIM));
     }
 
-    /// Creates the claim, and waits until its LocalVolume knows its PersistentVolume. Returns the LocalVolume's name.
+    /// Creates the claim, and waits until its LocalVolume names a PersistentVolume. Returns the LocalVolume's name.
     pub async fn create_bound_claim(&self, namespace: &str) -> String {
         self.create_claim(namespace);
         let is_complete = || {
@@ -173,7 +174,7 @@ fn assert_bound_claims_have_data(objects: &Objects, disks: &Disks) {
     }
 }
 
-/// Has the nodes act once on all their objects.
+/// Simulates one pass of each node's storage agent over its LocalVolumes and LocalSnapshots.
 fn run_nodes(cluster: &Cluster, disks: &Mutex<Disks>) {
     for volume in list_readable::<LocalVolume>(cluster) {
         run_node(cluster, disks, &volume);
@@ -183,7 +184,7 @@ fn run_nodes(cluster: &Cluster, disks: &Mutex<Disks>) {
     }
 }
 
-/// Skips the objects that do not fit `T`, as the informers of a real agent do.
+/// Lists the objects of a kind. Skips those that cannot be deserialized, as the informers of a real agent do.
 fn list_readable<T: Object>(cluster: &Cluster) -> Vec<T> {
     let objects = cluster.read(|objects| objects.list_json(T::RESOURCE));
     objects.iter().filter_map(|object| client::nulls::from_value(object).ok()).collect()

@@ -17,8 +17,9 @@ use super::*;
 #[derive(Default)]
 struct Server {
     objects: Mutex<BTreeMap<String, Bytes>>,
-    /// A test write-locks this to stall the requests for data. `waiting` is notified when a request stalls.
+    /// A test write-locks this to stall the requests for volume data (`packs/`).
     gate: RwLock<()>,
+    /// Notified when a request stalls.
     waiting: Notify,
     /// While this is true, all requests for objects fail with 403.
     refuses: Mutex<bool>,
@@ -67,6 +68,7 @@ async fn with_bucket(lab: &mut Lab) -> &'static Server {
     server
 }
 
+/// Returns the record with which to request a new volume of 16 MiB from a backup.
 fn restored(id: &str, disk: &str, backup: &BackupId) -> Record {
     Record { source: Some(Source::Backup(backup.clone())), ..volume(id, disk, Format::Ext4, 16) }
 }
@@ -86,6 +88,7 @@ fn a_backup_is_recorded_and_restored_only_in_its_namespace() {
         write(&lab.content("a"), b"next");
         let second = lab.driver.back_up("a", None).await.unwrap();
         assert_eq!((second.request.as_deref(), &second.failure), (Some("now"), &None));
+        // A failed backup is recorded, even across a restart, and does not replace the last successful backup.
         *server.refuses.lock() = true;
         lab.driver.back_up("a", Some("later".into())).await.unwrap_err();
         *server.refuses.lock() = false;
@@ -94,8 +97,11 @@ fn a_backup_is_recorded_and_restored_only_in_its_namespace() {
         let status = lab.driver.record(Kind::Volume, "a").unwrap().backup;
         assert!(status.failure.is_some() && status.last == second.last && status.request == second.request);
 
-        let (pruned, last) = (first.last.unwrap(), second.last.unwrap());
+        // Only one backup is kept, so the second has replaced the first.
+        let pruned = first.last.unwrap();
+        let last = second.last.unwrap();
         assert_fails(lab.driver.create(restored("b", OLD, &pruned)).await, Code::NotFound, "no backup");
+        // The backup belongs to the namespace `shop`, and the default claim has another (empty) namespace.
         let foreign = Record { claim_ref: ClaimRef::default(), ..restored("b", OLD, &last) };
         assert_fails(lab.driver.create(foreign).await, Code::PermissionDenied, "its own namespace, shop");
         assert_fails(lab.driver.create(restored("b", DATA, &last)).await, Code::ResourceExhausted, "has room for");
@@ -110,7 +116,7 @@ fn a_backup_is_recorded_and_restored_only_in_its_namespace() {
 
 #[test]
 #[ignore = "needs root, xfsprogs and e2fsprogs"]
-fn a_slow_server_holds_up_nothing_else_and_can_be_given_up() {
+fn a_stalled_transfer_blocks_no_other_operation_and_can_be_cancelled() {
     run(async |lab| {
         let server = with_bucket(lab).await;
         lab.create(volume("a", DATA, Format::Ext4, 16)).await;

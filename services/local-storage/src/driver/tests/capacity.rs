@@ -1,4 +1,7 @@
 //! Tests of the available space that the driver reports, and of its behaviour on full disks.
+//!
+//! `lab` is a driver with two test disks, `DATA` and `OLD`. `volume` takes an ID, a disk, a format and a size in MiB.
+//! `snapshot` takes an ID and the ID of the source volume.
 
 use futures_util::future::join_all;
 
@@ -12,16 +15,18 @@ fn assert_near(found: u64, expected: u64) {
 
 #[test]
 #[ignore = "needs root, xfsprogs and e2fsprogs"]
-fn volumes_and_snapshots_count_in_full_and_once() {
+fn each_volume_and_snapshot_reduces_the_available_space_by_its_full_size() {
     run(async |lab| {
         for disk in [DATA, OLD] {
             let empty = lab.available_mib(disk).await;
             lab.create(volume("a", disk, Format::Block, 100)).await;
+            // Writing 30 MiB takes no further space, because the volume's 100 MiB are counted from the start.
             write(&lab.start("a").await.unwrap(), &vec![1; 30 << 20]);
             lab.stop("a").await;
             assert_near(lab.available_mib(disk).await, empty - 100);
             lab.create(snapshot("s", "a")).await;
             assert_near(lab.available_mib(disk).await, empty - 200);
+            // Overwriting 20 MiB takes no further space either, because the snapshot is already counted in full.
             write(&lab.start("a").await.unwrap(), &vec![2; 20 << 20]);
             lab.stop("a").await;
             assert_near(lab.available_mib(disk).await, empty - 200);
@@ -57,7 +62,8 @@ fn concurrent_creations_get_all_the_space_and_no_more() {
             let id = &made[0].as_ref().unwrap().id;
             assert_fails(lab.driver.create(snapshot("s", id)).await, Code::ResourceExhausted, "has room for");
             assert_fails(lab.driver.expand(id, 2 * each_mib * MIB).await, Code::ResourceExhausted, "has room for");
-            // A small expansion still fits, because only the new part is allocated. XFS would refuse the whole range.
+            // A small expansion still fits, because only the new part is allocated. XFS would refuse to allocate
+            // the file's whole range again.
             lab.driver.expand(id, (each_mib + 4) * MIB).await.unwrap();
         }
         lab.assert_no_leftovers();
@@ -66,7 +72,7 @@ fn concurrent_creations_get_all_the_space_and_no_more() {
 
 #[test]
 #[ignore = "needs root, xfsprogs and e2fsprogs"]
-fn a_full_disk_spares_reserved_volumes_and_lets_them_be_deleted() {
+fn on_a_full_disk_existing_volumes_can_still_be_written_and_deleted() {
     run(async |lab| {
         for (disk, directory) in [(OLD, "var/mnt/old"), (DATA, "var")] {
             // A sparse volume may be larger than its disk. This one has 100 GiB.
@@ -79,6 +85,7 @@ fn a_full_disk_spares_reserved_volumes_and_lets_them_be_deleted() {
             let fill = "for size in 1G 64M 4M 256K 4K; do while fallocate -l $size f$((n+=1)); do :; done; done";
             shell(&lab.root.join(directory), fill);
             assert_eq!(lab.available_mib(disk).await, 0);
+            // The volume is not sparse, so its space was reserved and a write of 16 MiB still succeeds.
             write(&lab.start("a").await.unwrap().join("file"), &vec![1; 16 << 20]);
             lab.stop("a").await;
             let refused = lab.driver.create(volume("b", disk, Format::Directory, 1)).await;
@@ -109,7 +116,7 @@ fn a_failed_reservation_is_given_back() {
 #[ignore = "needs root, xfsprogs and e2fsprogs"]
 fn the_number_of_records_is_bounded() {
     run(async |lab| {
-        // Write one record less than the limit straight to the disk.
+        // Each volume or snapshot has one record. Write records straight to the disk until only one more is allowed.
         for number in 1..crate::driver::MAX_RECORDS {
             let record = volume(&number.to_string(), DATA, Format::Directory, 1);
             let dir = lab.root.join("var/lib/local-storage/localvolumes").join(&record.id);

@@ -1,4 +1,7 @@
 //! Tests of snapshots and clones, on disks with and without reflinks.
+//!
+//! The disk `DATA` has XFS with reflinks, and the disk `OLD` has ext4 without them. `volume(id, disk, format, MiB)`
+//! and `snapshot(id, source)` build requests. `lab.start` makes a volume available as for a pod, and returns its path.
 
 use super::*;
 
@@ -33,6 +36,7 @@ fn a_snapshot_has_what_was_written_and_mounts_beside_its_source() {
             // units of 512 bytes.
             let allocated = lab.dir(Kind::Snapshot, "s").join("image").metadata().unwrap().blocks() * 512;
             assert!(allocated < mebibytes * MIB / 2, "{disk} {format}: {allocated}");
+            // "b" is restored from the snapshot. "c" is cloned from the volume itself, onto the other disk.
             let other = if disk == DATA { OLD } else { DATA };
             lab.create(copy("b", disk, format, 0, Source::Snapshot("s".into()))).await;
             lab.create(copy("c", other, format, 0, Source::Volume("a".into()))).await;
@@ -56,11 +60,13 @@ fn a_snapshot_has_what_was_written_and_mounts_beside_its_source() {
 fn a_larger_copy_is_grown_when_it_is_staged() {
     run(async |lab| {
         lab.create(volume("a", DATA, Format::Xfs, 300)).await;
+        // A copy keeps the format of its source, even if the request names another format.
         assert_eq!(
             lab.create(copy("b", DATA, Format::Ext4, 900, Source::Volume("a".into()))).await.layout.format,
             Format::Xfs
         );
         lab.start("b").await.unwrap();
+        // The file system has grown from 300 MiB to 900 MiB, less its own overhead.
         assert!(df(lab, "size", "b") > 800);
         // mke2fs leaves the last MiB of a 129 MiB image unused. This shortfall must not make staging fail.
         lab.create(volume("c", DATA, Format::Ext4, 129)).await;
@@ -71,7 +77,7 @@ fn a_larger_copy_is_grown_when_it_is_staged() {
 
 #[test]
 #[ignore = "needs root, xfsprogs and e2fsprogs"]
-fn a_block_volume_in_use_is_copied_only_in_one_instant() {
+fn without_reflinks_a_block_volume_is_copied_only_while_it_is_unused() {
     run(async |lab| {
         lab.create(volume("a", OLD, Format::Block, 4)).await;
         write(&lab.start("a").await.unwrap(), b"kept");
@@ -91,7 +97,7 @@ fn a_block_volume_in_use_is_copied_only_in_one_instant() {
 /// The hook of a backup tool may freeze a file system before it asks for a snapshot.
 #[test]
 #[ignore = "needs root, xfsprogs and e2fsprogs"]
-fn the_freeze_of_a_hook_is_kept_until_the_volume_or_the_service_stops() {
+fn a_file_system_frozen_by_a_hook_stays_frozen_until_the_volume_or_the_driver_stops() {
     run(async |lab| {
         lab.create(volume("a", DATA, Format::Ext4, 16)).await;
         let path = lab.start("a").await.unwrap();
@@ -99,8 +105,10 @@ fn the_freeze_of_a_hook_is_kept_until_the_volume_or_the_service_stops() {
         lab.create(snapshot("s", "a")).await;
         assert!(is_frozen(&path));
         lab.stop("a").await;
+        // Stopping the frozen volume has released its loop device.
         assert!(devices(&lab.image("a")).is_empty());
         linux::filesystem::freeze(&lab.start("a").await.unwrap()).unwrap();
+        // Closing the driver thaws the file system too.
         lab.driver.close().await;
         assert_fails(lab.driver.create(snapshot("t", "a")).await, Code::Unavailable, "stopping");
         assert!(!is_frozen(&path));
@@ -128,6 +136,7 @@ fn an_incremental_clone_follows_every_kind_of_change_and_takes_no_blocks() {
         clone.catch_up().unwrap();
         change("pwrite -S 5 8k 4k;pwrite -S 6 1m 4k;fzero 3m 1m;fpunch 14m 2m");
         clone.catch_up().unwrap();
+        // The clone shares its blocks with the source, so less than 1 MiB is its own.
         assert_eq!(crate::driver::image::sum(&to, |extent| !extent.is_shared).unwrap() / MIB, 0);
         let expected = fs::read(var.join("from")).unwrap();
         // A write after the last `catch_up` must not reach the copy.

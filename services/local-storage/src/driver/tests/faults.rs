@@ -1,4 +1,7 @@
 //! Tests that kill the process, or cut the power, between the steps of a volume's lifecycle.
+//!
+//! A *fault point* is a place in the driver at which a test can kill the process. `Lab` is a driver with two disks:
+//! `DATA` has XFS, and `OLD` has ext4. The last argument of `volume` is the requested size in MiB.
 
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::Command;
@@ -30,13 +33,15 @@ async fn run_step(lab: &Lab, step: &str, disk: &str, format: Format) {
 }
 
 /// Runs each step in a child process that is killed at the first fault point it has not passed before, and starts a new
-/// child until the step completes. There must be at least `min_kills` kills in total.
+/// child until the step completes. `min_kills` guards against fault points that are no longer reached.
 fn run_lifecycle_with_kills(disk: &'static str, format: Format, min_kills: usize) {
     run(async |lab| {
+        // The child process runs this same test, with `STEP` set.
         if let Ok(step) = std::env::var(STEP) {
             return run_step(lab, &step, disk, format).await;
         }
         let initial_mib = lab.available_mib(disk).await;
+        // This file lists the fault points at which children have been killed during the current step.
         let passed = lab.root.join("passed");
         let mut kills = 0;
         for (number, step) in LIFECYCLE.into_iter().enumerate() {
@@ -48,9 +53,11 @@ fn run_lifecycle_with_kills(disk: &'static str, format: Format, min_kills: usize
                 println!("{step}: {:?}", fs::read_to_string(&passed).unwrap().lines().last());
                 lab.reopen().await;
                 lab.assert_no_leftovers();
+                // No loop device may leak: only volume `a` can be attached.
                 assert!(devices(&lab.root.join("var")).len() <= 1);
                 // The image must exist in all steps between its creation and its deletion.
-                assert!(!(1..LIFECYCLE.len() - 1).contains(&number) || lab.image("a").exists());
+                let is_first_or_last = number == 0 || number == LIFECYCLE.len() - 1;
+                assert!(is_first_or_last || lab.image("a").exists());
                 // Reopening the driver must have thawed the file system.
                 assert!(!lab.driver.is_in_use("a") || format == Format::Block || !is_frozen(&lab.staging("a")));
                 if child.status.signal() != Some(nix::libc::SIGKILL) {
@@ -105,6 +112,7 @@ fn what_was_acknowledged_survives_a_power_cut() {
             lab.create(volume(id, DATA, format, 1)).await;
         }
         lab.driver.delete(Kind::Volume, "gone").await.unwrap();
+        // Each snapshot holds "then", and its volume is afterwards overwritten with "next".
         for id in ["ext4", "xfs"] {
             write(&lab.start(id).await.unwrap().join("file"), b"then");
             lab.create(snapshot(id, id)).await;

@@ -1,4 +1,7 @@
 //! Tests of the driver on real loop devices. The tools of ext4 and XFS check the results.
+//!
+//! A `Lab` is a driver with two disks: `DATA` has XFS, and `OLD` has ext4. `Lab::start` stages and publishes a volume,
+//! `Lab::stop` undoes both, and `Lab::reopen` restarts the driver. The last argument of `volume` is the size in MiB.
 
 #![expect(clippy::disallowed_methods, reason = "a test may block")]
 
@@ -87,7 +90,9 @@ fn a_volume_grows_while_it_is_in_use() {
         for (id, format) in [("xfs", Format::Xfs), ("ext4", Format::Ext4), ("block", Format::Block)] {
             lab.create(volume(id, DATA, format, 300)).await;
             let path = lab.start(id).await.unwrap();
+            // `expand` enlarges the image, and must precede `grow`, which enlarges the device and its file system.
             assert_fails(lab.driver.grow(id, path.clone(), 600 * MIB).await, Code::OutOfRange, "has only 300Mi");
+            // The size is rounded up, and never shrinks.
             assert_eq!(lab.driver.expand(id, 600 * MIB - 1).await.unwrap().bytes, 600 * MIB);
             assert_eq!(lab.driver.expand(id, MIB).await.unwrap().bytes, 600 * MIB);
             match (format, lab.driver.grow(id, path.clone(), 600 * MIB).await) {
@@ -133,7 +138,7 @@ fn a_reader_cannot_write() {
 
 #[test]
 #[ignore = "needs root, xfsprogs and e2fsprogs"]
-fn a_directory_enforces_nothing_and_says_so() {
+fn a_directory_volume_reserves_no_space_and_cannot_be_copied() {
     run(async |lab| {
         let before = lab.available_mib(DATA).await;
         // The sizes of 1 TiB and then 2 TiB far exceed the disk. Only the 16 MiB of `b` are reserved.
@@ -172,6 +177,8 @@ fn a_sealed_volume_gets_no_new_mounts_even_after_a_restart() {
     run(async |lab| {
         lab.create(volume("a", DATA, Format::Ext4, 16)).await;
         lab.start("a").await.unwrap();
+        // Sealing keeps further pods from using a volume. The existing mount stays valid, so starting it again
+        // succeeds.
         let sealed = true;
         lab.driver.update(Kind::Volume, "a", &ClaimRef::default(), sealed).await.unwrap();
         lab.reopen().await;
@@ -216,6 +223,7 @@ fn a_missing_disk_or_record_is_not_taken_for_a_deletion() {
             assert_fails(lab.driver.create(volume("b", OLD, Format::Ext4, 16)).await, Code::ResourceExhausted, "old");
             lab.reopen().await;
         }
+        // Nothing was written to the empty mount point. Once the disk is back, `a` works again and `b` does not exist.
         assert_eq!(shell(&lab.root, "ls -A var/mnt/old; mount --move away var/mnt/old"), "");
         lab.start("a").await.unwrap();
         assert_fails(lab.start("b").await, Code::NotFound, "`cortenctl volumes restore`");
@@ -226,6 +234,7 @@ fn a_missing_disk_or_record_is_not_taken_for_a_deletion() {
         );
         assert_fails(lab.driver.create(volume("../b", DATA, Format::Ext4, 1)).await, Code::InvalidArgument, "no ID");
 
+        // A corrupt record makes operations fail, instead of making the volume look absent.
         fs::write(lab.dir(Kind::Volume, "a").join("record.json"), "{").unwrap();
         lab.reopen().await;
         assert_fails(lab.driver.create(volume("a", DATA, Format::Ext4, 16)).await, Code::Internal, "record.json");
@@ -246,11 +255,13 @@ fn an_image_never_gets_a_second_device_for_writing() {
         shell(&lab.root, "umount -l pods/a staging/a/globalmount");
         let first = devices(&lab.image("a"));
         lab.reopen().await;
+        // The restarted driver thaws the file system, and reuses the loop device for the next mount.
         assert!(!lab.driver.is_in_use("a"));
         assert!(!is_frozen(format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&holder)).as_ref()));
         lab.start("a").await.unwrap();
         assert_eq!((devices(&lab.image("a")), lab.read("a").as_str()), (first, "kept"));
 
+        // A block volume cannot be unstaged while it is published, nor while a process has its loop device open.
         lab.create(volume("b", DATA, Format::Block, 1)).await;
         let holder = File::open(lab.start("b").await.unwrap().canonicalize().unwrap()).unwrap();
         assert_fails(lab.driver.unstage("b", lab.staging("b")).await, Code::FailedPrecondition, "in use");
@@ -260,6 +271,7 @@ fn an_image_never_gets_a_second_device_for_writing() {
         let holder = File::open(&device).unwrap();
         assert_fails(lab.driver.unstage("b", lab.staging("b")).await, Code::FailedPrecondition, "in use");
         assert_fails(lab.start("b").await, Code::FailedPrecondition, "in use");
+        // The kernel will detach the loop device when its last user closes it.
         assert!(loopdev::status(&device).unwrap().unwrap().autoclear);
         drop(holder);
         lab.stop("b").await;

@@ -20,7 +20,8 @@ fn a_large_and_fragmented_volume_is_copied_while_it_is_written() {
     run(async |lab| {
         for format in [Format::Ext4, Format::Xfs] {
             let start = Instant::now();
-            lab.create(volume("a", DATA, format, 10240)).await;
+            let mebibytes = 10240;
+            lab.create(volume("a", DATA, format, mebibytes)).await;
             let path = lab.start("a").await.unwrap();
             println!("{format}: ready in {:?}", start.elapsed());
             shell(&path, "fallocate -l 8G table");
@@ -29,14 +30,15 @@ fn a_large_and_fragmented_volume_is_copied_while_it_is_written() {
             let scatter = |number: u64| table.write_all_at(&Page([1; PAGE]).0, number * 7919 % (1 << 20) * PAGE as u64);
             (0..5000).try_for_each(scatter).and_then(|()| table.sync_all()).unwrap();
             let (source, is_done) = (lab.driver.volume(Kind::Volume, "a").unwrap(), AtomicBool::new(false));
+            // One thread keeps writing while the snapshot is taken, to measure how long a write can be blocked.
             let (copy, longest_write) = std::thread::scope(|scope| {
                 let writer = scope.spawn(|| {
                     let numbers = (0..).take_while(|_| !is_done.load(Ordering::Relaxed));
-                    let time = |number: u64| {
+                    let time_write = |number: u64| {
                         let start = Instant::now();
                         scatter(2 * number).map(|()| start.elapsed()).unwrap()
                     };
-                    numbers.map(time).max().unwrap_or(Duration::ZERO)
+                    numbers.map(time_write).max().unwrap_or(Duration::ZERO)
                 });
                 let copy = crate::driver::draft::Draft::temporary(&lab.driver, &source);
                 is_done.store(true, Ordering::Relaxed);
