@@ -1,7 +1,9 @@
 //! The RPCs ApplyConfig, EndTrial and GetConfig, which change and read the machine configuration.
 //!
 //! A change is first a [`Proposal`], which the subsystems review, and is then committed. A trial (`--mode try`) puts a
-//! configuration into effect without storing it, and reverts it unless EndTrial confirms it in time.
+//! configuration into effect without storing it, and reverts it unless EndTrial confirms it in time. A stored change
+//! can instead have a *fallback*, which undoes the change unless the machine is reached in time. A *staged* change is
+//! stored for the next boot.
 //!
 //! A commit and its follow-up steps run in a separate task, so that a client that disconnects cannot cancel
 //! them halfway.
@@ -57,6 +59,7 @@ pub(super) async fn call(
     };
     match &api.state {
         State::Locked(_) => Err(api.wrong_state()),
+        // `Unused` means that the machine was booted with the kernel argument that disables any configuration.
         State::Maintenance { reason: reason @ ConfigError::Unused, .. } => {
             Err(Status::failed_precondition(reason.to_string()))
         }
@@ -66,7 +69,8 @@ pub(super) async fn call(
     }
 }
 
-/// Accepts the configuration that ends maintenance mode.
+/// Accepts the configuration that ends maintenance mode. Unless the machine reboots, the configuration is sent through
+/// `apply` so that the boot continues with it.
 async fn apply_first(
     machine: &Arc<Machine>,
     apply: &mpsc::Sender<ValidConfig>,
@@ -101,20 +105,20 @@ async fn apply_first(
             .await
             .map_err(|error| Status::failed_precondition(error.to_string()))?;
         // A failure here does not stop the boot, because every boot tries to write the kernel arguments again.
-        let note = kernel_args::sync(&machine).await;
+        let sync_result = kernel_args::sync(&machine).await;
         if reboots {
             // The machine has an owner now, so it rejects unauthenticated clients until it has rebooted.
             machine.phase.send_replace(Phase::Booting);
             if power::call(&machine, init_api::Request::Reboot).await.is_ok() {
-                // The note would only ask for a reboot, so it is dropped. An error is still reported.
-                return Ok(note.map(|_| None));
+                // On success, `sync` may return a note that asks for a reboot, which is now under way.
+                return Ok(sync_result.map(|_| None));
             }
         }
         permit.send(checked);
-        Ok::<_, Status>(note)
+        Ok::<_, Status>(sync_result)
     });
-    let note = finish.await?;
-    match note {
+    let sync_result = finish.await?;
+    match sync_result {
         Ok(Some(note)) => notes.push(note.to_owned()),
         Ok(None) => {}
         Err(error) => notes.push(error.to_string()),
@@ -181,6 +185,7 @@ async fn change(
         let restarts = applier.running().restarts(machine, config).await.map_err(status)?;
         response.restarts = restarts.iter().map(ToString::to_string).collect();
     } else {
+        // The change needs a reboot, so fetch its layers (add-on images with drivers) before the next boot needs them.
         let fetched = layers::prefetch(machine, &applier.current().config, config, request.dry_run).await;
         fetched.map_err(|missing| Status::failed_precondition(missing.to_string()))?;
     }
@@ -233,8 +238,8 @@ fn claims(proposal: &Proposal) -> Vec<String> {
 
 /// Describes a change so that the client can reconnect and follow it. The caller fills in the revision.
 ///
-/// For an automatic trial, the result lists the health checks that fail already, so that the client does not blame them
-/// on the change.
+/// A trial is automatic if the machine has chosen it for `--mode auto`. The result then lists the health checks that
+/// already fail, so that the client does not blame them on the change.
 async fn transition(
     machine: &Machine,
     running: &Running,
@@ -268,7 +273,9 @@ async fn take_effect(
     peer: Option<Peer>,
     proposal: &Proposal,
 ) -> Result<Vec<String>, Status> {
-    let addon = tokio::spawn(task::isolated(write_addon(machine.clone(), proposal.action == Action::Reboot)));
+    // The kernel arguments are written concurrently with the steps below.
+    let reboot = proposal.action == Action::Reboot;
+    let writing_kernel_args = tokio::spawn(task::isolated(write_kernel_args(machine.clone(), reboot)));
     let mut notes = Vec::new();
     match proposal.action {
         Action::Stage | Action::Reboot => {}
@@ -286,20 +293,19 @@ async fn take_effect(
             notes = applier.publisher().applied(SETTLE_TIMEOUT).await;
         }
     }
-    addon.await.map_err(disks::Error::from)??;
+    writing_kernel_args.await.map_err(disks::Error::from)??;
     Ok(notes)
 }
 
-/// Writes the stored kernel arguments to the addon, the file from which the boot loader reads them. If `reboot` is set,
+/// Writes the stored kernel arguments to the file from which the boot loader reads them. If `reboot` is set,
 /// the machine is rebooted afterwards.
-async fn write_addon(machine: Arc<Machine>, reboot: bool) -> Result<(), Status> {
+async fn write_kernel_args(machine: Arc<Machine>, reboot: bool) -> Result<(), Status> {
     let failed = |error| format!("the configuration was accepted, but its kernel arguments were not written: {error}");
     kernel_args::sync(&machine).await.map_err(|error| Status::internal(failed(error)))?;
     if reboot { power::call(&machine, init_api::Request::Reboot).await } else { Ok(()) }
 }
 
-/// Returns a note for the user if the change has a fallback, which undoes a stored change unless a client or another
-/// machine reaches this machine in time.
+/// Returns a note for the user if the change has a fallback. That is the case if it has a timeout but is not a trial.
 fn fallback_note(proposal: &Proposal, request: &apply::Request<'_>) -> Option<String> {
     if proposal.action == Action::Try {
         return None;
@@ -364,8 +370,10 @@ pub(super) async fn end_trial(
     }
     let opened = peer.map_or_else(std::time::Instant::now, |peer| peer.since);
     let has_passed_new_firewall = firewall::trial::has_passed(machine, &applier.current().config, opened);
+    // A confirmation must prove that the machine is still reachable. So the change must be fully in effect, and the
+    // connection must have been opened after the change and through the new firewall. Otherwise, wait for the change
+    // to take effect and ask the client to confirm again.
     if !applier.is_settled() || opened < applier.running().since || !has_passed_new_firewall {
-        // A connection from before the change does not prove that the machine is reachable after it.
         settled(applier).await?;
         if !has_passed_new_firewall {
             applier.publisher().applied(SETTLE_TIMEOUT).await;
@@ -380,7 +388,7 @@ pub(super) async fn end_trial(
         applier.confirm(revision).await.map_err(status)?;
         // The confirmed configuration has replaced any staged one, so the kernel arguments may have changed.
         let reboot = false;
-        write_addon(machine, reboot).await
+        write_kernel_args(machine, reboot).await
     })
     .await
 }

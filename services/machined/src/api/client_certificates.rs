@@ -31,7 +31,9 @@ pub(super) type Stream = BoxStream<'static, Result<RevocationsResponse, Status>>
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Grant {
     pub(super) user: String,
+    /// The organizations of the subject, which hold the user's roles.
     pub(super) groups: Vec<String>,
+    /// The lifetime of the certificate.
     pub(super) seconds: i64,
 }
 
@@ -110,6 +112,7 @@ fn issue(machine: &Machine, running: &Running, grant: &Grant, csr: &str) -> Resu
     let ca = Ca::from_pem(&running.config.machine.ca_cert, &keys.machine_ca_key);
     let ca = ca.map_err(|error| Status::internal(error.to_string()))?;
     let certificate = grant.sign(&ca, csr).map_err(|error| Status::invalid_argument(error.to_string()))?;
+    // The client also gets the CA certificates that this machine trusts.
     let trusted = std::fs::read_to_string(machine.paths.at(MACHINE_CA));
     let trusted = trusted.map_err(|error| Status::internal(format!("{MACHINE_CA}: {error}")))?;
     tracing::info!("credentials issued to {user:?} ({}) for {seconds}s", groups.join(", "));
@@ -128,6 +131,7 @@ pub(super) async fn revoke(api: &Api, caller: &CertInfo, user: &str) -> Result<C
     revocations::add(&api.machine, [user.to_owned()])
         .await
         .map_err(|error| Status::internal(format!("the revocation is in force, but not stored: {error}")))?;
+    // Other machines learn of a revocation only from a control-plane machine.
     let is_shared = matches!(&api.state, State::Running(applier) if applier.running().config.role != Role::Worker);
     Ok(CredentialsRevokeResponse { is_shared })
 }
@@ -162,11 +166,12 @@ mod tests {
     }
 
     #[test]
-    fn only_named_people_get_known_roles_for_up_to_a_year() {
+    fn a_request_needs_a_valid_name_user_roles_and_a_lifetime_of_up_to_a_year() {
         for (wrong, expected_error) in [
             (request("", &[READER], 60), "is not a name"),
             (request("jane\nadmin", &[READER], 60), "is not a name"),
             (request("jane", &[], 60), "roles"),
+            // The role of machines cannot be granted to a user.
             (request("jane", &[READER, MACHINE], 60), "roles"),
             (request("jane", &[READER], 0), "lifetime"),
             (request("jane", &[READER], 366 * 24 * 3600), "lifetime"),

@@ -8,8 +8,9 @@ use sha2::{Digest as _, Sha256};
 use crate::config::apply::{Applier, fallback};
 use crate::machine::Machine;
 
-/// The revision in the response is 0 until the current configuration is in effect and final. It is not final while the
-/// fallback may still undo it, which happens if nobody can reach the machine after the change.
+/// The revision in the response is 0 until the current configuration is in effect and final. A configuration is not
+/// final while a fallback is pending: the machine returns to its previous configuration if nobody can reach it after a
+/// change.
 pub(super) async fn call(machine: &Machine, applier: &Applier) -> ConfigStatusResponse {
     let revision = applier.revision();
     let is_in_effect = applier.is_settled() && !fallback::is_pending(&machine.paths).await;

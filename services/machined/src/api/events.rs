@@ -26,13 +26,15 @@ pub(super) fn call(machine: &Machine, request: EventsRequest) -> Stream {
                     return;
                 }
             }
+            // Without `follow`, both branches are disabled, and the stream ends.
             tokio::select! {
                 Ok(()) = ring.changed(), if request.follow => {}
                 () = sender.closed(), if request.follow => return,
                 else => return,
             }
-            let Some(next) = ring.borrow_and_update().since(position) else { break };
-            (batch, position) = next;
+            let Some((next_batch, next_position)) = ring.borrow_and_update().since(position) else { break };
+            batch = next_batch;
+            position = next_position;
         }
         let _ = sender.send(Err(Status::data_loss("events were overwritten before they were read"))).await;
     }));

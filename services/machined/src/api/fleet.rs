@@ -51,6 +51,7 @@ fn summary(machine: &metal_api::Machine) -> FleetMachine {
     let conditions = fleet.conditions.iter().filter(|condition| should_run || condition.kind != "Ready");
     let mut problems: Vec<String> = conditions.filter_map(problem).collect();
     let mut failures: Vec<String> = activities.iter().filter_map(|activity| activity.failure.clone()).collect();
+    // A condition may already report the same failure.
     failures.retain(|failure| !problems.contains(failure));
     problems.extend(failures);
     if machine.spec.accepted && is_unattended(&machine.status) {
@@ -72,7 +73,8 @@ fn summary(machine: &metal_api::Machine) -> FleetMachine {
     }
 }
 
-/// Returns true for a Machine that has never had a Node, and that provisioning has not looked at. The CPU count comes
+/// Returns true for a Machine that has never had a Node and has no provisioning status, which suggests that no network
+/// boot server is running. The CPU count comes
 /// from the Node, so it is empty if there never was one.
 fn is_unattended(status: &MachineStatus) -> bool {
     status.fleet.phase == "Available" && status.provisioning.is_none() && status.fleet.hardware.cpu.is_empty()
@@ -88,10 +90,12 @@ struct Activity {
 impl Activity {
     /// Describes the reason and the message that a controller has reported. Returns `None` if it is doing nothing.
     fn reported(controller: &str, reason: &str, message: &str, has_failed_step: bool) -> Option<Activity> {
+        // `Joined` means that provisioning has finished.
         if matches!(reason, "" | "Joined") {
             return None;
         }
         let has_failed = has_failed_step || FAILURE_REASONS.contains(&reason);
+        // The message of a failure is shown among the problems, so the description does not repeat it.
         let detail = if has_failed || message.is_empty() { String::new() } else { format!(" ({message})") };
         let failure = has_failed.then(|| message.to_owned());
         Some(Activity { description: format!("{controller}: {reason}{detail}"), failure })
@@ -110,7 +114,8 @@ fn activities(status: &MachineStatus) -> Vec<Activity> {
     });
     let autoscaler = status.autoscaler.as_ref().and_then(|autoscaler| {
         // The autoscaler has no steps.
-        Activity::reported("Autoscaler", &autoscaler.reason, &autoscaler.message, false)
+        let has_failed_step = false;
+        Activity::reported("Autoscaler", &autoscaler.reason, &autoscaler.message, has_failed_step)
     });
     [power, provisioning, autoscaler].into_iter().flatten().collect()
 }
@@ -169,6 +174,8 @@ mod tests {
 
     #[test]
     fn provisioning_and_the_autoscaler_give_their_reasons() {
+        // Each row has a section of the status with its step and reason, then the expected `last_operation` and
+        // `problems`. The message is always "why".
         for (part, step, reason, operation, problems) in [
             ("provisioning", "Booting", "NotFound", "Provisioning: NotFound (why)", ""),
             ("provisioning", "Failed", "NoDisk", "Provisioning: NoDisk", "why"),
@@ -183,6 +190,7 @@ mod tests {
 
     #[test]
     fn an_accepted_machine_needs_network_boot_unless_it_had_a_node() {
+        // Only a Machine that has had a Node has a CPU count.
         for (accepted, cpu, problem_count) in [(true, "", 1), (false, "", 0), (true, "8", 0)] {
             let status = json!({"phase": "Available", "hardware": {"cpu": cpu}});
             assert_eq!(

@@ -36,6 +36,7 @@ pub(super) async fn import(
 ) -> Result<ImageImportResponse, Status> {
     // Replication waits as long as this channel has a receiver.
     let _uploading = machine.images.uploads.subscribe();
+    // The first message has the options and the first chunk. Of later messages, only the bytes are used.
     let ImageImportRequest { bytes, name, no_keep } = requests.message().await?.unwrap_or_default();
     let chunks = stream::iter([Ok(bytes)]).chain(requests.map_ok(|request| request.bytes));
     let file = images::spool(machine, chunks).await?;
@@ -49,6 +50,7 @@ pub(super) async fn remove(machine: &Arc<Machine>, reference: &str) -> Result<Im
 /// Streams the catalog of imported images after each change. The stream ends when machined stops, since an open call
 /// would delay the shutdown.
 pub(super) fn catalog(machine: &Machine) -> Catalogs {
+    // The task that synchronizes revocations stops when machined shuts down, so its state serves as the signal.
     let mut revocation_sync = machine.revocation_sync.subscribe();
     let stopped = async move { revocation_sync.wait_for(|state| *state == RevocationSync::Stopped).await.is_ok() };
     WatchStream::new(machine.images.catalog.subscribe()).map(Ok).take_until(stopped).boxed()

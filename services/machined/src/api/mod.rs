@@ -110,8 +110,8 @@ impl Api {
         Ok(self.configured()?.running())
     }
 
-    /// Notes that a user or another machine has reached this one, on a connection that was opened at `since`. That
-    /// cancels the automatic fallback from a configuration that might have cut the machine off.
+    /// Records that a user or another machine has reached this machine, on a connection that was opened at `since`. A
+    /// configuration that might cut the machine off is rolled back automatically unless that happens.
     async fn reached(&self, caller: &str, since: std::time::Instant) {
         match &self.state {
             State::Running(applier) if caller != applier.running().node.hostname => applier.reached(since).await,
@@ -160,7 +160,9 @@ fn not_locked() -> Status {
 
 pub(crate) async fn serve(listener: TcpListener, tls: Arc<rustls::ServerConfig>, api: Api, shutdown: Shutdown) {
     connection::keep_alive(&listener);
-    let (sender, receiver) = mpsc::channel(16);
+    // The number of accepted connections that may wait for the gRPC server.
+    const BACKLOG: usize = 16;
+    let (sender, receiver) = mpsc::channel(BACKLOG);
     let applier = api.configured().ok().cloned();
     let accepting = daemon::accept::tls(listener, tls, shutdown.clone(), move |stream, peer| {
         let sender = sender.clone();
@@ -170,7 +172,7 @@ pub(crate) async fn serve(listener: TcpListener, tls: Arc<rustls::ServerConfig>,
             let closed = connection.connect_info().disconnected();
             let _ = sender.send(Ok::<_, std::io::Error>(connection)).await;
             drop(sender);
-            // Until the connection closes, keep running the future that aborts it if the client's CA is removed.
+            // `distrusted` aborts the connection if the client's CA is removed. Poll it until the connection closes.
             if let Some(distrusted) = distrusted {
                 tokio::select! { () = closed => {}, () = distrusted => {} }
             }

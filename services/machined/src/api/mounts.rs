@@ -1,6 +1,7 @@
 //! The RPC Mounts, which lists the mounted file systems with their usage.
 //!
-//! Measuring a file system whose server is gone blocks indefinitely, so each is measured on a thread of its own.
+//! Measuring the usage with `statvfs` blocks indefinitely if the file system's server is gone, so each file system is
+//! measured on a separate thread.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -34,20 +35,22 @@ pub(super) async fn call(all: bool) -> Result<MountsResponse, Status> {
     Ok(MountsResponse { mounts: mounts.map_err(|error| Status::internal(error.to_string()))? })
 }
 
-/// Sorts by mount point, and keeps only the topmost mount on each, since the others cannot be measured. The mounts of
-/// pods are left out unless `all` is set.
+/// Sorts the mounts by mount point. Of several mounts on one path, only the topmost is kept, since the others cannot be
+/// measured. The mounts of pods are left out unless `all` is set.
 fn select(mounted: Vec<Mounted>, all: bool) -> Vec<Mounted> {
     let is_of_pod =
         |path: &Path| path.parent().is_some_and(|parent| POD_DIRECTORIES.iter().any(|top| parent.starts_with(top)));
     let wanted = mounted.into_iter().filter(|mount| all || !is_of_pod(&mount.target));
+    // The kernel lists the topmost mount last, so it replaces the earlier entries for its path.
     let mut topmost = BTreeMap::new();
     topmost.extend(wanted.map(|mount| (mount.target.clone(), mount)));
     topmost.into_values().collect()
 }
 
+/// Measures all mounts concurrently with `usage`. A mount that does not respond within `timeout` gets an error text.
 async fn describe(mounted: Vec<Mounted>, usage: fn(&Path) -> io::Result<MountUsage>, timeout: Duration) -> Vec<Mount> {
     let mut stuck = STUCK.lock().await;
-    // A result that has arrived since the last call is out of date.
+    // Keep only the measurements that are still blocked. A result that has arrived since the last call is out of date.
     stuck.retain(|_, measurement| matches!(measurement.try_recv(), Err(oneshot::error::TryRecvError::Empty)));
     let start = |mount: &Mounted| stuck.remove(&mount.target).unwrap_or_else(|| measure(mount.target.clone(), usage));
     let mut measurements: Vec<Measurement> = mounted.iter().map(start).collect();
@@ -117,7 +120,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_dead_mount_blocks_one_thread_and_no_call() {
+    async fn repeated_calls_time_out_on_a_dead_mount_and_share_one_blocked_thread() {
         static BLOCKED: AtomicUsize = AtomicUsize::new(0);
         let hanging = |path: &Path| {
             if path == Path::new("/dead") {

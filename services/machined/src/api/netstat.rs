@@ -17,6 +17,7 @@ use crate::host::blocking::PROCESSES;
 const LISTEN: &str = "LISTEN";
 const UNCONNECTED: &str = "UNCONNECTED";
 
+/// Lists the sockets. If `listening` is true, only listening TCP sockets and unconnected UDP sockets are listed.
 pub(super) async fn call(listening: bool) -> Result<NetstatResponse, Status> {
     PROCESSES.run(move || read(listening)).await
 }
@@ -115,6 +116,7 @@ mod tests {
     #[test]
     fn lines_become_sockets() {
         let any = "0".repeat(32);
+        // The IPv4-mapped address ::ffff:10.0.0.1.
         let mapped = "0000000000000000FFFF00000100000A";
         // `fields` has the local address, remote address and state in hexadecimal, with IP addresses in little-endian
         // words. The expected text is "LOCAL REMOTE STATE". The last three rows are malformed.
@@ -132,6 +134,7 @@ mod tests {
             ("tcp", "0100007:094B 00000000:0000 0A".to_owned(), None),
             ("tcp", String::new(), None),
         ] {
+            // The fixed columns include the send and receive queues (0x10 and 2 bytes) and the inode (4711).
             let line = format!("   0: {fields} 00000010:00000002 00:00000000 00000000     0        0 4711 1");
             let parsed = parse(protocol, format!("header\n{line}\n").as_bytes());
             let found = parsed.ok().and_then(|mut sockets| sockets.pop()).map(|(socket, inode)| {

@@ -23,8 +23,8 @@ pub(super) async fn observe(machine: &Machine, running: &Running) -> Result<Opti
 pub(super) async fn transfer_leadership(machine: &Machine, running: &Running) {
     let transfer = async {
         match survey(machine, running).await? {
-            Some((quorum, others)) if quorum.is_leader && !others.is_empty() => {
-                let moved = timeout(TIMEOUT, store::move_leader(machine, running, others[0])).await;
+            Some((quorum, healthy_voters)) if quorum.is_leader && !healthy_voters.is_empty() => {
+                let moved = timeout(TIMEOUT, store::move_leader(machine, running, healthy_voters[0])).await;
                 moved.map_err(|_| Status::deadline_exceeded("timed out"))?.map(drop)
             }
             _ => Ok(()),

@@ -45,7 +45,8 @@ pub(super) async fn from_snapshot(
     chunks: Streaming<Data>,
 ) -> Result<StoreRestoreResponse, Status> {
     require_control_plane(&running)?;
-    // Counting this change makes the membership subsystem discard decisions that it made before.
+    // The membership subsystem, which adds and removes store members, discards its pending decisions when this counter
+    // changes.
     let mut changes = machine.membership.changes.lock().await;
     *changes += 1;
     let file = machine.paths.at(STORE_DATA).with_extension("snapshot");
@@ -65,7 +66,8 @@ pub(super) async fn undo(
     name: String,
 ) -> Result<StoreRestoreResponse, Status> {
     require_control_plane(&running)?;
-    // Counting this change makes the membership subsystem discard decisions that it made before.
+    // The membership subsystem, which adds and removes store members, discards its pending decisions when this counter
+    // changes.
     let mut changes = machine.membership.changes.lock().await;
     *changes += 1;
     if data::QUEUE.with_paths(&machine.paths, old_data::list).await?.iter().all(|kept| kept.name != name) {
@@ -102,8 +104,8 @@ async fn replace_data(
     let name = old_data::new_name(prefix);
     let old = old_data::path(&machine.paths, &name);
     let in_use = directory.clone();
-    // The new data first takes the name for the old data, and then the two directories are swapped. The old data is
-    // thus never at `fresh`, where the next restore would delete it after a power cut.
+    // Rename the new data to `old`, and then swap `old` with the data directory. A direct swap with `fresh` would
+    // briefly leave the previous data at `fresh`, where the next restore would delete it after a power cut.
     let exchanged = data::QUEUE.run(move || std::fs::rename(&fresh, &old).and_then(|()| exchange(&old, &in_use))).await;
     // The store is restarted in any case, with the old data if the exchange has failed.
     machine.init.call(InitRequest::ServiceStart(SERVICE.to_owned())).await.map_err(init_status)?;
@@ -128,11 +130,11 @@ fn exchange(one: &Path, other: &Path) -> std::io::Result<()> {
     daemon::fs::sync_parent(other)
 }
 
-/// Runs `store snapshot restore` to verify the snapshot and build a data directory, while the store keeps running.
-/// Returns its output.
+/// Runs `store snapshot restore` to verify the snapshot and build a data directory at `fresh`, while the store keeps
+/// running. Returns the command's output.
 async fn run_restore(machine: &Machine, running: &Running, file: &Path, fresh: &Path) -> Result<String, Status> {
-    // The new revision must exceed that of any earlier restore, even if its members are all powered off and cannot be
-    // asked. Using the current time as a lower bound ensures that.
+    // The new revision must exceed that of any earlier restore, even if the members of that cluster are all powered off
+    // and cannot be asked. Using the current time in microseconds as a lower bound ensures this.
     let base_revision = membership::check_restore(machine, running).await?.max(jiff::Timestamp::now().as_microsecond());
     // The directory may be left over from an interrupted restore.
     let _ = tokio::fs::remove_dir_all(fresh).await;

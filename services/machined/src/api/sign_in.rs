@@ -58,18 +58,21 @@ fn dashboard_fingerprint(machine: &Machine) -> Option<String> {
     Some(pki::fingerprint(chain.first()?))
 }
 
-/// Issues the session's certificates for the machine API and for Kubernetes. An administrator gets `system:masters`,
-/// since administrators can fetch any kubeconfig anyway. Other users get only the rights that the owner has bound to
-/// the groups of their roles.
+/// Issues the session's certificates for the machine API and for Kubernetes. Their groups are the caller's roles.
+///
+/// In Kubernetes, an administrator also gets `system:masters`, since administrators can fetch any kubeconfig anyway.
+/// Other users get only the rights that RBAC grants to their groups.
 fn issue(config: &Config, keys: &ControlPlane, caller: &CertInfo) -> Result<SignIn, pki::Error> {
     let user = caller.common_name.clone();
     let now = pki::now();
     let roles: Vec<_> = caller.organizations.iter().filter(|group| ROLES.contains(&group.as_str())).cloned().collect();
+    // The session must not outlive the caller's own certificate. `NO_RENEWAL` below keeps it from being extended.
     let seconds = web::SESSION_SECONDS.min(caller.not_after - now);
     let key = KeyPair::generate()?;
     let csr = pki::csr(&key, &user)?;
-    let sign = |ca: Ca, user: String, group: Option<&str>| {
-        Grant { user, groups: roles.iter().cloned().chain(group.map(str::to_owned)).collect(), seconds }.sign(&ca, &csr)
+    let sign = |ca: Ca, user: String, extra_group: Option<&str>| {
+        Grant { user, groups: roles.iter().cloned().chain(extra_group.map(str::to_owned)).collect(), seconds }
+            .sign(&ca, &csr)
     };
     let masters = roles.iter().any(|role| role == ADMIN).then_some("system:masters");
     let machine_ca = Ca::from_pem(&config.machine.ca_cert, &keys.machine_ca_key)?;

@@ -46,7 +46,7 @@ pub(super) async fn cluster_alerts(machine: &Machine, running: &Running) -> Resu
         let warnings = warnings(&response);
         let list = async { Ok::<_, Failure>(serde_json::from_value(json(response).await?["items"].take())?) };
         let found = list.await.map_err(|error| unavailable(&*error))?;
-        Ok(AlertsResponse { alerts: messages(found), warnings })
+        Ok(AlertsResponse { alerts: to_protobuf(found), warnings })
     });
     answer.await
 }
@@ -61,7 +61,7 @@ pub(super) async fn own_alerts(machine: &Machine, running: &Running) -> Result<A
         if response.status() != StatusCode::OK {
             return Err(response.status().to_string().into());
         }
-        Ok::<_, Failure>(messages(serde_json::from_value(json(response).await?)?))
+        Ok::<_, Failure>(to_protobuf(serde_json::from_value(json(response).await?)?))
     };
     let failure = |error| Status::unavailable(format!("telemetry does not answer: {error}"));
     Ok(AlertsResponse {
@@ -101,7 +101,8 @@ fn needs_admin(request: &ClusterLogsRequest) -> bool {
 fn logs_path(request: &ClusterLogsRequest) -> Result<String, Status> {
     let pods = request.pods.clone().unwrap_or_default();
     let has_services = !request.services.is_empty();
-    if request.pods.is_some() == has_services {
+    let has_both_or_neither = request.pods.is_some() == has_services;
+    if has_both_or_neither {
         return Err(Status::invalid_argument("ask for the logs of either services or pods"));
     }
     // Unknown names are rejected, because a misspelt name would look like a service that logs nothing.
@@ -113,7 +114,7 @@ fn logs_path(request: &ClusterLogsRequest) -> Result<String, Status> {
     }
     let scope = match pods.namespace.as_str() {
         "" => String::new(),
-        // The validator returns a list of problems.
+        // `dns1123_label` returns a list of problems, which is empty for a valid name.
         name if names::dns1123_label(name).is_empty() => format!("namespaces/{name}/"),
         name => return Err(Status::invalid_argument(format!("{name:?} is not the name of a namespace"))),
     };
@@ -190,7 +191,7 @@ fn warnings<B>(response: &Response<B>) -> Vec<String> {
     values.filter_map(|value| Some(value.split_once('"')?.1.strip_suffix('"')?.replace("\\\"", "\""))).collect()
 }
 
-fn messages(found: Vec<alerts::Alert>) -> Vec<Alert> {
+fn to_protobuf(found: Vec<alerts::Alert>) -> Vec<Alert> {
     let message = |alerts::Alert { name, severity, labels, description, remedy, since }| {
         let severity = if severity == Severity::Critical { "critical" } else { "warning" }.to_owned();
         Alert { name, severity, labels: labels.into_iter().collect(), description, remedy, since: since.to_string() }
@@ -214,10 +215,11 @@ mod tests {
     }
 
     #[test]
-    fn readers_get_only_the_logs_of_services() {
+    fn only_admins_get_the_logs_of_pods_and_the_kernel() {
         assert!(!needs_admin(&of_services(&["kubelet", "kube-proxy"])));
         assert!(needs_admin(&of_services(&["kubelet", "kernel"])) && needs_admin(&of_services(&["*"])));
-        // Without a service, the API server would give the lines of all pods.
+        // A request that names no service, or an unknown service, is rejected. Without a service, the API server would
+        // return the lines of all pods.
         for names in [&[][..], &[""], &["kubelet", "audit"], &["kubelet,kernel"], &["kublet"]] {
             assert!(logs_path(&of_services(names)).is_err(), "{names:?}");
         }

@@ -40,7 +40,8 @@ fn server_config(verifier: Arc<dyn ClientCertVerifier>, own: Arc<dyn ResolvesSer
     Arc::new(config)
 }
 
-/// Delegates to the verifier of the configuration in effect, so that a change of the trusted CAs needs no restart.
+/// The `Applier` holds the machine configuration that is in effect. Delegating to that configuration's verifier means
+/// that a change of the trusted CAs needs no restart.
 impl ClientCertVerifier for Applier {
     fn client_auth_mandatory(&self) -> bool {
         false
@@ -105,7 +106,7 @@ impl ResolvesServerCert for Applier {
     }
 }
 
-/// Accepts any client, with or without a certificate.
+/// Builds the TLS configuration for maintenance mode, which accepts any client, with or without a certificate.
 pub(crate) fn maintenance(machine: &Machine) -> Result<Arc<rustls::ServerConfig>, daemon::Failure> {
     self_signed(machine, Arc::new(NoClientAuth))
 }
@@ -116,8 +117,9 @@ pub(super) fn fingerprint(machine: &Machine) -> Option<String> {
     Some(pki::pin(&CertificateDer::from_pem_slice(&pem).ok()?))
 }
 
-/// Accepts only clients with a certificate from the PEM bundle `ca`. `signer` is the certificate of the current machine
-/// CA, which must be part of the bundle.
+/// Builds the TLS configuration for a machine that has not joined its cluster yet. It accepts only clients with a
+/// certificate from a CA in the PEM bundle `ca`. `signer` is the certificate of the current machine CA, which must be
+/// part of the bundle.
 pub(crate) fn joining(machine: &Machine, ca: &str, signer: &str) -> Result<Arc<rustls::ServerConfig>, daemon::Failure> {
     files::write_all(&machine.paths, &[Entry::public(MACHINE_CA, ca)])?;
     let is_mandatory = true;

@@ -28,6 +28,7 @@ pub(super) async fn list(machine: &Machine, running: &Running) -> Result<TokenLi
 }
 
 pub(super) async fn delete(machine: &Machine, running: &Running, id: &str) -> Result<TokenDeleteResponse, Status> {
+    // The ID becomes part of a Secret's name in a URL path, so it must be validated.
     if id.is_empty() || !id.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit()) {
         return Err(Status::invalid_argument(format!("{id:?} is not a valid token ID")));
     }

@@ -1,7 +1,8 @@
 //! The RPCs UpgradeStatus, UpgradeStage, UpgradeStart, Drain and Uncordon, with which cortenctl performs an upgrade.
 //!
-//! Staging writes the new image to the unused slot, and fetches the matching layers (extensions of the system image,
-//! such as drivers). Starting reboots into the image, and the machine rolls back unless it becomes healthy in time.
+//! Staging writes the new image to the unused one of the two A/B slots, and fetches the matching layers (extensions of
+//! the system image, such as drivers). Starting reboots into the image for a *trial*: the machine rolls back unless it
+//! becomes healthy in time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,23 +62,26 @@ pub(super) async fn stage(
     };
     let trusted = &running.config.machine.settings.upgrade_keys;
     let manifest: Manifest = release_signing::verify(&manifest, trusted).map_err(Error::from)?;
-    let is_running = upgrade.check(&manifest, !options.no_way_back).await?;
+    let must_allow_rollback = !options.no_way_back;
+    // If the machine already runs this image, there is nothing to stage.
+    let is_running = upgrade.check(&manifest, must_allow_rollback).await?;
     let version = manifest.release.version.clone();
     let sha256 = manifest.sha256.clone();
-    let next = manifest.release.clone();
+    let next_release = manifest.release.clone();
     if !is_running {
         // Check that the layers are available before anything is written.
         let dry_run = true;
-        require_layers(machine, &options, layers::prepare(machine, &running.config, &next, dry_run).await)?;
+        require_layers(machine, &options, layers::prepare(machine, &running.config, &next_release, dry_run).await)?;
     }
     if !options.dry_run && !is_running {
         upgrade.stage(manifest, download).await.inspect_err(|e| machine.console_warn(&format!("upgrade: {e}")))?;
-        // The layers are fetched after the image, because the image's sender would time out meanwhile.
+        // Remove the layers that neither slot needs any more.
         layers::collect(machine, &running.config).await;
+        // The layers are fetched after the image, because the image's sender would time out while waiting for them.
         let dry_run = false;
-        require_layers(machine, &options, layers::prepare(machine, &running.config, &next, dry_run).await)?;
+        require_layers(machine, &options, layers::prepare(machine, &running.config, &next_release, dry_run).await)?;
     }
-    Ok(UpgradeStageResponse { version, sha256, is_running, kubernetes: next.kubernetes.to_string() })
+    Ok(UpgradeStageResponse { version, sha256, is_running, kubernetes: next_release.kubernetes.to_string() })
 }
 
 /// Refuses an upgrade that would lose a layer, unless the caller accepts that.
@@ -114,6 +118,7 @@ pub(super) async fn start(
         if running.config.role != Role::Worker {
             quorum::transfer_leadership(machine, running).await;
         }
+        // Make the next boot a trial of the staged image.
         upgrade.arm(&image, Duration::from_secs(request.trial_seconds), known_failures).await?;
         if let Err(status) = power::call(machine, init_api::Request::Reboot).await {
             upgrade::disarm(machine).await?;
@@ -139,7 +144,7 @@ pub(super) async fn uncordon(machine: &Machine, running: &Running, node: &str) -
     Ok(UncordonResponse { lifted: lifted.map_err(|error| Status::unavailable(error.to_string()))? })
 }
 
-/// Refuses a name that would change the meaning of a path or a selector.
+/// Refuses a name that would change the meaning of a URL path or a selector.
 fn node_name(name: &str) -> Result<&str, Status> {
     let is_valid = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte));
     if !is_valid {

@@ -18,6 +18,7 @@ pub(super) async fn call(api: &Api) -> VersionResponse {
         State::Running(applier) if applier.running().config.role == Role::Worker => (Mode::Worker, None),
         State::Running(_) => (Mode::ControlPlane, None),
     };
+    // This is empty unless the machine is a member of the store (Corten's etcd).
     let store_address = match api.member() {
         Ok(running) if mode == Mode::ControlPlane && membership::has_store(&api.machine).await => {
             running.node.ip.to_string()

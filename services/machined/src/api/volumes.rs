@@ -77,8 +77,8 @@ fn start<F: Future<Output = Result<String, Error>> + Send + 'static>(
         return Err(Error::NoBackups.into());
     }
     let (sender, receiver) = mpsc::unbounded_channel();
-    let lines = sender.clone();
-    let report_progress = Box::new(move |message| drop(lines.send(Ok(VolumeProgress { message }))));
+    let progress_sender = sender.clone();
+    let report_progress = Box::new(move |message| drop(progress_sender.send(Ok(VolumeProgress { message }))));
     let work = work(Operation { api, claim, report_progress });
     tokio::spawn(task::isolated(async move {
         let _ = sender.send(work.await.map(|message| VolumeProgress { message }).map_err(Status::from));

@@ -89,14 +89,14 @@ async fn boot(machine: &Arc<Machine>, supervisor: &mut Supervisor, checked: Vali
     let Some(running) = provision(machine, &checked, node, trial.as_deref(), &shutdown).await? else { return Ok(()) };
     store_hostname(machine, &running.node.hostname);
     config::end_trial(&machine.paths)?;
-    let (converged, running) = watch::channel(Arc::new(running));
-    // These tasks are not in the table of subsystems, since they observe the subsystems. The set aborts them when this
-    // function ends.
+    let (running_sender, running) = watch::channel(Arc::new(running));
+    // The supervisor does not run these two tasks, since they observe its subsystems. The first decides whether the
+    // boot after an upgrade is healthy. The set aborts both when this function ends.
     let mut observers = JoinSet::new();
     observers.spawn(task::finite("upgrade verdict", health::trial::evaluate(machine.clone(), running.clone())));
     observers.spawn(task::lasting("metrics", metrics::run(machine.clone(), running.clone())));
     supervisor.inputs.network = Some(network);
-    supervisor.inputs.running = Some(converged);
+    supervisor.inputs.running = Some(running_sender);
     supervisor.reach(Stage::Credentials)?;
 
     serve(machine, supervisor, Applier::new(machine.clone(), checked, publisher, running)).await
@@ -115,15 +115,15 @@ async fn serve(machine: &Arc<Machine>, supervisor: &mut Supervisor, applier: Arc
     images::load(machine);
     let api = Api::running(machine.clone(), applier);
     machine.phase.send_replace(Phase::Running);
-    // PID 1's target selects the services that run. A Bootstrap call also sets the target, so the lock makes such a
-    // call wait. Otherwise, the first target could overwrite the one from Bootstrap.
-    let changes = machine.membership.changes.lock().await;
+    // PID 1's *target* selects the services that run. The RPC Bootstrap also sets the target, so it must wait for this
+    // lock. Otherwise, the initial target that is set below could overwrite the target from Bootstrap.
+    let membership_lock = machine.membership.changes.lock().await;
     let wanted = membership::first_target(machine, &running).await;
     let serving = tokio::spawn(task::lasting("machine API", api::serve(listener, tls, api, shutdown.clone())));
     machine.stages.done("machine-api", format!("port {}", machine_api::PORT));
     target(machine, wanted).await;
     machine.stages.done("target", format!("{wanted:?}"));
-    drop(changes);
+    drop(membership_lock);
     supervisor.reach(Stage::Target)?;
 
     shutdown.wait().await;
@@ -153,6 +153,7 @@ async fn provision(
             running = services::start(machine, checked.config.clone(), node, trial) => running.map(Some),
         }
     });
+    // Normally `starting` completes first. The interim API server below is needed only in the phase `Joining`.
     let mut phase = machine.phase.subscribe();
     tokio::select! {
         running = &mut starting => return running,

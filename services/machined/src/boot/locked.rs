@@ -1,5 +1,5 @@
 //! Boots a machine that has an encrypted disk. Until the disk is open and holds a configuration, the machine is
-//! locked: it takes no configuration from anywhere, since whoever gave it one could read the disk.
+//! locked: it takes no configuration from anywhere, since whoever supplied a configuration could then read the disk.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,6 +49,7 @@ pub(super) async fn unlock(machine: &Arc<Machine>) -> daemon::Outcome {
     Ok(())
 }
 
+/// Tries the TPM and then, if `is_online`, the key server.
 async fn attempt(machine: &Arc<Machine>, is_online: bool) -> Result<(), Locked> {
     encryption::unlock(machine, KeySource::Tokens { is_online }).await?;
     if machine.paths.stored_config().exists() { Ok(()) } else { Err(Locked::Unconfigured) }
@@ -86,12 +87,14 @@ pub(super) async fn withhold_keys(machine: &Arc<Machine>) -> daemon::Outcome {
         machine.console_warn(&format!("not starting until PCR 15 is extended or the TPM is disabled: {error}"));
         return Err(error.into());
     }
-    // If a volume had to be closed, this returns an error. That ends the process, whose memory may still hold the keys.
+    // If a volume had to be closed, the call returns an error on purpose. The error ends the process, whose memory may
+    // still hold the keys.
     Ok(encryption::close_unless_mounted(&machine.paths)?)
 }
 
-/// Stores the machine's first configuration. If it names a key server for the disk, this starts DHCP and waits until
-/// the server answers, since every later boot has to reach the server that way too.
+/// Stores the machine's first configuration. If it names a key server for the disk, this function starts DHCP and waits
+/// until the server answers. DHCP is used because later boots must reach the server before they can read any network
+/// settings from the disk.
 pub(super) async fn adopt(machine: &Arc<Machine>, id: &str, found: ValidConfig) -> Result<ValidConfig, ConfigError> {
     if found.config.machine.encryption.as_ref().is_none_or(|keys| keys.key_server.is_none()) {
         return config::adopt(machine, found).await;

@@ -1,5 +1,5 @@
 //! Maintenance mode, in which a machine without a configuration serves the machine API with a self-signed certificate
-//! until it gets one.
+//! until it gets a configuration.
 
 use std::sync::Arc;
 
@@ -32,22 +32,24 @@ impl From<ConfigError> for Cause {
 /// Runs maintenance mode. Returns the configuration once it is stored, or `None` at shutdown.
 pub(super) async fn run(
     machine: &Arc<Machine>,
-    id: &str,
+    machine_id: &str,
     Cause { error, found }: Cause,
     shutdown: &Shutdown,
 ) -> Result<Option<ValidConfig>, Failure> {
     machine.stages.failed("config", error.to_string());
     machine.console_warn(&format!("maintenance mode: {error}"));
     machine.phase.send_replace(Phase::Maintenance(error.to_string()));
-    let network = Network::bring_up(machine, Desired::default(), id).await;
+    let network = Network::bring_up(machine, Desired::default(), machine_id).await;
     let mut network = network.inspect_err(|error| machine.console_warn(&format!("network: {error}"))).ok();
     target(machine, Target::Maintenance).await;
     let tls = api::tls::maintenance(machine)?;
     // `Unused` means that a kernel argument forces maintenance mode, in which only an installation is possible.
     let uses_disks = !matches!(error, ConfigError::Unused);
-    // A disk that appears late may provide the storage for the configuration, or the configuration itself.
-    let lacks_disk = found.is_some() || matches!(error, ConfigError::None);
-    let late = async { sources::adopt_late(machine, id, found).await.inspect_err(|e| tracing::error!("{e}")) };
+    // A disk that appears late helps in two cases: it can store a configuration that was `found`, or it can contain a
+    // configuration if there is none at all (`ConfigError::None`).
+    let waits_for_disk = found.is_some() || matches!(error, ConfigError::None);
+    let from_late_disk =
+        async { sources::adopt_late(machine, machine_id, found).await.inspect_err(|e| tracing::error!("{e}")) };
     let hint = if uses_disks { APPLY_HINT } else { INSTALL_HINT };
     let (api, mut applied) = Api::maintenance(machine.clone(), error);
     let server = InterimServer::start(tls, api).await?;
@@ -55,7 +57,7 @@ pub(super) async fn run(
         () = shutdown.wait() => None,
         config = applied.recv() => config,
         never = disks::watch(machine), if uses_disks => match never {},
-        Ok(checked) = late, if lacks_disk => Some(checked),
+        Ok(config) = from_late_disk, if waits_for_disk => Some(config),
         never = print_hint(machine, hint, network.as_mut()) => match never {},
     };
     // Leaving the maintenance phase also rejects further calls on connections that are still open.

@@ -49,28 +49,29 @@ pub(crate) async fn run(machine: Arc<Machine>, shutdown: Shutdown) -> daemon::Ou
         () = shutdown.wait() => return Ok(()),
         found = find(&machine, &id) => found,
     };
-    let checked = match found {
-        Ok(checked) => checked,
+    let valid = match found {
+        Ok(valid) => valid,
         Err(cause) if config::is_stored(&machine.paths) => return repair(&machine, &id, &cause.error, &shutdown).await,
         Err(cause) => match maintenance::run(&machine, &id, cause, &shutdown).await? {
-            Some(checked) => checked,
+            Some(valid) => valid,
             None => return Ok(()),
         },
     };
+    // Lock the TPM before the configuration gives anyone access to the machine.
     locked::withhold_keys(&machine).await?;
-    let config = &checked.config;
+    let config = &valid.config;
     let kind = machine.role.get_or_init(|| if config.role == Role::Worker { "worker" } else { "control plane" });
     machine.stages.done("config", format!("{kind} of {}", config.cluster.name));
-    configured::run(machine, checked, &id, shutdown).await
+    configured::run(machine, valid, &id, shutdown).await
 }
 
 /// Loads the machine's configuration or, if it has none, takes its first one from a source such as a URL or a labelled
-/// volume.
+/// volume. On failure, it returns the `Cause` that explains why the machine must wait for a configuration.
 async fn find(machine: &Arc<Machine>, id: &str) -> Result<ValidConfig, Cause> {
-    if let Some(checked) = config::load(&machine.paths)? {
+    if let Some(valid) = config::load(&machine.paths)? {
         // Pin the configuration for this boot, in case machined restarts after another one has been staged.
-        config::keep(&machine.paths, &checked).map_err(ConfigError::from)?;
-        return Ok(checked);
+        config::keep(&machine.paths, &valid).map_err(ConfigError::from)?;
+        return Ok(valid);
     }
     let found = tokio::select! {
         biased;
@@ -102,6 +103,7 @@ async fn repair(machine: &Arc<Machine>, id: &str, error: &ConfigError, shutdown:
     let mut network = bring_up(machine, Desired::default(), id).await;
     let hostname = machine.paths.read_hostname().unwrap_or_default();
     let api = Api::joining(machine.clone(), UnjoinedApplier::new(None, hostname));
+    // The stored CA serves as both the bundle of trusted CAs and the current CA.
     let server = InterimServer::start(api::tls::joining(machine, &ca, &ca)?, api).await?;
     tokio::select! {
         () = shutdown.wait() => {}

@@ -11,6 +11,7 @@ use crate::config::{ConfigError, ValidConfig};
 use crate::disks::{self, Written};
 use crate::machine::Machine;
 
+/// The name under which the outcome is reported among the stages of the boot.
 const STAGE: &str = "kernel arguments";
 pub(crate) const NO_ESP: &str = "machine.kernel.args has no effect: the machine does not boot from an EFI system \
                                  partition; pass the arguments in the hypervisor or the network boot script";
@@ -43,6 +44,7 @@ pub(crate) async fn at_boot(machine: Arc<Machine>, config: Arc<Config>) {
     }
 }
 
+/// Returns advice for the user if the addon has just changed, or if the command line `running` lacks a wanted argument.
 fn note(written: Written, wanted: &[String], running: &str) -> Option<&'static str> {
     let is_in_effect = wanted.iter().all(|argument| running.split_whitespace().any(|word| word == argument));
     match (written, is_in_effect) {

@@ -1,8 +1,10 @@
 //! Reads and writes the files that hold the machine configuration.
 //!
-//! The stored configuration is on disk, and is used at the next boot. Two files in `/run` let machined restart without
-//! a reboot: the kept configuration is the one that this boot uses, and the trial file holds a change that has not been
-//! confirmed yet.
+//! There are three files. The last two are in `/run`, and let machined restart without a reboot.
+//!
+//! - The *stored* configuration is on disk, and is used at the next boot.
+//! - The *kept* configuration is the one that this boot uses.
+//! - The *trial* configuration is a change that is in effect, but is undone unless it is confirmed.
 
 pub(crate) mod apply;
 pub(crate) mod kernel_args;
@@ -23,7 +25,8 @@ use crate::host::blocking::{BlockingQueue, STATE_READS};
 use crate::host::files::{self, FileError};
 use crate::machine::{Machine, Paths};
 
-/// The configuration in effect, unless one is on trial. It differs from the stored one while a change is staged.
+/// The configuration in effect outside of trials. It differs from the stored configuration while a change waits for the
+/// next boot.
 const KEPT: &str = "/run/corten/config.yaml";
 /// The configuration on trial, until it is confirmed or its effects are undone.
 const TRIAL: &str = "/run/corten/trial.yaml";
@@ -91,8 +94,8 @@ pub(crate) async fn read_stored(paths: &Paths) -> Result<Document, ConfigError> 
     STATE_READS.with_paths(paths, |paths| read_document(&paths.stored_config())).await
 }
 
-/// Returns true if the machine has an owner, whether or not this version accepts the owner's configuration.
-/// If the file cannot be checked, it is assumed to exist.
+/// Returns true if a configuration is stored, even an invalid one. The machine then has an owner. If the file cannot be
+/// checked, it is assumed to exist.
 pub(crate) fn is_stored(paths: &Paths) -> bool {
     paths.stored_config().try_exists().unwrap_or(true)
 }
@@ -129,12 +132,13 @@ pub(crate) fn store(paths: &Paths, checked: &ValidConfig) -> Result<(), FileErro
 /// No disk can be set up or written, its encryption differs, or it holds a configuration already.
 pub(crate) async fn store_first(machine: &Arc<Machine>, checked: &ValidConfig) -> Result<(), ConfigError> {
     let _guard = STORING_FIRST.lock().await;
-    // A disk that has just been encrypted holds the configuration already.
+    // If `ensure` encrypts a new disk, it also stores the configuration there, and returns true.
     let is_stored_now = disks::ensure(machine, checked.config.machine.install.clone(), checked.encryption()).await?;
     if is_stored_now {
         return Ok(keep(&machine.paths, checked)?);
     }
     // The caller is not authenticated, and must not take over a machine whose disk has been mounted in the meantime.
+    // If that disk has a configuration, `disks::resume` restarts machined with it, and returns the caller's error.
     let resume = |paths: &Paths| is_stored(paths).then(|| disks::resume(paths));
     if let Some(error) = CONFIG_WRITES.with_paths(&machine.paths, resume).await {
         return Err(error.into());
@@ -148,8 +152,9 @@ pub(crate) async fn store_first(machine: &Arc<Machine>, checked: &ValidConfig) -
     CONFIG_WRITES.with_paths(&machine.paths, write).await
 }
 
-/// Like [`store_first`], but if the disk turns out to hold a configuration already, that one is returned instead of
-/// `found`. Only the boot sequence calls this, so it may block.
+/// Like [`store_first`], for a configuration that the machine has `found` by itself. If the disk turns out to hold a
+/// configuration already, the stored configuration is returned instead. Only the boot sequence calls this function, so
+/// it may block.
 ///
 /// # Errors
 /// The kernel arguments or the encryption do not fit the machine, or no disk can be set up or written.

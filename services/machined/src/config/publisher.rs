@@ -45,7 +45,7 @@ impl Publisher {
         self.config.borrow().clone()
     }
 
-    /// Returns the changes of the configuration, for a reader that reports no status.
+    /// Returns a receiver of configuration changes, for a reader that reports no status.
     pub(crate) fn watch(&self) -> watch::Receiver<Arc<Config>> {
         self.config.subscribe()
     }
@@ -83,8 +83,8 @@ impl Publisher {
     }
 }
 
-/// The current problems of a subsystem that works continuously, such as the watchdog. The value is `None` until its
-/// first attempt is over.
+/// The current problems of a subsystem that works continuously, such as the watchdog. The value is `None` until the
+/// subsystem has made its first attempt to apply the configuration.
 pub(crate) type LiveProblems = watch::Sender<Option<Vec<String>>>;
 
 /// A subsystem's view of the configuration. It must acknowledge each generation, or `apply-config` waits for it.
@@ -184,6 +184,7 @@ mod tests {
         // The pass begins before the publication, so its report counts only for the older generation.
         volumes.begin();
         publisher.publish(config.clone());
+        // The configuration is the same as before, so `watch` reports no change.
         assert!(!changes.has_changed().unwrap());
         assert!(publisher.started("volumes").now_or_never().is_none());
         volumes.report(vec!["no disk".to_owned()]);

@@ -36,7 +36,7 @@ impl Running {
         let own = credentials.iter().filter(|entry| [MACHINE_CRT, MACHINE_KEY].contains(&entry.path.as_str()));
         let pem: Vec<&str> = own.map(|entry| entry.content.as_str()).collect();
         let certificate = Arc::new(daemon::tls::certified_key(&pem.join("\n"))?);
-        // A joining machine has no client certificate yet.
+        // Client certificates are optional, because a joining machine has none yet.
         let is_mandatory = false;
         let verifier =
             credentials::client_verifier(&config.machine.trusted_cas(), &config.machine.ca_cert, is_mandatory)?;
@@ -48,7 +48,8 @@ impl Running {
         certificates::leaves(&self.config, &self.credentials)
     }
 
-    /// Lists the hosts that may be other control-plane machines.
+    /// Lists the hosts that may be other control-plane machines: the API servers that this machine has seen, and the
+    /// cluster's endpoint.
     pub(crate) fn peers(&self, machine: &Machine) -> BTreeSet<String> {
         let is_own = |ip: IpAddr| ip.is_loopback() || self.node.addresses.contains(&ip);
         let remembered = discovery::remembered(machine).into_iter().map(|ip| ip.to_string());

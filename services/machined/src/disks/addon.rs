@@ -32,6 +32,7 @@ pub(crate) enum Written {
 
 /// Checks that this machine can boot with these arguments. Under Secure Boot, they need a signed addon.
 pub(crate) fn check(machine: &Machine, args: &KernelArgs) -> Result<(), Error> {
+    // The Secure Boot state is read only if there are arguments, since it does not matter otherwise.
     choose(args, !args.list.is_empty() && efi::is_secure_boot(machine)?).map(drop)
 }
 
@@ -63,6 +64,7 @@ pub(super) fn write(machine: &Machine, args: &KernelArgs) -> Result<Written, Err
     Ok(Written::Changed)
 }
 
+/// Returns the device of the ESP, or `None` if machined does not own the kernel or the machine has no UEFI.
 fn esp_device(machine: &Machine) -> Result<Option<String>, Error> {
     if !machine.owns_kernel || efi::Variables::open(&machine.paths)?.is_none() {
         return Ok(None);
@@ -70,8 +72,8 @@ fn esp_device(machine: &Machine) -> Result<Option<String>, Error> {
     Ok(next_boot(&inventory::scan(&machine.paths)?).map(str::to_owned))
 }
 
-/// Finds the ESP of the next boot: that of the data disk, which its installation has put first in the boot order, or
-/// else that of the boot medium.
+/// Finds the ESP from which the machine will boot next. The installed data disk is preferred to the boot medium,
+/// because the installation has put that disk first in the boot order.
 fn next_boot(disks: &[Disk]) -> Option<&str> {
     let mut candidates = super::plan::data_disks(disks).into_iter().chain(disks.iter().filter(|d| d.is_boot_medium));
     candidates.find_map(|disk| match &disk.contents {
@@ -121,7 +123,7 @@ mod tests {
             ("a=1", signed(native(&[same])), true, "holds the arguments \"a=1 b\", which differ"),
             ("a=1 b", signed(native(&[])), true, "holds the arguments \"\""),
             ("a=1 b", signed(native(&[same, (".initrd", "files")])), true, "has a section .initrd"),
-            // This is the machine type of 32-bit x86.
+            // 0x014c is the PE machine type of 32-bit x86.
             ("a=1 b", signed(program(b"\x4c\x01", &[same])), true, "another processor"),
             ("a=1 b", Some(native(&[same])), true, "has no signature"),
             ("a=1 b", Some(b"text".to_vec()), false, "machine.kernel.signedAddon is not an EFI program"),

@@ -1,5 +1,8 @@
 //! Reads and writes UEFI variables, such as the partition that was booted and the boot entries (UEFI specification,
 //! chapter 3).
+//!
+//! A boot entry is a variable `BootXXXX`, where XXXX is the entry's 16-bit number. The variable `BootOrder` lists the
+//! numbers in the order in which the firmware tries the entries.
 #![expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 
 use std::fs::{self, File};
@@ -40,10 +43,12 @@ pub(super) fn has_booted_from_medium(paths: &Paths) -> bool {
 }
 
 fn read_loader_variable(paths: &Paths, variable: &str) -> Option<String> {
-    Variables::open(paths).inspect_err(|error| tracing::warn!("EFI variables: {error}")).ok()??.text(variable)
+    let opened = Variables::open(paths).inspect_err(|error| tracing::warn!("EFI variables: {error}")).ok()?;
+    opened?.text(variable)
 }
 
-/// Returns true if the firmware verified the loader and the image of this boot. This does blocking I/O.
+/// Returns true if the firmware verified the loader and the image of this boot. A node that shares its
+/// host's kernel was not booted by the firmware, so the result is false there. This does blocking I/O.
 pub(super) fn is_secure_boot(machine: &Machine) -> Result<bool, Error> {
     Ok(machine.owns_kernel && read_secure_boot(&machine.paths)?)
 }
@@ -139,11 +144,13 @@ impl Variables {
         let number = self.find(description).or_else(free).unwrap_or(u16::MAX);
         let mut order = self.order();
         order.retain(|other| *other != number);
-        order.insert(order.iter().position(|other| Some(*other) == after).map_or(0, |at| at + 1), number);
+        let position = order.iter().position(|other| Some(*other) == after).map_or(0, |at| at + 1);
+        order.insert(position, number);
         self.write(&entry_name(number), entry)?;
         self.write("BootOrder", &order.into_iter().flat_map(u16::to_le_bytes).collect::<Vec<_>>())
     }
 
+    /// Returns the number of the entry in the boot order that has this description.
     fn find(&self, description: &str) -> Option<u16> {
         // The description follows 4 bytes of attributes and 2 bytes for the length of the device path.
         let has_description = |entry: Vec<u8>| entry.get(6..).is_some_and(|rest| rest.starts_with(&ucs2(description)));
@@ -154,12 +161,12 @@ impl Variables {
         words(&self.read("BootOrder", GLOBAL).unwrap_or_default())
     }
 
-    /// Reads one of [`variables`].
+    /// Reads one of systemd-boot's text variables, whose file names are in [`variables`].
     pub(super) fn text(&self, variable: &str) -> Option<String> {
         Some(variables::text(&fs::read(self.0.join(variable)).ok()?))
     }
 
-    /// Writes or deletes one of [`variables`].
+    /// Writes one of systemd-boot's text variables, or deletes the variable if `text` is `None`.
     pub(super) fn set_text(&self, variable: &str, text: Option<&str>) -> Result<(), Error> {
         let path = self.0.join(variable);
         if path.exists() {
@@ -174,7 +181,7 @@ impl Variables {
         Some(fs::read(self.0.join(format!("{name}-{vendor}"))).ok()?.get(ATTRIBUTES.len()..)?.to_vec())
     }
 
-    /// Writes a global variable. Unlike a vendor's, the boot variables are never immutable.
+    /// Writes a global variable. Efivarfs marks vendor variables as immutable, but never the boot variables.
     fn write(&self, name: &str, value: &[u8]) -> Result<(), Error> {
         let path = self.0.join(format!("{name}-{GLOBAL}"));
         // Efivarfs replaces the whole variable at each write, so the attributes and the value must be written together.
@@ -201,7 +208,7 @@ fn load_option(description: &str, partition: &Partition, sector_size: u64, progr
         &(partition.start / sector_size).to_le_bytes(),
         &(partition.size / sector_size).to_le_bytes(),
         &partition.guid.to_bytes(),
-        // The table is a GPT, and the signature a GUID.
+        // The partition format (2 means GPT), and the type of the signature above (2 means GUID).
         &[2, 2],
     ];
     let file = ucs2(&format!("/{program}").replace('/', "\\"));
@@ -209,6 +216,7 @@ fn load_option(description: &str, partition: &Partition, sector_size: u64, progr
     [&LOAD_OPTION_ACTIVE.to_le_bytes()[..], &(path.len() as u16).to_le_bytes(), &ucs2(description), &path].concat()
 }
 
+/// Encodes a UEFI string: little-endian 16-bit characters, followed by a zero.
 fn ucs2(text: &str) -> Vec<u8> {
     text.encode_utf16().chain([0]).flat_map(u16::to_le_bytes).collect()
 }
@@ -222,12 +230,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_loader_on_trial_starts_once_and_displaces_nothing() {
+    fn a_one_time_entry_goes_last_in_the_boot_order_and_can_be_cancelled() {
         let dir = tempfile::tempdir().unwrap();
         let variables = Variables(dir.path().to_owned());
         let partition = &disk_layout::Table::image().partitions[0];
         variables.boot_second(partition, 512, disk_layout::esp::SLOT_A).unwrap();
         variables.boot_once(partition, 512, "trial.efi").unwrap();
+        // Entry 0 is the normal one, 1 is the fallback, and 2 is the one-time entry.
         assert_eq!(variables.order(), [0, 1, 2]);
         assert!(variables.points_to("BootNext", 2));
         for current in 0..3 {
@@ -247,6 +256,7 @@ mod tests {
         // Entry numbers have 16 bits, so this is the order 1, 0.
         variables.write("BootOrder", &[1, 0, 0, 0]).unwrap();
         let partition = &disk_layout::Table::image().partitions[0];
+        // The second call must reuse entry 2 instead of adding another.
         for _ in 0..2 {
             variables.boot_first(partition, 4096).unwrap();
             assert_eq!(words(&variables.read("BootOrder", GLOBAL).unwrap()), [2, 1, 0]);
@@ -255,10 +265,12 @@ mod tests {
         // The device path starts at byte 20, and its length is in byte 4. It begins with a hard drive node of 42 bytes.
         assert_eq!(usize::from(entry[4]), entry.len() - 20);
         assert_eq!(entry[20..30], [4, 1, 42, 0, 1, 0, 0, 0, 0, 1], "partition 1 starts at sector 256");
+        // The fallback becomes entry 3, right behind the normal entry. The second image replaces the first.
         for image in [disk_layout::esp::SLOT_A, disk_layout::esp::SLOT_B] {
             variables.boot_second(partition, 4096, image).unwrap();
             assert_eq!(variables.order(), [2, 3, 1, 0]);
         }
+        // The entry ends with the image's path and the end node of the device path.
         let end = [ucs2(r"\EFI\Linux\corten-b.efi"), vec![0x7F, 0xFF, 4, 0]].concat();
         assert!(variables.read("Boot0003", GLOBAL).unwrap().ends_with(&end));
     }

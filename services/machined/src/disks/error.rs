@@ -55,9 +55,10 @@ pub(crate) enum Error {
     Transfer(io::Error),
     #[error("volume {0}: {1}")]
     Volume(String, String),
-    /// The message of this and the next variant follows the name of a user volume, which "it" refers to.
+    /// The message is shown after the name of a user volume, which "its" refers to.
     #[error("its disk is missing; to start over on another, remove the volume from the configuration and add it again")]
     VolumeLost,
+    /// The message is shown after the name of a user volume, which "it" refers to.
     #[error("more than one disk holds it; choose one with diskSelector: {0}")]
     SameVolume(String),
     #[error("{0} differs from what was written to it; the disk may be faulty")]

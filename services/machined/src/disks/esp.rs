@@ -36,7 +36,7 @@ impl Mounted {
         path.try_exists().map_err(Error::at(&path))?.then(|| self.read(name)).transpose()
     }
 
-    /// Replaces or removes a file. A power cut cannot leave a part of it under its name.
+    /// Replaces a file atomically, even across a power cut, or removes the file if `bytes` is `None`.
     pub(super) fn replace(&self, name: &str, bytes: Option<&[u8]>) -> Result<(), Error> {
         let path = self.0.join(name);
         match bytes {
@@ -63,12 +63,14 @@ impl Drop for Mounted {
     }
 }
 
-/// Reads the image from the boot medium. Returns `None` after a network boot, and fails if the medium is gone.
+/// Reads the unified kernel image (UKI) from the boot medium.
+///
+/// Returns `None` after a network boot, and fails if the medium is gone.
 pub(super) fn boot_image(paths: &Paths, disks: &[Disk]) -> Result<Option<Uki>, Error> {
-    let slot = |device: &Path| {
+    let read_image = |device: &Path| {
         let mounted = Mounted::new(paths, device, "vfat", MsFlags::MS_RDONLY)?;
-        // The ESP has two slots for images. Only the one that is known to work has a name without a boot counter, and
-        // after an upgrade that may be slot B.
+        // The ESP has two slots for images. An image on trial has a boot counter in its file name, so only an image
+        // that is known to work is found under a slot's plain name. After an upgrade, it may be in slot B.
         Uki::check(mounted.read_optional(esp::SLOT_A)?.map_or_else(|| mounted.read(esp::SLOT_B), Ok)?)
     };
     let Some(medium) = disks.iter().find(|disk| disk.is_boot_medium) else {
@@ -76,13 +78,13 @@ pub(super) fn boot_image(paths: &Paths, disks: &[Disk]) -> Result<Option<Uki>, E
     };
     if let Contents::Corten(table) = &medium.contents {
         let device = table.find(ESP).and_then(|partition| medium.block.partition(partition.number));
-        return device.map(|device| slot(&paths.at(device))).transpose();
+        return device.map(|device| read_image(&paths.at(device))).transpose();
     }
     let iso = Mounted::new(paths, &paths.at(&medium.block.device), "iso9660", MsFlags::MS_RDONLY)?;
     // On an ISO image, the ESP is a file.
     let direct = false;
     let image = loopdev::attach_read_only(&iso.0.join(esp::ISO_IMAGE), direct)?;
-    slot(&image.path).map(Some)
+    read_image(&image.path).map(Some)
 }
 
 /// Copies the Secure Boot variables, if the running image has them, for firmware that is in setup mode.
@@ -96,7 +98,7 @@ fn copy_keys(paths: &Paths, mounted: &Mounted) -> Result<(), Error> {
     Ok(())
 }
 
-/// Fills an empty FAT file system, then reads it back.
+/// Writes the image and the boot loader to an empty FAT file system, and verifies them by reading them back.
 pub(super) fn fill(paths: &Paths, device: &Path, image: &Uki) -> Result<(), Error> {
     let efi = &arch::NATIVE.efi;
     let source = paths.at(efi.loader_source);

@@ -43,7 +43,7 @@ pub(super) enum Contents {
         device: String,
         was_reset: bool,
     },
-    /// Corten's ISO image, on a CD or a stick, with the root hash of its operating system.
+    /// Corten's ISO image, on a CD or a USB stick, with the dm-verity root hash of its operating system.
     Iso(String),
     /// Anything else, with a description.
     Foreign(String),
@@ -111,7 +111,7 @@ pub(crate) struct Changes<'a> {
     paths: &'a Paths,
     watcher: Watcher,
     known: Vec<block::Disk>,
-    /// True from an event until the list has been read once more, after [`SYSFS_LAG`].
+    /// True if `/sys/block` may still lag behind the last event. It becomes false after [`SYSFS_LAG`] without events.
     may_lag: bool,
 }
 
@@ -130,11 +130,12 @@ impl<'a> Changes<'a> {
                 self.known = current;
                 return Ok(());
             }
-            // The kernel creates a disk's node in /dev before its entry in /sys/block. The latter causes no event, so
-            // the list is read once more after a delay.
+            // The kernel creates a disk's node in /dev before its entry in /sys/block. The sysfs entry causes no event,
+            // so the list is read once more after a delay.
             let timeout = if self.may_lag { SYSFS_LAG } else { Duration::MAX };
             let event = tokio::time::timeout(timeout, self.watcher.changed()).await.ok();
-            self.may_lag = event.transpose().map_err(Error::at(Path::new("/dev")))?.is_some();
+            let has_event = event.transpose().map_err(Error::at(Path::new("/dev")))?.is_some();
+            self.may_lag = has_event;
         }
     }
 }
@@ -149,9 +150,9 @@ pub(super) fn scan(paths: &Paths) -> Result<Vec<Disk>, Error> {
 
 /// The facts by which the medium that the machine has booted from is recognized.
 struct Booted {
-    /// The GUID of its ESP; empty for a CD.
+    /// The GUID of the medium's EFI system partition; empty for a CD.
     partition: String,
-    /// The root hash of the running image, if that has come from a medium.
+    /// The root hash of the running image, if the image was booted from an installation medium.
     root_hash: Option<String>,
 }
 
@@ -184,21 +185,21 @@ fn examine(paths: &Paths, block: block::Disk, mounted: &[String], booted: &Boote
         is_held(&block.device, &block.sysfs) || block.partitions.iter().any(|p| is_held(&p.device, &p.sysfs));
     let location = fs::canonicalize(&block.sysfs).unwrap_or_default();
     let transport = transport(&location.to_string_lossy());
-    let first = |files: &[&str]| files.iter().find_map(|file| text(&block.sysfs.join(file), 0));
+    let first_readable = |files: &[&str]| files.iter().find_map(|file| text(&block.sysfs.join(file), 0));
     let kind = match transport {
         _ if block.is_optical() => "cd",
         "nvme" => "nvme",
         "mmc" => "sd",
-        _ if first(&["queue/rotational"]).as_deref() == Some("1") => "hdd",
+        _ if first_readable(&["queue/rotational"]).as_deref() == Some("1") => "hdd",
         _ => "ssd",
     };
     // SCSI and SATA disks have their serial number in a page of vital product data, after a header of 4 bytes. For USB
     // sticks, it is an attribute of the USB device.
-    let serial = first(&["serial", "device/serial"]).or_else(|| text(&block.sysfs.join("device/vpd_pg80"), 4));
+    let serial = first_readable(&["serial", "device/serial"]).or_else(|| text(&block.sysfs.join("device/vpd_pg80"), 4));
     let usb_device = || location.ancestors().find(|dir| dir.join("idVendor").exists());
     let serial = serial.or_else(|| text(&usb_device()?.join("serial"), 0)).unwrap_or_default();
-    let model = first(&["device/model", "device/name"]).unwrap_or_default();
-    let wwid = first(&["wwid", "device/wwid"]).unwrap_or_default();
+    let model = first_readable(&["device/model", "device/name"]).unwrap_or_default();
+    let wwid = first_readable(&["wwid", "device/wwid"]).unwrap_or_default();
     Disk { block, kind, transport, model, serial, wwid, contents, is_boot_medium, is_in_use }
 }
 
@@ -219,7 +220,8 @@ fn transport(location: &str) -> &'static str {
     marks.into_iter().find(|(mark, _)| below.contains(mark)).map_or("", |(_, transport)| transport)
 }
 
-/// Reads a sysfs file from `offset`. Devices pad their texts, also in the middle.
+/// Reads a sysfs file from `offset`. Devices pad their texts, even in the middle, so runs of spaces and control
+/// characters are collapsed. Returns `None` if the file is missing or blank.
 fn text(file: &Path, offset: usize) -> Option<String> {
     let bytes = fs::read(file).ok()?;
     let text = String::from_utf8_lossy(bytes.get(offset..)?).replace(char::is_control, " ");
@@ -271,6 +273,7 @@ fn legacy(device: &str, ends: &Ends) -> Option<Contents> {
     (was_reset || label == ext4::LEGACY_LABEL).then(|| Contents::Legacy { device: device.to_owned(), was_reset })
 }
 
+/// Reads the first MiB and the last `tail_bytes` of a device that has `size` bytes.
 pub(super) fn read_ends(file: &File, size: u64, tail_bytes: u64) -> io::Result<Ends> {
     let mut ends = Ends { head: vec![0; size.min(MIB) as usize], tail: vec![0; size.min(tail_bytes) as usize] };
     file.read_exact_at(&mut ends.head, 0)?;
@@ -311,13 +314,14 @@ mod tests {
     }
 
     #[test]
-    fn disks_are_named_so_that_a_person_can_choose() {
+    fn disks_are_described_by_size_model_serial_and_contents() {
         let root = tempfile::tempdir().unwrap();
         let paths = &Machine::new(root.path().to_owned()).paths;
         let nvme = [("device/serial", "S4EW     \n"), ("device/model", "Fast  One   \n"), ("wwid", "eui.01\n")];
         add(paths, "nvme-subsys0/nvme8n1", &nvme);
         add(paths, "nvme/nvme8/nvme8c0n1", &[nvme[0], nvme[1], nvme[2], ("hidden", "1\n")]);
         add(paths, "virtual/loop0", &[]);
+        // The SATA disk belongs to a RAID (`holders`), and gets a non-zero last byte so that it is not blank.
         let sata = [("device/vpd_pg80", "\0\0\0\x30  WD-1"), ("queue/rotational", "1\n"), ("holders/md0", "")];
         add(paths, "ata1/host0/target0/sdx", &sata).write_all_at(&[1], SIZE - 1).unwrap();
         add(paths, "usb1/1-1/host1/target1/sdy", &[("device/model", "Stick\n")]).write_all_at(b"XFSB", 0).unwrap();

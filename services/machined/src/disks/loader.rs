@@ -75,9 +75,11 @@ impl Loader {
     }
 }
 
-/// Lists the successive contents with which a file is overwritten. Whichever sectors of a step reach the disk, the file
-/// either is one of the two complete programs or lacks the magic number `MZ`. In the last case the firmware goes on to
-/// its next boot entry, whereas a mixture of two programs might hang.
+/// Lists the successive contents with which a file is overwritten: first the magic number `MZ` at its start is cleared,
+/// then the new program is written, and finally `MZ` is restored.
+///
+/// Whichever sectors reach the disk before a power cut, the file is therefore either a complete program or lacks `MZ`.
+/// Without `MZ` the firmware goes on to its next boot entry, whereas a mixture of two programs might hang.
 fn steps(old: &[u8], new: &[u8]) -> [Vec<u8>; 3] {
     let without_magic = |program: &[u8]| [&[0, 0], program.get(2..).unwrap_or_default()].concat();
     [without_magic(old), without_magic(new), new.to_vec()]
@@ -104,6 +106,7 @@ mod tests {
 
     #[test]
     fn no_power_cut_leaves_a_mixture_that_the_firmware_would_start() {
+        // `native` builds an EFI program with the given sections. These two programs take three sectors each.
         let [old, new] = ["o", "n"].map(|letter| native(&[(".text", &letter.repeat(1024))]));
         let mut before = old.clone();
         for after in steps(&old, &new) {
@@ -124,12 +127,14 @@ mod tests {
         let esp = directory.path();
         let image = esp.join("image");
         fs::create_dir_all(esp.join("EFI/BOOT")).unwrap();
-        let older = native(&[]);
-        fs::write(&image, &older).unwrap();
+        // An image without a loader section, as in older releases.
+        let without_loader = native(&[]);
+        fs::write(&image, &without_loader).unwrap();
         assert!(Loader::of(&image).unwrap().is_none());
 
         let [old, new] = ["old and longer", "new"].map(|text| native(&[(".text", text)]));
-        fs::write(&image, pe::Program::parse(&older).unwrap().with_section(pe::LOADER, &new).unwrap()).unwrap();
+        let with_loader = pe::Program::parse(&without_loader).unwrap().with_section(pe::LOADER, &new).unwrap();
+        fs::write(&image, with_loader).unwrap();
         let loader = Loader::of(&image).unwrap().unwrap();
         // The installed loader is intact, half replaced, or empty.
         for (installed, is_damaged) in [(&old, false), (&steps(&old, &new)[1], true), (&Vec::new(), true)] {

@@ -1,9 +1,9 @@
 //! Lists disks, installs the operating system on one, and sets up its partitions STATE (the configuration) and DATA for
 //! PID 1 to mount.
 //!
-//! A disk is written only for a configuration or an install request. [`plan`] decides from the [`inventory`], and
-//! [`write`] acts. [`user_volumes`] does the same for the other disks, and [`addon`] keeps kernel arguments on the EFI
-//! system partition (ESP).
+//! A disk is written only when a configuration or an install request asks for it. [`inventory`] lists the disks,
+//! [`plan`] decides what to do with which disk, and [`write`] carries that out. [`user_volumes`] manages the additional
+//! disks, and [`addon`] keeps kernel arguments on the EFI system partition (ESP).
 
 mod addon;
 mod efi;
@@ -57,7 +57,8 @@ pub(crate) async fn list(machine: &Arc<Machine>) -> Result<Vec<Disk>, Error> {
     exclusively(machine, |machine| inventory::scan(&machine.paths)).await
 }
 
-/// Reads a file from the volume with this label. Returns a name for the file and its text; `None` without the volume.
+/// Reads a file from the volume with this label. Returns a display name for the file and the file's text, or `None` if
+/// there is no such volume.
 pub(crate) async fn read_labelled(
     machine: &Arc<Machine>,
     label: &'static str,
@@ -79,10 +80,12 @@ pub(crate) async fn ensure(
     exclusively(machine, move |machine| {
         let paths = &machine.paths;
         let Some(mount_failure) = try_to_mount(paths)? else { return Ok(false) };
+        // Remove device mappings that an interrupted attempt may have left behind.
         encryption::close(paths)?;
         let disks = inventory::scan(paths)?;
         let (disk, plan) = plan::for_configuration(&disks, install.as_ref(), mount_failure)?;
         let writer = Writer { paths, disk: &disk.block, report: &|step| machine.console_info(step) };
+        // Encryption is set up only when DATA is formatted, so a disk that has data gets no new keys.
         let keys = encrypt
             .filter(|_| !disk.has_data())
             .map(|request| encryption::Prepared::new(paths, request))
@@ -93,18 +96,25 @@ pub(crate) async fn ensure(
         };
         match plan {
             Plan::Partition => {
+                // After a network boot there is no image, and the disk only holds STATE and DATA.
                 let image = esp::boot_image(paths, &disks)?;
                 let mut table = writer.partition()?;
-                image.map(|image| writer.install(&mut table, &image)).transpose()?;
+                if let Some(image) = image {
+                    writer.install(&mut table, &image)?;
+                }
                 format(&mut table)?;
             }
+            // The disk already has Corten's partitions, because it was flashed, installed or reset.
             Plan::Complete(mut table) => {
                 let lacks_system = !table.is_formatted(disk_layout::ESP) && !disk.is_boot_medium;
                 let image = if lacks_system { esp::boot_image(paths, &disks)? } else { None };
                 writer.adopt(&mut table, disk.is_boot_medium)?;
-                image.map(|image| writer.install(&mut table, &image)).transpose()?;
+                if let Some(image) = image {
+                    writer.install(&mut table, &image)?;
+                }
                 format(&mut table)?;
             }
+            // A legacy disk was set up by an earlier version of Corten, and cannot be encrypted.
             Plan::FormatLegacy(_) if keys.is_some() => return Err(encryption::EncryptionError::Legacy.into()),
             Plan::FormatLegacy(device) => writer.format_legacy(&device)?,
         }
@@ -145,7 +155,7 @@ fn try_to_mount(paths: &Paths) -> Result<Option<String>, Error> {
     let had_config = paths.stored_config().exists();
     match mount(paths) {
         Err(init_api::Error::Rejected(reason)) => Ok(Some(reason)),
-        // The disk already holds a configuration, which takes precedence over the caller's.
+        // Mounting has revealed a stored configuration, which takes precedence over the caller's.
         Ok(()) if !had_config && paths.stored_config().exists() => Err(resume(paths)),
         Ok(()) => Ok(None),
         Err(error) => Err(error.into()),
@@ -198,19 +208,21 @@ pub(crate) async fn watch(machine: &Arc<Machine>) -> Infallible {
     std::future::pending().await
 }
 
+/// Waits until a data disk appears that is either encrypted and still locked, or that PID 1 agrees to mount.
 async fn wait_for_data(machine: &Arc<Machine>) -> Result<(), Error> {
-    let mounted_now = |machine: &Machine| {
+    let has_data_disk = |machine: &Machine| {
         let disks = inventory::scan(&machine.paths)?;
         let data = plan::data_disks(&disks);
         // Only a rejection counts as failure. A timeout means that PID 1 is still checking the file system.
         let is_mounted = || !matches!(mount(&machine.paths), Err(init_api::Error::Rejected(_)));
         let is_locked = encryption::is_locked(&machine.paths);
-        Ok(is_locked || (matches!(data[..], [disk] if !disk.is_in_use) && is_mounted()))
+        let has_one_unused_disk = matches!(data[..], [disk] if !disk.is_in_use);
+        Ok(is_locked || (has_one_unused_disk && is_mounted()))
     };
     let mut changes = Changes::since(&machine.paths, Vec::new())?;
     loop {
         changes.next().await?;
-        if exclusively(machine, mounted_now).await? {
+        if exclusively(machine, has_data_disk).await? {
             return Ok(());
         }
     }

@@ -1,5 +1,8 @@
 //! Decides which disk becomes the system disk, and how it gets its partitions STATE (the configuration) and DATA. This
 //! module does no I/O.
+//!
+//! A disk *has data* if it holds a formatted STATE or DATA partition. The *boot medium* is the disk that the machine
+//! has booted from. A *reset* erases the machine's configuration and data.
 
 use disk_layout::{MIN_DISK_BYTES, Table};
 use machine_config::{DiskSelector, Install};
@@ -69,7 +72,7 @@ pub(super) fn for_configuration<'a>(
         Some(install) => select(disks, &install.disk)?,
         None => prepared(disks)?,
     };
-    match check(disk) {
+    match check_writable_and_size(disk) {
         // Earlier versions accepted smaller disks.
         Err(Error::TooSmall(_)) if matches!(disk.contents, Contents::Legacy { .. }) => {}
         checked => checked?,
@@ -87,9 +90,9 @@ pub(super) fn for_configuration<'a>(
     Ok((disk, plan))
 }
 
-/// Ignores `wipe` unless the selector has an exact serial number or WWID. This is for a configuration that the machine
-/// has fetched by itself, which it does whenever its own disk is missing. A device name, size or model could then
-/// select another disk.
+/// Restricts a configuration that the machine has fetched by itself: `wipe` is ignored unless the selector has an exact
+/// serial number or WWID. The machine fetches its configuration whenever its own disk is missing, and a device name,
+/// size or model could then select another disk.
 pub(crate) fn unattended(install: Install) -> Install {
     Install { wipe: install.wipe && install.disk.names_one_disk(), ..install }
 }
@@ -97,7 +100,7 @@ pub(crate) fn unattended(install: Install) -> Install {
 /// Returns the disk that an install request may erase.
 pub(super) fn for_install<'a>(disks: &'a [Disk], request: &Install) -> Result<&'a Disk, Error> {
     let disk = select(disks, &request.disk)?;
-    check(disk)?;
+    check_writable_and_size(disk)?;
     check_erasable(disk, request.wipe, "add --wipe")?;
     Ok(disk)
 }
@@ -118,7 +121,8 @@ pub(super) fn fits(disk: &Disk, selector: &DiskSelector) -> bool {
     selects(selector, disk.block.size, [&disk.block.device, disk.kind, &disk.serial, &disk.model, &disk.wwid])
 }
 
-/// Like [`fits`], for a disk of any machine.
+/// Returns true if a disk with these properties meets every condition of the selector. The disk may belong to another
+/// machine.
 pub(crate) fn selects(selector: &DiskSelector, size: u64, [device, kind, serial, model, wwid]: [&str; 5]) -> bool {
     let like = |pattern: &Option<String>, text| pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, text));
     selector.device.as_ref().is_none_or(|wanted| wanted == device)
@@ -132,7 +136,7 @@ pub(crate) fn selects(selector: &DiskSelector, size: u64, [device, kind, serial,
 pub(super) fn select<'a>(disks: &'a [Disk], selector: &DiskSelector) -> Result<&'a Disk, Error> {
     let found: Vec<&Disk> = disks.iter().filter(|disk| fits(disk, selector)).collect();
     match found[..] {
-        // After a reboot, its partitions would appear once for each path.
+        // Refuse a multipath disk, because after a reboot its partitions would appear once for each path.
         [disk] if disks.iter().filter(|other| is_same_device(disk, other)).count() > 1 => {
             Err(unsuitable(disk, "has several paths, and multipath is not supported"))
         }
@@ -142,12 +146,13 @@ pub(super) fn select<'a>(disks: &'a [Disk], selector: &DiskSelector) -> Result<&
     }
 }
 
-/// Compares serial numbers too, because cheap USB bridges all have the same WWID.
+/// Returns true if both entries are paths to one device. The WWID alone does not tell, because cheap USB bridges all
+/// have the same WWID.
 fn is_same_device(one: &Disk, other: &Disk) -> bool {
     !one.wwid.is_empty() && (&one.wwid, &one.serial, one.block.size) == (&other.wwid, &other.serial, other.block.size)
 }
 
-fn check(disk: &Disk) -> Result<(), Error> {
+fn check_writable_and_size(disk: &Disk) -> Result<(), Error> {
     check_writable(disk)?;
     if disk.block.size < MIN_DISK_BYTES { Err(Error::TooSmall(disk.to_string())) } else { Ok(()) }
 }
@@ -309,6 +314,7 @@ pub(super) mod tests {
 
     #[test]
     fn install_erases_only_what_it_asks_for() {
+        // Each row has the disk's name (see `disk`), the value of `wipe`, and either "accepted" or a part of the error.
         for (name, wipe, expected) in [
             ("blank", false, "accepted"),
             ("foreign", false, "add --wipe"),
@@ -329,6 +335,7 @@ pub(super) mod tests {
     #[test]
     fn a_disk_with_two_paths_is_refused() {
         let first = DiskSelector { device: Some("path-1".into()), ..DiskSelector::default() };
+        // Two devices with the same serial number count as one disk only if they also share a nonempty WWID.
         for (wwid, is_refused) in [("naa.5", true), ("", false)] {
             let disks = ["path-1", "path-2"].map(|name| Disk { serial: "lun".into(), wwid: wwid.into(), ..disk(name) });
             let error = select(&disks, &first).err().map(|error| error.to_string()).unwrap_or_default();
@@ -349,6 +356,7 @@ pub(super) mod tests {
         };
         let disks = [disk("blank")];
         assert!(select(&disks, &all).is_ok());
+        // Each selector changes one condition so that it no longer matches. Device names do not support wildcards.
         for other in [
             DiskSelector { device: some("bl*"), ..all.clone() },
             DiskSelector { size: "> 480GB".parse().ok(), ..all.clone() },

@@ -57,6 +57,7 @@ impl Ends {
     pub(super) fn describe(&self) -> Option<String> {
         let name = self.format()?;
         let label = self.iso_label().or_else(|| ext4::label(&self.head));
+        // A label on a RAID member belongs to the file system inside the array, so it is not shown.
         Some(match label.filter(|label| !label.is_empty() && name != RAID) {
             Some(label) => format!("{name} {label:?}"),
             None => name.to_owned(),
@@ -67,7 +68,7 @@ impl Ends {
     pub(super) fn label(&self) -> Option<(&'static str, &str)> {
         // FAT's boot sector has an 11-byte label followed by "FAT". The label is at byte 43, or at byte 71 in FAT32.
         let fat = |offset: usize| {
-            let (label, _) = self.head.get(offset..offset + 14)?.split_at_checked(11).filter(|(_, t)| *t == b"FAT")?;
+            let label = self.head.get(offset..offset + 11 + b"FAT".len())?.strip_suffix(b"FAT")?;
             Some(("vfat", std::str::from_utf8(label).ok()?.trim_end()))
         };
         let iso = self.iso_label().map(|label| (ISO, label));
@@ -79,6 +80,7 @@ impl Ends {
         self.iso_field(40..72)
     }
 
+    /// Returns the volume set identifier of an ISO 9660 file system.
     pub(super) fn iso_volume_set(&self) -> Option<&str> {
         self.iso_field(190..318)
     }
@@ -107,6 +109,7 @@ mod tests {
         assert!(ends(&[]).is_blank());
         assert_eq!(ends(&[(9, b"x")]).describe(), None);
         assert_eq!(ends(&[(512, b"LABELONE"), (536, b"LVM2 001")]).describe().unwrap(), "LVM");
+        // A member of a RAID mirror looks like plain ext4, except for the RAID metadata at its end.
         let mut mirror = ends(&[(1080, b"\x53\xef"), (1144, b"home")]);
         assert_eq!(mirror.describe().unwrap(), "ext4 \"home\"");
         mirror.tail[..4].copy_from_slice(RAID_MAGIC);
@@ -115,6 +118,7 @@ mod tests {
         assert_eq!(ends(&[(71, b"cidata     FAT32   ")]).label(), Some(("vfat", "cidata")));
         assert_eq!(ends(&[(1080, b"\x53\xef"), (1144, b"corten-config")]).label(), Some(("ext4", "corten-config")));
         let label = format!("{:16}", "CORTEN");
+        // The ISO 9660 descriptor starts at 32768, and has the label 40 bytes later.
         assert_eq!(ends(&[(32768, b"\x01CD001"), (32808, label.as_bytes())]).iso_label(), Some("CORTEN"));
     }
 
@@ -122,6 +126,7 @@ mod tests {
     #[ignore = "needs disk tools such as mkfs, sfdisk and blkid"]
     fn volumes_of_the_usual_tools_are_named_and_found_by_their_label() {
         let luks = "cryptsetup luksFormat -q --disable-locks --pbkdf pbkdf2 --pbkdf-force-iterations 1000 disk data";
+        // Each command formats the file `disk`. The file `data` serves as user data or as a key.
         for (command, description, label) in [
             ("cloud-localds disk data", "iso9660 \"cidata\"", Some((ISO, "cidata"))),
             ("cloud-localds --filesystem vfat disk data", "vfat", Some(("vfat", "cidata"))),

@@ -2,8 +2,8 @@
 //! to the slot that is not running, and boots it once on trial.
 //!
 //! One slot is good: its file has no boot counter. The other, the spare, has a counter with no tries left, so the
-//! loader starts it only if a one-shot variable names it. This works whichever slot has the newer version, and even if
-//! the loader cannot rename the file.
+//! loader starts it only if a one-shot EFI variable names it. This works whichever slot has the newer version, and
+//! even if the loader cannot rename the file.
 //!
 //! FAT has no journal, so a power cut may lose a file that is being renamed, or leave it under both names with shared
 //! clusters. Therefore a slot's file is renamed or removed only while the other slot is good. The same goes for
@@ -85,6 +85,7 @@ impl Started {
     fn read(paths: &Paths) -> Self {
         let Ok(Some(all)) = Variables::open(paths) else { return Self::default() };
         let named_by = |variable| Slot::of(&all.text(variable)?);
+        // `STARTED` names the image that runs, and `COUNTED` the last image whose boot the loader has counted.
         let running = named_by(variables::STARTED);
         Self { running, refused: named_by(variables::COUNTED).filter(|counted| Some(*counted) != running) }
     }
@@ -120,20 +121,22 @@ pub(crate) async fn keep_running(machine: &Arc<Machine>) -> Result<(), Error> {
     exclusively(machine, |machine| Esp::find(machine)?.keep_running()).await
 }
 
-/// Like [`keep_running`], for a slot that has passed its trial. If the image's boot loader has started this boot, that
-/// loader is installed too. Returns a message about the loader, or `None` if it was installed already.
+/// Like [`keep_running`], for a slot that has passed its trial. An image can bring a new boot loader, which is
+/// installed too if it has started this boot.
+///
+/// Returns a message about the loader, or `None` if it was installed already.
 ///
 /// # Errors
 /// The slots cannot be changed. A failure to install the loader is reported only in the message.
 pub(crate) async fn mark_good(machine: &Arc<Machine>) -> Result<Option<String>, Error> {
     exclusively(machine, |machine| {
         let esp = Esp::find(machine)?;
-        let has_started = esp.variables.has_booted_once();
+        let has_new_loader_started = esp.variables.has_booted_once();
         esp.keep_running()?;
         let install = || -> Result<Option<String>, Error> {
             let directory = esp.mount()?;
             let Some(loader) = directory.new_loader(&esp.running.file(GOOD))? else { return Ok(None) };
-            if !has_started {
+            if !has_new_loader_started {
                 return Ok(Some("the previous boot loader stays, because the new one did not start this boot".into()));
             }
             loader.install(directory.esp()).map(|()| Some("its boot loader is installed".into()))
@@ -169,6 +172,7 @@ pub(crate) async fn write_spare(
         };
         let is_intact = || hash(&path).map(|found| found == (size, sha256.clone())).map_err(Error::at(&path));
         files::remove(&path)?;
+        // If both images do not fit with a margin of 1 MiB, the old image has to be removed first.
         if directory.free_bytes()? < size + MIB {
             remove_old(&directory)?;
         }
@@ -203,7 +207,8 @@ pub(crate) async fn write_spare(
     .await
 }
 
-/// Makes the next boot, and only that, a trial of the spare slot and of its boot loader.
+/// Makes the next boot, and only that, a trial of the spare slot and of its boot loader. `length` is the duration of
+/// the trial, and is stored in an EFI variable.
 ///
 /// # Errors
 /// The spare slot is empty, or the ESP or the firmware's variables cannot be written.
@@ -298,11 +303,13 @@ impl<'a> Esp<'a> {
             directory.rename(&from, &to)?;
         }
         let good = format!("{DIRECTORY}/{}", self.running.file(GOOD));
+        // Make the good image the firmware's second boot entry, which starts if the loader fails.
         self.variables.boot_second(&self.partition, self.sector_size, &good)?;
         if let Some((from, to)) = demotion {
             directory.rename(&from, &to)?;
         }
         self.variables.set_text(variables::TRIAL, None)?;
+        // Cancel the trial of a new loader. `clean_up` returns true if it had to repair the installed loader.
         // The firmware can start the good slot even without a loader, so an error here is only a warning.
         match self.variables.cancel_once().and_then(|()| loader::clean_up(directory.esp(), &directory.esp().join(good)))
         {
@@ -313,6 +320,7 @@ impl<'a> Esp<'a> {
         Ok(())
     }
 
+    /// If `image` brings a new boot loader, has the firmware start that loader in the next boot only.
     fn arm_loader(&self, image: &str) -> Result<(), Error> {
         let directory = self.mount()?;
         let Some(loader) = directory.new_loader(image)? else { return Ok(()) };
@@ -352,7 +360,7 @@ impl SlotDirectory {
     fn rename(&self, from: &str, to: &str) -> Result<(), Error> {
         let to = self.path(to);
         let sync = |path: &Path| File::open(path)?.sync_all();
-        // The file comes first: until it is synced, its new directory entry says that it is empty.
+        // The file is synced before the directory: until then, its new directory entry says that it is empty.
         let renamed = fs::rename(self.path(from), &to).and_then(|()| sync(&to)).and_then(|()| sync(&self.path("")));
         renamed.map_err(Error::at(&to))
     }
@@ -385,10 +393,12 @@ mod tests {
             ("a.efi", Slot::A, Some("")),
             ("a.efi b+0-1.efi", Slot::A, Some("")),
             ("a.efi b+0-1.efi", Slot::B, Some("b+0-1.efi>b.efi a.efi>a+0.efi")),
-            // Power cuts between the two renames, and within the first.
+            // A power cut between the two renames leaves two good slots, and either may boot.
             ("a.efi b.efi", Slot::B, Some("a.efi>a+0.efi")),
             ("a.efi b.efi", Slot::A, Some("b.efi>b+0.efi")),
+            // A power cut within the first rename leaves the image under both names.
             ("a.efi b+0-1.efi b.efi", Slot::B, Some("a.efi>a+0.efi")),
+            // The running slot has no image, only an unverified file.
             ("a.efi b.new", Slot::B, None),
         ] {
             let files: Vec<String> = files.split(' ').map(|name| format!("corten-{name}")).collect();

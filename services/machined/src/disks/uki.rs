@@ -65,8 +65,8 @@ pub(super) mod tests {
     pub(crate) fn program(machine: &[u8], sections: &[(&str, &str)]) -> Vec<u8> {
         let mut stub = [&b"MZ"[..], &[0; 58], &[64, 0, 0, 0], b"PE\0\0", machine].concat();
         stub.resize(512, 0);
-        // Set the optional header's size (at 84), its magic number (88), both alignments (120, 124) and the size of all
-        // headers (148).
+        // Set these little-endian fields: the optional header's size (240, at offset 84), its magic number (0x20B for
+        // PE32+, at 88), both alignments (1, at 120 and 124), and the size of all headers (0x200, at 148 and 149).
         for (offset, byte) in [(84, 240), (88, 0x0B), (89, 2), (120, 1), (124, 1), (149, 2)] {
             stub[offset] = byte;
         }
@@ -82,6 +82,7 @@ pub(super) mod tests {
 
     #[test]
     fn secure_boot_needs_a_signed_image() {
+        // Each row has the size of the certificate table, whether Secure Boot is on, and whether the image is bootable.
         for (certificates, secure_boot, expected) in [(0, false, true), (0, true, false), (8, true, true)] {
             let mut file = native(&[]);
             // This offset holds the size of the certificate table. A program counts as signed if it is not 0.

@@ -24,7 +24,7 @@ pub(super) fn read(paths: &Paths, label: &str, name: &str) -> Result<Option<(Str
         let (fstype, found) = identify(&file, size)?;
         found.eq_ignore_ascii_case(label).then(|| (device.clone(), fstype))
     };
-    // A hybrid ISO image has the label on the disk and on a partition.
+    // A hybrid ISO image has the label on the disk and on a partition, which must not count as two volumes.
     let on_disk = |disk: linux::block::Disk| {
         let partitions = disk.partitions.iter().filter_map(|partition| labelled(&partition.device, partition.size));
         labelled(&disk.device, disk.size).map_or_else(|| partitions.collect(), |whole| vec![whole])
@@ -49,7 +49,8 @@ pub(super) fn read(paths: &Paths, label: &str, name: &str) -> Result<Option<(Str
 
 /// Returns the type and label of the file system on a device of `size` bytes.
 fn identify(device: &File, size: u64) -> Option<(&'static str, String)> {
-    let ends = inventory::read_ends(device, size.min(HEAD_BYTES), 0).ok()?;
+    let tail_bytes = 0;
+    let ends = inventory::read_ends(device, size.min(HEAD_BYTES), tail_bytes).ok()?;
     let (fstype, label) = ends.label()?;
     let in_directory = if fstype == "vfat" { fat_label(device, &ends.head) } else { None };
     Some((fstype, in_directory.unwrap_or_else(|| label.to_owned())))
@@ -65,17 +66,19 @@ fn fat_label(device: &File, boot_sector: &[u8]) -> Option<String> {
     // These are fields of the BIOS parameter block, each given by its offset and size.
     let sector_bytes = number(11, 2);
     let cluster_sectors = number(13, 1);
-    let reserved = number(14, 2);
+    let reserved_sectors = number(14, 2);
     let tables = number(16, 1);
-    let sector = match number(22, 2) {
-        // FAT32 stores the size of a table in a wider field, and keeps its root directory in a cluster. Clusters count
-        // from 2.
-        0 => reserved + tables * number(36, 4) + number(44, 4).checked_sub(2)? * cluster_sectors,
-        table_sectors => reserved + tables * table_sectors,
+    // The root directory follows the allocation tables. The field at 22 is the size of one table, or 0 in FAT32.
+    let root_sector = match number(22, 2) {
+        // FAT32 has the size of a table at 36, and the cluster of the root directory at 44. The first cluster after the
+        // tables has the number 2.
+        0 => reserved_sectors + tables * number(36, 4) + number(44, 4).checked_sub(2)? * cluster_sectors,
+        table_sectors => reserved_sectors + tables * table_sectors,
     };
     let mut directory = [0; 4096];
-    device.read_exact_at(&mut directory, sector * sector_bytes).ok()?;
-    // A directory entry has 32 bytes, with the name in the first 11 and the attributes in the next one.
+    device.read_exact_at(&mut directory, root_sector * sector_bytes).ok()?;
+    // A directory entry has 32 bytes, with the name in the first 11 and the attributes in the next one. An entry
+    // that starts with 0 ends the directory.
     let mut entries = directory.chunks(32).take_while(|entry| entry[0] != 0);
     let entry = entries.find(|entry| entry[0] != DELETED && entry[11] & !ARCHIVE == VOLUME_ID)?;
     Some(String::from_utf8_lossy(&entry[..11]).trim_end().to_owned())

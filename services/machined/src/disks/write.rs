@@ -1,5 +1,8 @@
 //! The steps that partition and format a disk. The partition table marks a partition as formatted only once it is
 //! complete, so that the next attempt repeats a step that a power cut has interrupted.
+//!
+//! A system disk has three partitions: the EFI system partition (ESP), STATE and DATA. The disk of a user volume has
+//! a single partition of the type VOLUME.
 
 use std::fs::File;
 use std::io::{ErrorKind, Seek as _, SeekFrom};
@@ -28,7 +31,7 @@ pub(super) struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    /// Erases the disk and gives it three unformatted partitions: the EFI system partition (ESP), STATE and DATA.
+    /// Erases the disk and gives it three unformatted partitions: the ESP, STATE and DATA.
     pub(super) fn partition(&self) -> Result<Table, Error> {
         let mut table = Table::new(self.disk.sector_size, self.disk.size, random_guid);
         let is_formatted = false;
@@ -56,7 +59,8 @@ impl Writer<'_> {
         Ok(table)
     }
 
-    /// Fits an existing table to the disk, and replaces the GUIDs that all flashed disks share.
+    /// Takes over an existing table. It grows the table to fill the disk unless DATA is formatted already. If the disk
+    /// was flashed from the raw image, it also replaces the GUIDs, which all copies of that image share.
     pub(super) fn adopt(&self, table: &mut Table, is_boot_medium: bool) -> Result<(), Error> {
         let was_flashed = table.is_image();
         if was_flashed {
@@ -78,7 +82,7 @@ impl Writer<'_> {
     pub(super) fn install(&self, table: &mut Table, image: &Uki) -> Result<(), Error> {
         (self.report)(&format!("writing and verifying the image ({})", format_size(image.bytes().len() as u64)));
         let device = self.device_of(table, ESP)?;
-        // With 4096-byte sectors, the default cluster size leaves too few clusters for FAT32.
+        // With 4096-byte sectors, the default cluster size leaves too few clusters for FAT32, so use 4 KiB clusters.
         let sectors_per_cluster = (4096 / self.disk.sector_size).max(1).to_string();
         run("/usr/sbin/mkfs.fat", &["-F", "32", "-s", &sectors_per_cluster, "-n", disk_layout::esp::LABEL], &device)?;
         esp::fill(self.paths, &device, image)?;
@@ -91,6 +95,7 @@ impl Writer<'_> {
 
     /// Formats STATE and DATA, or a user volume, unless they are formatted.
     pub(super) fn format(&self, table: &mut Table) -> Result<(), Error> {
+        // `is_corten` is true for a system disk.
         let volume = table.find(VOLUME).filter(|_| !table.is_corten());
         let parts =
             volume.map_or(vec![(STATE, "STATE"), (DATA, "DATA")], |volume| vec![(VOLUME, volume.name.as_str())]);
@@ -107,6 +112,7 @@ impl Writer<'_> {
         self.store(table).map(drop)
     }
 
+    /// Formats a disk of an early version, which has one file system for both STATE and DATA and no partition table.
     pub(super) fn format_legacy(&self, device: &str) -> Result<(), Error> {
         (self.report)(&format!("formatting {device}, which was reset"));
         make_ext4(ext4::LEGACY_LABEL, &self.paths.at(device), None)
@@ -168,6 +174,7 @@ pub(super) fn make_file_system(kind: Guid, label: &str, device: &Path, contents:
 fn make_ext4(label: &str, device: &Path, contents: Option<&Path>) -> Result<(), Error> {
     // Lazy initialization of the inode tables and the journal keeps the first boot fast.
     let lazy = "lazy_itable_init=1,lazy_journal_init=1";
+    // The percentage of blocks that is reserved for root.
     let reserved = if label == "DATA" { reserved_percent(size_of(device)?) } else { 1 }.to_string();
     let mut arguments = vec!["-q", "-F", "-t", "ext4", "-b", "4096", "-m", &reserved, "-L", label, "-E", lazy];
     let contents = contents.map(Path::to_string_lossy);

@@ -16,7 +16,8 @@ use tokio::sync::Mutex;
 
 use crate::machine::Paths;
 
-/// Writes to the STATE partition, and reads that must see all earlier writes. The configuration has a queue of its own.
+/// Writes to the STATE partition, and reads that must see all earlier writes. STATE holds the machine's
+/// configuration and identity. Writes of the configuration use a separate queue.
 pub(crate) static STATE_WRITES: BlockingQueue = BlockingQueue::new();
 /// Reads from the STATE partition that need not wait for a write in progress.
 pub(crate) static STATE_READS: BlockingQueue = BlockingQueue::new();
@@ -87,7 +88,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_started_job_outlasts_its_caller_and_holds_up_only_its_own_queue() {
+    async fn a_started_job_finishes_after_its_caller_is_cancelled_and_blocks_only_its_own_queue() {
         static HUNG: BlockingQueue = BlockingQueue::new();
         static OTHER: BlockingQueue = BlockingQueue::new();
         let (release, released) = mpsc::channel();

@@ -55,7 +55,8 @@ pub(crate) fn scan(root: &Path) -> Vec<DeviceStatus> {
 #[error("{}", .0.join("; "))]
 pub(crate) struct Conflicts(Vec<String>);
 
-/// Checks the classes against the machine's devices and addresses. `old` is `None` for a first configuration.
+/// Checks the classes of `new` against the machine's devices and addresses, and returns *notes*: warnings for the user
+/// that do not reject the configuration. `old` is `None` for a first configuration.
 pub(crate) async fn review(machine: &Machine, old: Option<&Config>, new: &Config) -> Result<Vec<String>, Conflicts> {
     let competing_before = old.map(competing_classes).unwrap_or_default();
     let competing = competing_classes(new);
@@ -71,8 +72,9 @@ pub(crate) async fn review(machine: &Machine, old: Option<&Config>, new: &Config
     let mut found = tokio::task::spawn_blocking(move || device_inventory::scan(&root)).await.unwrap_or_default();
     found.retain(|device| device.kind != Kind::Bridge);
     let mut notes = review_nics(competing_before, competing, &found)?;
-    notes.extend(conflicts(classes, &changed, &found));
-    // A scan sees neither MIG instances nor the virtual functions that this change is about to make.
+    notes.extend(overlap_notes(classes, &changed, &found));
+    // A scan sees neither MIG instances (partitions of a GPU) nor the virtual functions that this change is about to
+    // create. With either of them, a class that selects nothing in the scan may still be correct.
     let adds_functions = !new.sriov.is_empty() && old.is_none_or(|old| old.sriov != new.sriov);
     if new.settings.mig.is_empty() && !adds_functions {
         notes.extend(changed.iter().filter_map(|class| selects_nothing(class, &found)));
@@ -83,7 +85,7 @@ pub(crate) async fn review(machine: &Machine, old: Option<&Config>, new: &Config
 }
 
 /// Returns a note for each set of classes that select the same devices, if one of them has changed.
-fn conflicts(classes: &[Class], changed: &[&Class], found: &[Device]) -> Vec<String> {
+fn overlap_notes(classes: &[Class], changed: &[&Class], found: &[Device]) -> Vec<String> {
     let mut shared: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for device in found {
         let competing: Vec<&Class> = classes.iter().filter(|c| c.selector.matches(device).unwrap_or(false)).collect();
@@ -111,7 +113,7 @@ fn selects_nothing(class: &Class, found: &[Device]) -> Option<String> {
     ))
 }
 
-/// Returns a note if a pod could get this address of the machine.
+/// Returns a note if an address pool of the class could give a pod `own`, which is an address of the machine.
 fn pooled(class: &Class, own: IpAddr) -> Option<String> {
     let mut pools = class.network.pools.iter();
     let pool = pools.find(|pool| (pool.range.0..=pool.range.1).contains(&own) && pool.gateway != Some(own))?;
@@ -121,13 +123,14 @@ fn pooled(class: &Class, own: IpAddr) -> Option<String> {
     ))
 }
 
-/// Rejects a class that selects a whole NIC while the machine's network uses all NICs. If the classes from `before`
-/// already selected that NIC, there is only a note, so that other changes remain possible.
+/// Rejects a class that selects a whole NIC while the machine's network uses all NICs. `before` and `classes` are the
+/// [`competing_classes`] of the old and the new configuration. If `before` already selected the NIC, there is only a
+/// note, so that other changes remain possible.
 ///
 /// The network cannot leave such NICs out by itself, since one of them may be the only way to reach the machine.
 fn review_nics(before: &[Class], classes: &[Class], found: &[Device]) -> Result<Vec<String>, Conflicts> {
-    let added = found.iter().filter(|device| contested(before, device).is_none());
-    let errors: Vec<String> = added.filter_map(|device| contested(classes, device)).collect();
+    let uncontested_before = found.iter().filter(|device| contested(before, device).is_none());
+    let errors: Vec<String> = uncontested_before.filter_map(|device| contested(classes, device)).collect();
     if !errors.is_empty() {
         return Err(Conflicts(errors));
     }
@@ -181,6 +184,7 @@ mod tests {
         tree.add_card("0000:01:00.0", "eth0", &["vf0"]).unwrap();
         tree.add_card("0000:02:00.0", "eth1", &[]).unwrap();
         let machine = Machine::new(dir.path().to_owned());
+        // The selector `sriov` matches both NICs, and `virtualFunction >= 0` matches only the function vf0.
         let class = |selector: &str| format!("devices: {{classes: [{{name: fast, selector: '{selector}'}}]}}");
         let one = config(&class(r#"address == "0000:02:00.0""#));
         let all = config(&class("sriov"));
@@ -218,6 +222,7 @@ mod tests {
         let with = |classes: &str, rest: &str| {
             config(&format!("devices: {{extraArgs: {{host-root: /made}}, classes: [{classes}]{rest}}}"))
         };
+        // The machine has one NVMe disk. `all` selects it, `none` does not, and `both` has two classes that select it.
         let all = "{name: a, selector: 'true'}";
         let none = "{name: b, selector: rdma}";
         let both = format!("{all}, {{name: b, selector: 'numaNode == 0'}}");
@@ -248,6 +253,7 @@ mod tests {
     fn only_a_whole_nic_that_a_class_selects_is_contested() {
         let interfaces = vec![device_api::Interface::default()];
         let card = Device { name: "pci-1".into(), kind: Kind::Network, interfaces, ..Device::default() };
+        // `expected` is true if the device is contested. A virtual function or a NIC without an interface never is.
         for (selector, device, expected) in [
             ("kind == 'network'", card.clone(), true),
             ("kind == 'nvme'", card.clone(), false),

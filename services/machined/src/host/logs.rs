@@ -21,8 +21,8 @@ static LOG_FILES: BlockingQueue = BlockingQueue::new();
 /// A sink for log chunks. An error ends the stream.
 pub(crate) type Out = Sender<io::Result<Vec<u8>>>;
 
-/// Sends the last `tail_lines` of a log, or all of it including rotated files if that is 0. With `follow`, keeps
-/// sending new output across rotation, like `tail -F`.
+/// Sends the last `tail_lines` of a log. If `tail_lines` is 0, sends the whole log, including rotated files. With
+/// `follow`, keeps sending new output across rotation, like `tail -F`.
 pub(crate) async fn send_file(path: PathBuf, tail_lines: usize, follow: bool, out: Out) {
     if let Err(error) = file(&path, tail_lines, follow, &out).await {
         let _ = out.send(Err(error)).await;
@@ -77,6 +77,7 @@ pub(crate) async fn follow_from(path: PathBuf, offset: u64, out: Out) {
     let out = &out;
     let mut start = SeekFrom::Start(offset);
     let follow = || {
+        // Only the first attempt starts at `offset`.
         let start = std::mem::replace(&mut start, SeekFrom::End(0));
         async move {
             daemon::fs::wait_until_exists(path).await?;
@@ -88,6 +89,7 @@ pub(crate) async fn follow_from(path: PathBuf, offset: u64, out: Out) {
     crate::host::retry::until_ok(&format!("following {}", path.display()), follow).await;
 }
 
+/// Sends `current` from its position to its end. With `follow`, then sends whatever is added to the log at `path`.
 async fn send_rest(path: &Path, mut current: Arc<File>, follow: bool, out: &Out) -> io::Result<()> {
     loop {
         // Watch before reading, so that no write is missed.
@@ -97,7 +99,7 @@ async fn send_rest(path: &Path, mut current: Arc<File>, follow: bool, out: &Out)
         }
         let Some(watcher) = watcher else { return Ok(()) };
         let next = open_at_start(path).await?;
-        if !same(&current, &next)? {
+        if !is_same_file(&current, &next)? {
             // The file was rotated. Lines may have been added to it between the read above and the rotation.
             if !drain(&current, out).await? {
                 return Ok(());
@@ -133,7 +135,7 @@ fn rotated(path: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(names.into_iter().map(|name| path.with_file_name(name)).collect())
 }
 
-fn same(a: &File, b: &File) -> io::Result<bool> {
+fn is_same_file(a: &File, b: &File) -> io::Result<bool> {
     let a = a.metadata()?;
     let b = b.metadata()?;
     Ok(a.ino() == b.ino() && a.dev() == b.dev())
@@ -263,6 +265,7 @@ mod tests {
     #[tokio::test]
     async fn older_files_come_first() {
         let dir = tempfile::tempdir().unwrap();
+        // The digits give the expected order. The files that contain "x" do not belong to the log.
         for (name, text) in [
             ("audit.log", "4"),
             ("audit-2026-01-02T03-04-05.006.log", "3"),
@@ -290,7 +293,8 @@ mod tests {
         let path = dir.path().join("x.log");
         std::fs::write(&path, "one\n").unwrap();
         let (sender, mut receiver) = tokio::sync::mpsc::channel(4);
-        let (tail_lines, follow) = (0, true);
+        let tail_lines = 0;
+        let follow = true;
         tokio::spawn(send_file(path.clone(), tail_lines, follow, sender));
         let mut next = async || String::from_utf8(receiver.recv().await.unwrap().unwrap()).unwrap();
         assert_eq!(next().await, "one\n");

@@ -30,6 +30,7 @@ fn parse(text: &str) -> io::Result<MemoryResponse> {
 mod tests {
     use super::*;
 
+    /// `SwapCached` and `ShmemHugePages` must not be mistaken for `Cached` and `Shmem`, which come after them.
     const TEXT: &str = "MemTotal:     1000 kB\nMemFree:  200 kB\nMemAvailable: 600 kB\nBuffers: 10 kB\n\
         SwapCached: 7 kB\nCached: 300 kB\nSwapTotal: 50 kB\nSwapFree: 40 kB\nShmemHugePages: 9 kB\nShmem: 5 kB\n\
         SReclaimable: 20 kB\nHugePages_Total: 0\nActive: 1 kB\nInactive: 1 kB\nDirty: 1 kB\nWriteback: 1 kB\n\
@@ -54,6 +55,7 @@ mod tests {
                 format!("/proc/meminfo lacks {field}")
             );
         }
+        // The parser itself rejects a text without `MemFree`, and a value that is not a number.
         for (from, to) in [("MemFree", "Other"), ("600", "many")] {
             assert!(parse(&TEXT.replace(from, to)).unwrap_err().to_string().starts_with("/proc/meminfo: "));
         }

@@ -84,10 +84,9 @@ pub(crate) fn leaves(config: &Config, credentials: &[Entry]) -> Vec<Certificate>
 
 pub(crate) fn evaluate_leaves(leaves: &[Certificate], now: i64) -> (Status, String) {
     const ADVICE: &str = "renewal is failing, see `cortenctl logs machined`";
-    match (
-        evaluate(leaves, now, CERTIFICATE_WARNING, ADVICE),
-        leaves.iter().find(|certificate| !certificate.is_of_current_ca),
-    ) {
+    let by_expiry = evaluate(leaves, now, CERTIFICATE_WARNING, ADVICE);
+    let from_old_ca = leaves.iter().find(|certificate| !certificate.is_of_current_ca);
+    match (by_expiry, from_old_ca) {
         ((Status::Ok, _), Some(certificate)) => {
             (Status::Warning, format!("{} is not from the current CA: {ADVICE}", certificate.name))
         }
@@ -101,6 +100,7 @@ pub(crate) fn evaluate_authorities(authorities: &[Certificate], now: i64) -> (St
     evaluate(authorities, now, AUTHORITY_WARNING, advice)
 }
 
+/// Rates the certificate that expires first. `warning` is the remaining lifetime, in seconds, below which to warn.
 fn evaluate(all: &[Certificate], now: i64, warning: i64, advice: &str) -> (Status, String) {
     if let Some(Certificate { name, info, .. }) = all.iter().find(|certificate| now < certificate.info.not_before) {
         return (Status::Failed, format!("{name} is not valid until {}: check the clock", time(info.not_before)));
@@ -128,14 +128,14 @@ mod tests {
     use crate::tests::{configuration, keys, node};
 
     #[test]
-    fn renewal_begins_long_before_the_warning_and_that_long_before_the_end() {
+    fn a_certificate_is_first_due_then_causes_a_warning_and_then_expires() {
         let config = configuration();
         let files = own_files(&config, keys(&config), &node(), "").unwrap();
         let own = leaves(&config, &files);
         let authorities = authorities(&config);
         assert!(own.iter().any(|certificate| certificate.name.ends_with("kubelet.conf")) && authorities.len() == 3);
         // Days count from the time of issue. Leaf certificates last 365 days and are due after two thirds of that. CAs
-        // last 3650 days.
+        // last 3650 days. The other columns say whether the leaves are due, and give the status of leaves and of CAs.
         for (day, is_due, of_leaves, of_authorities) in [
             (-2, true, Status::Failed, Status::Failed),
             (240, false, Status::Ok, Status::Ok),

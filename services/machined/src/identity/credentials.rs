@@ -36,8 +36,8 @@ pub(crate) const FRONT_PROXY_CLIENT: &str = "front-proxy-client";
 
 /// The API server URL for clients on the node, which is machined's proxy.
 pub(crate) const LOCAL_API: &str = "https://127.0.0.1:7445";
-/// The machine's own API server. As with kubeadm, the controller manager and the scheduler use no other, since they
-/// must not be newer than the server.
+/// The machine's own API server. As with kubeadm, the controller manager and the scheduler use only this server,
+/// since their version must not be newer than that of the API server they talk to.
 pub(crate) const OWN_API: &str = "https://127.0.0.1:6443";
 
 /// This machine's name and addresses.
@@ -80,7 +80,7 @@ enum Kind {
     Service,
 }
 
-/// Lists a node's identities: those of the machine and the kubelet, then those of the service table.
+/// Lists a node's identities: those of the machine and the kubelet, then those of the other node services.
 fn identities() -> impl Iterator<Item = Identity> {
     let builtin = [
         Identity { name: MACHINE, kind: Kind::Machine },
@@ -93,7 +93,8 @@ fn identities() -> impl Iterator<Item = Identity> {
 /// One value, such as a key or certificate, for each of a node's identities.
 pub(crate) type PerIdentity<T> = Vec<(Identity, T)>;
 
-/// Builds the certificate templates of a node. Joining uses the same templates, so a node cannot request more.
+/// Builds the certificate templates of a node. The control plane signs a joining node's certificates from the same
+/// templates, so that the node cannot obtain other names or groups.
 pub(crate) fn node_requests(hostname: &str, addresses: &[IpAddr], extra_names: &[String]) -> PerIdentity<IssueRequest> {
     identities().map(|identity| (identity, identity.request(hostname, addresses, extra_names))).collect()
 }
@@ -160,7 +161,7 @@ impl Authorities {
 }
 
 /// Builds the verifier for clients of the machine API from PEM bundles. Administrators are still accepted after the CA
-/// `signer` has expired, since they have to renew it.
+/// `signer` has expired, since they need access to renew that CA.
 pub(crate) fn client_verifier(
     trusted: &str,
     signer: &str,
@@ -189,7 +190,8 @@ pub(crate) fn node_files(config: &Config, issued: &PerIdentity<Issued>) -> Vec<E
     files
 }
 
-/// Issues and renders all credentials of the control-plane machine with the fingerprint `machine`.
+/// Issues and renders all credentials of this control-plane machine. `machine` is the machine's fingerprint, which
+/// becomes the organizational unit (OU) of its node certificates.
 ///
 /// # Errors
 /// A CA or key of the configuration is invalid, or signing fails.
@@ -248,7 +250,7 @@ fn control_plane_files(config: &Config, keys: &ControlPlane, node: &Node) -> Res
     }
     files.extend(pair("apiserver-kubelet-client", &ca.issue(client("kube-apiserver-kubelet-client"))?));
     files.extend(pair("apiserver-etcd-client", &etcd.issue(client("kube-apiserver-etcd-client"))?));
-    let member = IssueRequest {
+    let etcd_member = IssueRequest {
         usage: Usage::Both,
         ..server(
             &node.hostname,
@@ -256,8 +258,8 @@ fn control_plane_files(config: &Config, keys: &ControlPlane, node: &Node) -> Res
             with_loopback(node.addresses.clone()),
         )
     };
-    files.extend(pair("etcd/server", &etcd.issue(member.clone())?));
-    files.extend(pair("etcd/peer", &etcd.issue(member)?));
+    files.extend(pair("etcd/server", &etcd.issue(etcd_member.clone())?));
+    files.extend(pair("etcd/peer", &etcd.issue(etcd_member)?));
     for name in SERVICES.iter().filter(|spec| spec.control_plane_client).map(|spec| spec.name) {
         files.push(client_file(cluster, name, &ca.issue(client(&format!("system:{name}")))?));
     }
@@ -322,6 +324,7 @@ pub(crate) fn api_server(config: &Config, node: &Node) -> IssueRequest {
     server("kube-apiserver", names, with_loopback(ips))
 }
 
+/// Builds the template of a serving certificate.
 fn server(common_name: &str, mut dns_names: Vec<String>, mut ips: Vec<IpAddr>) -> IssueRequest {
     dns_names.sort();
     dns_names.dedup();
@@ -349,6 +352,7 @@ fn split(names: &[String]) -> (Vec<String>, Vec<IpAddr>) {
     (names.iter().filter(|n| n.parse::<IpAddr>().is_err()).cloned().collect(), ips)
 }
 
+/// Renders the files `NAME.crt` and `NAME.key`.
 fn pair(name: &str, issued: &Issued) -> [Entry; 2] {
     [
         Entry::public(format!("{PKI}/{name}.crt"), &issued.cert_pem),
@@ -356,6 +360,7 @@ fn pair(name: &str, issued: &Issued) -> [Entry; 2] {
     ]
 }
 
+/// Renders the kubeconfig of the service `name`.
 fn client_file(cluster: &Cluster, name: &str, identity: &Issued) -> Entry {
     let server = if matches!(name, "kube-controller-manager" | "kube-scheduler") { OWN_API } else { LOCAL_API };
     let text = kubeconfig::render(&cluster.name, name, server, &cluster.trusted_cas(), identity);

@@ -34,10 +34,10 @@ pub(crate) const PORT: u16 = 7446;
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 pub(crate) const REMEMBERED: &str = "/var/lib/corten/control-planes";
 /// The limit on the length of every list of control-plane machines. No cluster has more.
-const MAX: usize = 9;
+const MAX_CONTROL_PLANES: usize = 9;
 /// The number of senders of broadcasts that a machine remembers, such as workers that wait to join.
 const MAX_CLIENTS: usize = 64;
-const SLICE: &str = "metadata.name=kubernetes";
+const SLICE_SELECTOR: &str = "metadata.name=kubernetes";
 
 /// Lists the API servers that the machine has seen. Servers that have disappeared stay in the list, because the last
 /// ones to run before an outage need not be the first to return.
@@ -51,15 +51,16 @@ pub(crate) fn load(machine: &Machine) {
 }
 
 fn read_stored(paths: &Paths) -> Vec<IpAddr> {
-    // Without the file the machine has seen none.
+    // A missing file means that the machine has not seen any API server yet.
     let text = std::fs::read_to_string(paths.at(REMEMBERED)).unwrap_or_default();
     text.lines().filter_map(|line| line.parse().ok()).collect()
 }
 
-/// Adds to the list of [`remembered`]. The API proxy learns of the servers before they are stored on the disk.
+/// Adds `current` to the list of [`remembered`]. machined's API proxy is notified first, so that it does not have to
+/// wait until the list is stored on the disk.
 pub(crate) async fn remember(machine: &Machine, current: &[IpAddr]) {
     machine.membership.known_api_servers.send_modify(|known| {
-        if let Some(all) = merged(known, current, MAX) {
+        if let Some(all) = merged(known, current, MAX_CONTROL_PLANES) {
             *known = all;
         }
     });
@@ -93,7 +94,7 @@ pub(crate) async fn follow(machine: &Machine) -> std::convert::Infallible {
     loop {
         let watched = async {
             let client = Client::from_kubeconfig(&machine.paths.at(KUBECONFIG))?.with_watch_proxy();
-            let params = WatchParams { field_selector: SLICE.to_owned(), ..WatchParams::default() };
+            let params = WatchParams { field_selector: SLICE_SELECTOR.to_owned(), ..WatchParams::default() };
             let mut events = client.watch(ENDPOINTSLICES, Some("default"), &params).await?;
             while let Some(event) = events.next().await {
                 let current = addresses(&event?.object);
@@ -111,14 +112,14 @@ pub(crate) async fn follow(machine: &Machine) -> std::convert::Infallible {
 
 fn addresses(slice: &Value) -> Vec<IpAddr> {
     let endpoints = slice["endpoints"].as_array().into_iter().flatten();
-    endpoints.filter_map(|endpoint| endpoint["addresses"][0].as_str()?.parse().ok()).take(MAX).collect()
+    endpoints.filter_map(|endpoint| endpoint["addresses"][0].as_str()?.parse().ok()).take(MAX_CONTROL_PLANES).collect()
 }
 
 /// Asks the endpoint for the API servers. Returns `None` unless it answers in time, with a certificate of this cluster.
 pub(crate) async fn through_endpoint(paths: &Paths, config: &Config, limit: Duration) -> Option<Vec<IpAddr>> {
     let listed = async {
         let client = Client::for_server(&paths.at(KUBECONFIG), &config.cluster.endpoint.to_string())?;
-        let params = ListParams { field_selector: SLICE.to_owned(), ..ListParams::default() };
+        let params = ListParams { field_selector: SLICE_SELECTOR.to_owned(), ..ListParams::default() };
         client.list(ENDPOINTSLICES, Some("default"), &params).await
     };
     match timeout(limit, listed).await.ok()? {
@@ -168,7 +169,8 @@ pub(crate) async fn broadcast(config: &Config, node: &Node, window: Duration) ->
         let mut answer = [0; 64];
         while let Ok(length) = timeout_at(deadline, socket.recv(&mut answer)).await {
             let address = String::from_utf8_lossy(&answer[..length?]).parse::<IpAddr>().ok();
-            found.extend(address.filter(|ip| *ip != node.ip && !found.contains(ip) && found.len() < MAX));
+            found
+                .extend(address.filter(|ip| *ip != node.ip && !found.contains(ip) && found.len() < MAX_CONTROL_PLANES));
         }
         Ok::<(), std::io::Error>(())
     };
@@ -178,14 +180,14 @@ pub(crate) async fn broadcast(config: &Config, node: &Node, window: Duration) ->
     found
 }
 
-/// Answers the broadcasts for the cluster of `config` with the address that `own` returns, if any, and notes their
-/// senders. Ends only with an error.
+/// Answers the broadcasts for the cluster of `config` with the address that `own` returns, if any, and records
+/// their senders. Returns only if the socket fails.
 pub(crate) async fn answer<F: Future<Output = Option<IpAddr>>>(
     machine: &Machine,
     config: impl Fn() -> std::sync::Arc<Config>,
     own: impl Fn() -> F,
 ) -> std::io::Result<std::convert::Infallible> {
-    // `::` takes IPv4 too, for a machine that has no address of the cluster's family.
+    // A socket on `::` also receives IPv4, which a sender uses if it has no IPv6 address.
     let has_ipv6 = config().cluster.pod_subnets.iter().any(|net| net.addr().is_ipv6());
     let any: IpAddr = if has_ipv6 { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, PORT)).await?;

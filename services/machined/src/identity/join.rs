@@ -1,6 +1,6 @@
-//! The worker's side of joining. It sends CSRs to a control-plane machine, which it verifies against the machine CA. It
-//! authenticates with the bootstrap token at first, and with its machine certificate later. Private keys never leave
-//! the worker.
+//! The worker's side of joining a cluster. The worker sends one CSR for each of its identities, such as the kubelet, to
+//! a control-plane machine, which it verifies against the machine CA. The worker authenticates with the bootstrap token
+//! at first, and with its machine certificate later. Private keys never leave the worker.
 //!
 //! Certificates are stored in /var/lib/corten/pki, so a worker can reboot without the control plane while they are
 //! valid. The machine key is kept until a reset, because the control plane ties the node name to that key. A worker
@@ -61,14 +61,16 @@ pub(crate) async fn certificates(machine: &Machine, config: &Config, node: &Node
     if let Some(all) = valid {
         let is_of_current_ca = |(identity, issued_pair): &(Identity, Issued)| {
             let (current, trusted) = identity.authorities(config);
+            // If only the current CA is trusted, `stored` has already checked the issuer.
             current == trusted || pki::is_issued_by(&issued_pair.cert_pem, current)
         };
         // A worker that joined with an older version may lack the certificates of these newer services.
         let has = |name: &str| all.iter().any(|(identity, _)| identity.name == name);
-        let is_enough = has("watch-proxy") && (has("gateway-proxy") || !config.cluster.gateway_enabled);
-        if is_enough && every(&all, |info| !info.needs_renewal(now)) && all.iter().all(is_of_current_ca) {
+        let is_complete = has("watch-proxy") && (has("gateway-proxy") || !config.cluster.gateway_enabled);
+        if is_complete && every(&all, |info| !info.needs_renewal(now)) && all.iter().all(is_of_current_ca) {
             return all;
         }
+        // Try to renew, but fall back to the stored certificates, which are still valid.
         return match tokio::time::timeout(RENEWAL_TIMEOUT, request_with_retry(machine, config, node)).await {
             Ok(new) => new,
             Err(_) => all,
@@ -148,7 +150,8 @@ async fn request_certificates(
         if now < info.not_before {
             return Err(JoinError::Clock { now: time(now), from: time(info.not_before) });
         }
-        if !pki::is_issued_by(&issued_pair.cert_pem, &identity.authorities(config).1) {
+        let (_, trusted_cas) = identity.authorities(config);
+        if !pki::is_issued_by(&issued_pair.cert_pem, &trusted_cas) {
             return Err(JoinError::Untrusted(identity.name));
         }
         issued.push((identity, issued_pair));
@@ -181,6 +184,8 @@ async fn ask(machine: &Machine, config: &Config, node: &Node, request: JoinReque
     let authenticated = STATE_WRITES.with_paths(paths, authenticated_tls).await;
     let authenticated = authenticated.as_ref();
     let endpoint = &config.cluster.endpoint.host;
+    // The candidates, without duplicates, are the cluster's endpoint, the control planes that this machine remembers,
+    // and those that answer a broadcast.
     let nearby = stream::once(discovery::broadcast(config, node, discovery::BROADCAST_WINDOW)).flat_map(stream::iter);
     let mut seen = HashSet::from([endpoint.clone()]);
     let others = stream::iter(discovery::remembered(machine)).chain(nearby).map(|ip: IpAddr| ip.to_string());
@@ -196,7 +201,7 @@ async fn ask(machine: &Machine, config: &Config, node: &Node, request: JoinReque
             Err(error) => error,
             Ok(mut client) => match client.join(request).await {
                 Ok(response) => {
-                    // The API proxy needs a first address if the endpoint is down.
+                    // Remember this host, so that the node's proxy to the API servers works while the endpoint is down.
                     if host != *endpoint
                         && let Ok(address) = host.parse::<IpAddr>()
                     {
@@ -234,7 +239,8 @@ async fn connect(
     // The server must have a name that only control-plane machines get. Checking its address would also accept a
     // worker, which must not see the token.
     let name = Some(discovery::CONTROL_PLANE_NAME);
-    // The request must come from one of the Node's addresses, and the kernel may prefer another one from SLAAC.
+    // The request must come from one of the Node's addresses. With IPv6, the kernel may prefer a different address from
+    // SLAAC, so the source is set explicitly.
     let source = node.ips().find(IpAddr::is_ipv6);
     if let Some(tls) = authenticated
         && let Ok(client) = machine_client::open_from(source, host, name, tls.clone()).await
@@ -293,10 +299,12 @@ fn load(paths: &Paths, config: &Config, node: &Node) -> Option<PerIdentity<Issue
         let issued_pair = Issued { cert_pem: read("crt")?, key_pem: read("key")? };
         let info = issued_pair.checked().ok()?;
         let fits = info.common_name == wanted.common_name && wanted.ips.iter().all(|ip| info.ips.contains(ip));
-        (fits && pki::is_issued_by(&issued_pair.cert_pem, &identity.authorities(config).1)).then_some(issued_pair)
+        let (_, trusted_cas) = identity.authorities(config);
+        (fits && pki::is_issued_by(&issued_pair.cert_pem, &trusted_cas)).then_some(issued_pair)
     };
     let wanted = node_requests(&node.hostname, &node.addresses, &[]);
     let found = wanted.into_iter().map(|(identity, wanted)| (identity, stored(identity, &wanted)));
+    // A missing or expired optional certificate is left out. Any other missing certificate makes the result `None`.
     let found = found
         .filter(|(identity, issued_pair)| !identity.is_optional() || issued_pair.as_ref().is_some_and(is_unexpired));
     found.map(|(identity, issued_pair)| Some((identity, issued_pair?))).collect()
@@ -340,6 +348,7 @@ mod tests {
         assert!(load(paths, &config, &node).is_none());
         save(paths, &config, &issued).unwrap();
         assert_eq!(load(paths, &config, &node).as_ref(), Some(&issued));
+        // The certificate of gateway-proxy is optional, so the others still load without it.
         std::fs::remove_file(file(paths, "gateway-proxy", "crt")).unwrap();
         assert_eq!(load(paths, &config, &node).unwrap().len(), issued.len() - 1, "after an upgrade");
         assert!(load(paths, &crate::tests::configuration(), &node).is_none(), "another cluster");
@@ -347,6 +356,7 @@ mod tests {
         rotated.machine.accepted_cas.push(config.machine.ca_cert.clone());
         rotated.cluster.accepted_cas.push(config.cluster.ca_cert.clone());
         assert!(load(paths, &rotated, &node).is_some(), "the previous CAs are still accepted");
+        // A rejection gets advice only once the machine certificate has expired.
         let rejected = JoinError::Rejected(String::new());
         assert_eq!(expiry_advice(paths, &node, &rejected), None);
         let csr = pki::Requested::from_pem(&pki::csr(&key, "n1").unwrap()).unwrap();
@@ -354,6 +364,7 @@ mod tests {
         std::fs::write(file(paths, MACHINE, "crt"), expired).unwrap();
         assert!(expiry_advice(paths, &node, &rejected).unwrap().contains("patch --insecure -n 10.0.2.15"));
         save(paths, &config, &issued).unwrap();
+        // Neither another host name nor a key that does not match its certificate is accepted.
         assert!(load(paths, &config, &Node { hostname: "other".into(), ..node.clone() }).is_none());
         files::replace(&file(paths, "kubelet", "key"), key.private_pem().as_bytes(), WriteOptions::PRIVATE).unwrap();
         assert!(load(paths, &config, &node).is_none(), "a power cut between key and certificate");

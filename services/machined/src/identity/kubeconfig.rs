@@ -6,7 +6,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use pki::Issued;
 
-/// The path of a kubeconfig that points to this machine's own API server instead of the load-balancing proxy.
+/// The path of the scheduler's kubeconfig, which points to this machine's own API server instead of the load-balancing
+/// proxy.
 pub(crate) const OWN_SERVER: &str = "/etc/kubernetes/kube-scheduler.conf";
 
 /// Renders a kubeconfig with one context and embedded credentials.

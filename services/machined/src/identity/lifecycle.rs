@@ -1,5 +1,5 @@
-//! Reads from a Machine object why its name has no Node: the worker may have been powered off by the autoscaler, or
-//! newly installed by provisioning. The Join RPC uses this to decide who may take the name.
+//! Tells from a Machine object whether the autoscaler has powered the worker off, or provisioning has just installed
+//! it. In both cases the worker has no Node, and the Join RPC must decide who may take the node name.
 
 use client::Client;
 use controller::Api;
@@ -13,7 +13,7 @@ pub(crate) enum Lifecycle {
     Ordinary,
     /// The autoscaler has powered the worker off, or is doing so, and its Node is not back yet.
     Sleeping,
-    /// Provisioning has configured a new installation at this time, so all earlier keys are gone.
+    /// Provisioning has configured a new installation at this time, so the keys of earlier installations are gone.
     Installed(Timestamp),
 }
 
@@ -68,6 +68,7 @@ mod tests {
         ] {
             let mut machine: Machine = serde_json::from_value(json!({"status": status})).unwrap();
             assert_eq!(Lifecycle::of(&machine), expected, "{status}");
+            // A Machine that is being deleted is ordinary, whatever its status says.
             machine.metadata.deletion_timestamp = Some(Timestamp::UNIX_EPOCH);
             assert_eq!(Lifecycle::of(&machine), Ordinary, "deleted: {status}");
         }

@@ -38,12 +38,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_proof_holds_for_one_request() {
+    fn a_signature_is_valid_only_for_the_unchanged_request() {
         let key = KeyPair::generate().unwrap();
         let bare = pki::csr(&key, "w1").unwrap();
         let csrs = [(MACHINE.to_owned(), bare.clone()), ("kubelet".to_owned(), "own".to_owned())].into();
         let mut request = JoinRequest { hostname: "w1".into(), csrs, ..JoinRequest::default() };
+        // This pins the format of the digest: the host name, the addresses, and the other CSRs.
         assert_eq!(digest(&request), pki::fingerprint(br#"["w1",[],{"kubelet":"own"}]"#));
+        // A bare CSR, whose subject is not the digest, proves nothing.
         assert_eq!(signer(&request), None);
         sign(&mut request, &key).unwrap();
         assert_eq!(signer(&request), Some(pki::csr_key_fingerprint(&bare).unwrap()));

@@ -2,8 +2,8 @@
 //!
 //! The set of names only grows, so copies merge without clocks or a quorum. Each machine keeps a copy on its STATE
 //! partition, and adds the names that the control-plane machines stream to it. Names from workers are never accepted,
-//! because a worker could lock everyone out. After a start, a machine admits only administrators until it has caught
-//! up.
+//! because a worker could lock everyone out. After a start, a machine admits only administrators until it has
+//! learned the names that were revoked while it was down.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -26,7 +26,7 @@ use crate::machine::{Machine, MemberState, RevocationSync};
 
 /// The file with the revoked names, one per line.
 pub(crate) const FILE: &str = "/var/lib/corten/revoked";
-/// The longest time for which users' calls wait at a start, while the machine asks what it has missed.
+/// The longest time for which users' API calls wait after a start, while the machine asks for missed revocations.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often the list of control-plane machines is checked for changes, since not every change causes an event.
 const PEERS_INTERVAL: Duration = Duration::from_secs(60);
@@ -47,7 +47,7 @@ pub(crate) async fn add(machine: &Machine, more: impl IntoIterator<Item = String
     let path = machine.paths.at(FILE);
     #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
     let store = move || {
-        // The job reads the latest set, so that an older one cannot replace a newer one.
+        // The job reads the latest set, so that concurrent calls cannot overwrite the file with an outdated set.
         let text: String = revoked.borrow().iter().flat_map(|name| [name.as_str(), "\n"]).collect();
         files::replace(&path, text.as_bytes(), WriteOptions::PRIVATE.durable())
     };
@@ -101,21 +101,22 @@ async fn follow_all(machine: &Machine, peers: impl Fn() -> BTreeSet<String>) {
 
 /// Asks all hosts for their revocations, and returns true if this machine cannot have missed any now.
 ///
-/// That needs an answer from one host that is up to date itself, or else from all hosts. Since some hosts may be gone
-/// for good, it also suffices that this machine is part of a quorum of the store (Corten's etcd).
+/// This requires an answer from one host that is up to date itself, or else from all hosts. Since some hosts may be
+/// gone for good, it also suffices that this machine is part of a quorum of the store (Corten's etcd).
 async fn catch_up(machine: &Machine, hosts: &BTreeSet<String>) -> bool {
     let has_quorum = *machine.membership.state.borrow() == MemberState::Member;
     let ask = |host| timeout(CATCH_UP_TIMEOUT, subscribe(machine, host));
     let mut answers = hosts.iter().map(String::as_str).map(ask).collect::<FuturesUnordered<_>>();
-    let mut has_all = true;
+    let mut have_all_answered = true;
     while let Some(answer) = answers.next().await {
         match answer {
             Ok(Ok(Subscription { is_stale: false, .. })) => return true,
+            // The host has answered, but may have missed revocations itself.
             Ok(Ok(_)) => {}
-            _ => has_all = false,
+            _ => have_all_answered = false,
         }
     }
-    has_all || has_quorum
+    have_all_answered || has_quorum
 }
 
 async fn follow_one(machine: &Machine, host: &str) {
@@ -174,6 +175,7 @@ mod tests {
         add(&machine, ["jane".to_owned()]).await.unwrap();
         let update = || RevocationsResponse { users: vec!["Joe Doe".to_owned()], is_stale: false };
         learn(&machine, update()).await;
+        // Learning the same name again must not notify the subscribers.
         let changes = machine.revoked.subscribe();
         learn(&machine, update()).await;
         assert!(!changes.has_changed().unwrap());
@@ -183,10 +185,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_a_quorum_makes_up_for_a_silent_control_plane() {
+    async fn catching_up_without_an_answer_succeeds_only_with_a_quorum() {
         let dir = tempfile::tempdir().unwrap();
         let machine = Machine::new(dir.path().to_owned());
+        // Nothing listens on this port.
         let silent = BTreeSet::from(["127.0.0.1:1".to_owned()]);
+        // Without any hosts, there is nothing to miss.
         assert!(catch_up(&machine, &BTreeSet::new()).await);
         assert!(!catch_up(&machine, &silent).await);
         machine.membership.state.send_replace(MemberState::Member);

@@ -23,6 +23,7 @@ use crate::identity::join;
 use crate::identity::lifecycle::Lifecycle;
 use crate::machine::{Machine, Paths};
 
+/// The label of all Leases that hold a tenure.
 const LABEL: &str = "corten.dev/node-certificates";
 const RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(2));
 
@@ -74,7 +75,7 @@ fn read(lease: &Value) -> Tenure {
 }
 
 /// Returns the fingerprint of the machine that a machine certificate belongs to. A certificate from an earlier version
-/// has no OU, but its key has the same fingerprint.
+/// has no OU, so the fingerprint is computed from its public key.
 pub(crate) fn machine_of(certificate: &CertInfo) -> String {
     if certificate.unit.is_empty() { pki::fingerprint(&certificate.public_key_info) } else { certificate.unit.clone() }
 }
@@ -84,8 +85,8 @@ pub(crate) fn is_revoked(tenures: &HashMap<String, Tenure>, certificate: &CertIn
     tenures.get(&certificate.common_name).is_some_and(revokes)
 }
 
-/// Returns the fingerprint of this control-plane machine. It derives from the machine ID, which lasts until a reset,
-/// because such a machine has new keys at each boot.
+/// Returns the fingerprint of this control-plane machine. Such a machine has new keys at each boot, so the fingerprint
+/// derives from the machine ID, which lasts until a reset.
 pub(crate) fn own_fingerprint(paths: &Paths) -> String {
     pki::fingerprint(&std::fs::read(paths.at("/run/machine-id")).unwrap_or_default())
 }
@@ -95,14 +96,17 @@ pub(crate) fn own_fingerprint(paths: &Paths) -> String {
 fn machine_id_time(paths: &Paths) -> Option<i64> {
     let modified = |path| std::fs::metadata(paths.at(path)).ok()?.modified().ok();
     let time = modified("/var/lib/corten/machine-id").or_else(|| modified("/run/machine-id"))?;
-    Some(time.duration_since(UNIX_EPOCH).ok()?.as_secs().cast_signed().min(pki::now()) - 1)
+    let seconds = time.duration_since(UNIX_EPOCH).ok()?.as_secs().cast_signed();
+    // The file's time lies in the future if the clock has been set back.
+    Some(seconds.min(pki::now()) - 1)
 }
 
-/// Runs on a control-plane machine. Keeps it registered as the holder of its name, and keeps the cache
+/// Runs on a control-plane machine. Keeps the machine registered as the holder of its name, and keeps the cache
 /// [`Machine::tenures`] current.
 pub(crate) async fn run(machine: Arc<Machine>, name: String) {
     let mut backoff = RETRY;
     loop {
+        // Wait until this machine runs its control plane.
         let _ = machine
             .membership
             .state
@@ -129,7 +133,8 @@ async fn follow(machine: &Machine, name: &str) -> Result<(), client::Error> {
     let own = own_fingerprint(&machine.paths);
     let record = Record::get(&api, name).await?;
     let is_taken = !record.tenure.is_vacant() && !record.tenure.is_held_by(&own);
-    // The name is left alone if it is a worker's, so that a mistyped host name does not revoke that worker.
+    // A worker's name is left alone, so that a mistyped host name does not revoke that worker. A running worker has a
+    // Lease from joining. A worker that the autoscaler has powered off has none, but its Machine says that it sleeps.
     if lease(&api, &join::lease_name(name)).await?.is_some()
         || (is_taken && matches!(Lifecycle::get(&api, name).await, Ok(Lifecycle::Sleeping)))
     {

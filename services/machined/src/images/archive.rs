@@ -34,7 +34,9 @@ pub(super) enum Entry {
 #[derive(Debug, Clone)]
 pub(super) struct Section {
     file: Arc<File>,
+    /// The position of the next read in the tar file.
     offset: u64,
+    /// The number of bytes that are left to read.
     size: u64,
 }
 

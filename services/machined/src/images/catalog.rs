@@ -90,6 +90,7 @@ pub(super) fn step(own: &CatalogEntry, other: &CatalogEntry) -> Step {
     } else if other.digest.is_empty() {
         Step::Remove
     } else if other.platforms.iter().any(|name| platform::rank_alone(name).is_some()) {
+        // Only a platform that this machine can run has a rank.
         Step::Fetch
     } else {
         Step::Ignore

@@ -13,7 +13,7 @@ use super::platform::{self, Platform};
 
 /// The prefix of the labels by which a blob refers to others, and so protects them from containerd's garbage collector.
 pub(super) const REFERS_TO: &str = "containerd.io/gc.ref.content";
-/// Limits the nesting of indexes. Real tools nest only one.
+/// Limits the nesting of indexes. Real tools nest only one level deep.
 const MAX_DEPTH: usize = 4;
 
 /// An OCI content descriptor.
@@ -45,7 +45,7 @@ pub(super) struct Blob {
     pub(super) labels: BTreeMap<String, String>,
 }
 
-/// A manifest that this machine can run.
+/// A manifest that this machine can run, with the layers of its root file system.
 #[derive(Debug)]
 pub(super) struct RootFs {
     pub(super) manifest: Descriptor,
@@ -66,8 +66,8 @@ pub(super) struct Layer {
     pub(super) chain_id: String,
 }
 
-/// The blobs of an image. Those for other platforms are kept too, since other machines may fetch the image from this
-/// one.
+/// The blobs of an image. Blobs for other platforms are kept too, since other machines may fetch the image from this
+/// machine.
 #[derive(Debug, Default)]
 pub(super) struct Content {
     /// Each blob comes before the blobs that refer to it.
@@ -78,7 +78,7 @@ pub(super) struct Content {
 
 impl Content {
     /// Adds an index or a manifest with all blobs that it refers to. Returns the manifest that runs on this machine, if
-    /// any.
+    /// any. `depth` is the number of indexes above `target`.
     pub(super) fn add(
         &mut self,
         archive: &Archive,
@@ -92,6 +92,8 @@ impl Content {
         // As in containerd, the labels end with `m.N` for a manifest, `l.N` for a layer, or `config`.
         let mut labels = BTreeMap::new();
         let mut root = None;
+        // An index has `manifests`, and a manifest has `config` and `layers`, so only one of the next two blocks
+        // applies.
         let children = document.manifests.unwrap_or_default();
         let chosen = choose(&children);
         for (i, child) in children.iter().enumerate().filter(|(_, child)| archive.has(&blob_path(&child.digest))) {
@@ -120,6 +122,7 @@ impl Content {
         Ok(root)
     }
 
+    /// Adds one blob, after checking that its size in the archive matches its descriptor.
     fn push(
         &mut self,
         archive: &Archive,
@@ -135,7 +138,8 @@ impl Content {
     }
 }
 
-/// Chooses from an index as containerd's `images.Manifest` does: the best platform, else the first entry without one.
+/// Returns the position of the index entry that containerd's `images.Manifest` would choose: the entry with the best
+/// platform, or else the first entry that names no platform.
 fn choose(children: &[Descriptor]) -> Option<usize> {
     let rank = |child: &Descriptor| child.platform.as_ref().map_or(Some(usize::MAX), |own| platform::rank(&own.name()));
     children.iter().enumerate().filter_map(|(i, child)| Some((rank(child)?, i))).min().map(|(_, i)| i)

@@ -18,7 +18,7 @@ use super::content::{REFERS_TO, blob_path};
 use crate::machine::Machine;
 
 /// The block size of a tar file, in bytes.
-const BLOCK: u64 = 512;
+const BLOCK_BYTES: u64 = 512;
 
 /// Starts to stream the image with this digest. Only images in the catalog of imported images are served, because an
 /// image that a pod has pulled with its Secret must not reach other machines.
@@ -40,7 +40,7 @@ pub(crate) fn export(machine: &Machine, digest: &str) -> Result<ReceiverStream<R
     Ok(ReceiverStream::new(receiver))
 }
 
-/// Writes the image's blobs, which it finds by following containerd's reference labels, and then the index.
+/// Writes the image's blobs, which it finds through containerd's garbage collection labels, and then the index.
 async fn write(mut content: ContentClient<Channel>, image: CatalogEntry, tar: &Tar) -> Result<(), Status> {
     let mut seen = BTreeSet::from([image.digest.clone()]);
     let mut waiting = vec![image.digest.clone()];
@@ -72,7 +72,7 @@ async fn write(mut content: ContentClient<Channel>, image: CatalogEntry, tar: &T
         tar.pad(text.len() as u64).await?;
     }
     // A tar file ends with two blocks of zeros.
-    tar.send(vec![0; 2 * BLOCK as usize]).await
+    tar.send(vec![0; 2 * BLOCK_BYTES as usize]).await
 }
 
 /// Writes a tar file to the response stream. The builder of the crate `tar` is synchronous, and would block a thread
@@ -90,7 +90,7 @@ impl Tar {
     }
 
     async fn pad(&self, size: u64) -> Result<(), Status> {
-        self.send(vec![0; (size.next_multiple_of(BLOCK) - size) as usize]).await
+        self.send(vec![0; (size.next_multiple_of(BLOCK_BYTES) - size) as usize]).await
     }
 
     async fn send(&self, bytes: Vec<u8>) -> Result<(), Status> {

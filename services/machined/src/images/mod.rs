@@ -3,8 +3,9 @@
 //!
 //! For an import, `archive.rs` indexes the tar file, `plan.rs` decides what to store, `store.rs` stores it, and
 //! `unpack.rs` unpacks the layers into snapshots. containerd's own import is not used, because it would not sync the
-//! snapshots to the disk. `catalog.rs` records the result. In `replication.rs` each machine follows the catalogs of the
-//! control-plane machines, and fetches what it lacks from their `export.rs`.
+//! snapshots to the disk. `catalog.rs` records the result in the *catalog*, the machine's versioned list of image names
+//! to keep. In `replication.rs`, each machine follows the catalogs of the control-plane machines, and fetches the
+//! images that it lacks. `export.rs` serves those images.
 
 mod archive;
 mod catalog;
@@ -144,13 +145,14 @@ pub(crate) async fn import(
 /// Stores the images in containerd, pins them against garbage collection, and records them in the catalog.
 async fn keep(machine: Arc<Machine>, archive: Archive, images: Vec<Image>, origin: Origin) -> Result<(), ImportError> {
     let mut store = store::Store::connect(&machine.paths.containerd());
+    // Returns the version that this import gives to a name in the catalog.
     let version = |name: &str| match origin {
         Origin::Administrator { .. } => catalog::next_version(&machine, name),
         Origin::ControlPlane { version } => version,
     };
     for image in images {
         let mut kept = image.names();
-        // An administrator may have replaced or removed the image during the transfer.
+        // Skip an outdated image. An administrator may have replaced or removed it during the transfer.
         if kept.iter().any(|name| version(name) < catalog::get(&machine, name).version) {
             continue;
         }

@@ -14,7 +14,7 @@ pub(super) struct Reference {
 impl Reference {
     /// Parses a reference of the form `[HOST/]PATH[:TAG][@DIGEST]`.
     pub(super) fn parse(text: &str) -> Result<Self, ImportError> {
-        // The first component is a registry only if it is `localhost`, or cannot be a Docker Hub user's name.
+        // The first component is a registry if it is `localhost`, or has a character that no Docker Hub user name has.
         let is_host =
             |first: &str| first.contains(['.', ':']) || first == "localhost" || first.contains(char::is_uppercase);
         let (host, rest) = text.split_once('/').filter(|(first, _)| is_host(first)).unwrap_or(("docker.io", text));

@@ -1,4 +1,4 @@
-//! Plans the import of an archive: finds the images in it that can run on this machine, and decides on their names.
+//! Plans the import of a container image archive: finds the images that can run on this machine, and names them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,6 +53,7 @@ pub(super) fn plan(archive: &mut Archive, fallback: &str) -> Result<Plan, Import
     for (target, names) in listed(archive)? {
         let mut content = Content::default();
         let nesting_depth = 0;
+        // `root` is `None` if the entry has no manifest for this machine's platform.
         let root = content.add(archive, &target, nesting_depth)?;
         let mut references = names.iter().map(|name| Reference::parse(name)).collect::<Result<Vec<_>, _>>()?;
         // An unnamed entry without a platform is an attestation or a signature, and needs no name.
@@ -77,6 +78,7 @@ pub(super) fn plan(archive: &mut Archive, fallback: &str) -> Result<Plan, Import
         image.references.retain(|reference| taken.insert(reference.names()));
         !image.references.is_empty()
     });
+    // Do not report a name as refused if a runnable image has that name too.
     foreign.retain(|name, _| !taken.iter().any(|names| names.contains(name)));
     let refused: Vec<String> =
         foreign.into_iter().map(|(name, platforms)| cannot_run_message(&name, platforms)).collect();
@@ -100,9 +102,10 @@ fn listed(archive: &mut Archive) -> Result<Vec<(Descriptor, Vec<String>)>, Impor
         let named = |target: Descriptor| {
             let manifest: serde_json::Value = archive.json(&blob_path(&target.digest))?;
             let config = manifest["config"]["digest"].as_str().map(blob_path);
-            let own = annotation(&target, NAME).or(annotation(&target, REF_NAME).filter(|name| !is_word(name)));
+            // OCI's annotation counts as a name only if it is more than a bare tag.
+            let annotated = annotation(&target, NAME).or(annotation(&target, REF_NAME).filter(|name| !is_word(name)));
             let same = saved.iter().filter(|image| Some(&image.config) == config.as_ref());
-            let names = same.flat_map(tags).chain(own.cloned()).collect();
+            let names = same.flat_map(tags).chain(annotated.cloned()).collect();
             Ok((target, names))
         };
         return index.manifests.into_iter().flatten().map(named).collect();
@@ -123,6 +126,7 @@ fn generate_name(target: &Descriptor, fallback: &str) -> Result<Reference, Impor
     // `{:.12}` keeps the first 12 hex digits of the digest, like a short image ID.
     let generated = format!("localhost/import-{:.12}", target.digest.rsplit(':').next().unwrap_or_default());
     let mut reference = Reference::parse(if fallback.is_empty() { &generated } else { fallback })?;
+    // Complete a bare name with the archive's tag, or else with the image's digest.
     if reference.tag.is_none() && reference.digest.is_none() {
         reference.tag = annotation(target, REF_NAME).cloned();
         reference.digest = reference.tag.is_none().then(|| target.digest.clone());

@@ -35,17 +35,20 @@ impl Platform {
 /// Ranks a platform as containerd's `platforms.Only` does, with 0 for the best; `None` if the machine cannot run it.
 pub(super) fn rank(name: &str) -> Option<usize> {
     // The 32-bit architectures that this CPU can also run, in order of preference.
-    let older: &[&str] = match arch::NATIVE.oci {
+    let compatible: &[&str] = match arch::NATIVE.oci {
         "amd64" => &["386"],
         "arm64" => &["arm/v8", "arm", "arm/v6", "arm/v5"],
         _ => &[],
     };
     let architecture = name.strip_prefix("linux/")?;
-    [arch::NATIVE.oci].iter().chain(older).position(|own| *own == architecture)
+    [arch::NATIVE.oci].iter().chain(compatible).position(|own| *own == architecture)
 }
 
 /// Like [`rank`], for a manifest that is not in an index. containerd runs such a manifest even if its variant is higher
 /// than the machine's (such as `amd64/v3`), so that platform is accepted with the worst rank.
 pub(super) fn rank_alone(name: &str) -> Option<usize> {
-    rank(name).or_else(|| rank(name.rsplit_once('/')?.0).map(|_| usize::MAX))
+    rank(name).or_else(|| {
+        let (without_variant, _) = name.rsplit_once('/')?;
+        rank(without_variant).map(|_| usize::MAX)
+    })
 }

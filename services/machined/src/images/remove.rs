@@ -22,10 +22,11 @@ async fn remove_with_all_names(machine: Arc<Machine>, reference: String) -> Resu
     if names(&image).any(|name| shipped_names.contains(name)) {
         return Err(ImportError::Shipped(reference));
     }
-    // A catalog entry without a digest records a removal. Only imported names are in the catalog, not pulled ones.
-    let removed = |name| CatalogEntry { version: catalog::next_version(&machine, name), ..CatalogEntry::default() };
-    let kept = names(&image).filter(|name| catalog::is_kept(&machine, name));
-    let entries = kept.map(|name| (name.clone(), removed(name))).collect();
+    // A removal is recorded as a tombstone, which is an entry without a digest. The catalog lists only imported images,
+    // so the names of pulled images need no tombstone.
+    let tombstone = |name| CatalogEntry { version: catalog::next_version(&machine, name), ..CatalogEntry::default() };
+    let imported = names(&image).filter(|name| catalog::is_kept(&machine, name));
+    let entries = imported.map(|name| (name.clone(), tombstone(name))).collect();
     // The catalog is changed first, because the user can repeat a failed command only while the image still exists.
     catalog::record(&machine, entries).await?;
     store.remove(&image.id).await?;

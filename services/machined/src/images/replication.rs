@@ -1,6 +1,6 @@
-//! Replicates the imported images of the control-plane machines. Each of them has a catalog, which lists the latest
-//! import or removal of every image name. This machine streams these catalogs, fetches the images that it lacks, and
-//! repeats the removals. So a machine that is new or was offline misses nothing.
+//! Replicates the imported images of the control-plane machines. Each control-plane machine has a catalog, which lists
+//! the latest import or removal of every image name. The local machine streams these catalogs, fetches the images that
+//! it lacks, and repeats the removals. So a machine that is new or was offline misses nothing.
 //!
 //! Images are never replicated from a worker, which could otherwise choose the code that runs on other machines.
 
@@ -85,11 +85,11 @@ async fn subscribe(machine: &Arc<Machine>, host: &str) -> Result<(), Failure> {
 async fn converge(machine: &Arc<Machine>, client: &mut Client, theirs: &Entries) -> Vec<String> {
     let _guard = machine.images.replicating.lock().await;
     // Wait for uploads in progress, since cortenctl may be sending the same images to this machine. Each upload holds a
-    // receiver of this channel.
+    // receiver of the channel `uploads`, and `closed` returns once no receiver is left.
     machine.images.uploads.closed().await;
     let mut problems = Vec::new();
     // Removals come first, since they free disk space.
-    if let Err(error) = exclusively(machine, note_and_remove(machine.clone(), theirs.clone())).await {
+    if let Err(error) = exclusively(machine, adopt_without_transfer(machine.clone(), theirs.clone())).await {
         problems.push(error.to_string());
     }
     // Grouped by digest, so that an image with several names is fetched only once.
@@ -110,14 +110,14 @@ async fn converge(machine: &Arc<Machine>, client: &mut Client, theirs: &Entries)
 }
 
 /// Adopts the entries that need no transfer: removals, and new versions of unchanged images.
-async fn note_and_remove(machine: Arc<Machine>, theirs: Entries) -> Result<(), ImportError> {
-    let mut noted = Entries::new();
+async fn adopt_without_transfer(machine: Arc<Machine>, theirs: Entries) -> Result<(), ImportError> {
+    let mut new_versions = Entries::new();
     for (name, entry) in theirs {
         let own = catalog::get(&machine, &name);
         match catalog::step(&own, &entry) {
             Step::Note => {
                 // The image stays as it is, and only its version advances.
-                noted.insert(name, CatalogEntry { version: entry.version, ..own });
+                new_versions.insert(name, CatalogEntry { version: entry.version, ..own });
             }
             Step::Remove => {
                 remove::name(&machine, &name).await?;
@@ -126,7 +126,7 @@ async fn note_and_remove(machine: Arc<Machine>, theirs: Entries) -> Result<(), I
             Step::Fetch | Step::Ignore => {}
         }
     }
-    Ok(catalog::record(&machine, noted).await?)
+    Ok(catalog::record(&machine, new_versions).await?)
 }
 
 /// Transfers an image once, and imports it under each of its names.

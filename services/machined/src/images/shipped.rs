@@ -32,7 +32,7 @@ pub(super) async fn names(machine: &Machine) -> Result<BTreeSet<String>, ImportE
     Ok(names)
 }
 
-/// Imports the archives of the OS image once the runtime is up.
+/// Imports all shipped images once containerd is up, and records the outcome as the boot stage `images`.
 pub(crate) async fn import_shipped(machine: &Machine) {
     let archives = archives(machine);
     if archives.is_empty() {

@@ -37,7 +37,7 @@ const FOUND_WITHIN: Duration = Duration::from_secs(60);
 /// The key and value of the label that keeps the kubelet from garbage-collecting an image.
 const PINNED: (&str, &str) = ("io.cri-containerd.pinned", "pinned");
 
-/// Label that makes a leaked lease expire.
+/// The label with a lease's expiry time. It cleans up the lease of an import that was interrupted.
 const EXPIRES: &str = "containerd.io/gc.expire";
 
 pub(super) struct Store {
@@ -95,6 +95,7 @@ impl Store {
         for name in image.records().into_keys() {
             loop {
                 match self.find(&name).await {
+                    // An image's ID is the digest of its config.
                     Ok(Some(found)) if found.id == image.root.config && (found.pinned || !is_pinned) => break,
                     _ if tokio::time::Instant::now() < deadline => tokio::time::sleep(backoff.next_delay()).await,
                     Ok(_) => return Err(failed("does not find the image", Status::deadline_exceeded(name))),
@@ -173,7 +174,8 @@ impl Store {
         let copy = blob.clone();
         let feeding = tokio::task::spawn_blocking(move || feed(reader, &copy, &reference, &sender));
         let result = self.send(receiver, lease).await;
-        // The RPC's result decides; the feeder's error only explains why the stream ended early.
+        // `result` is the outcome of the RPC, and `fed` is the outcome of reading the archive. If containerd already
+        // has the blob, a read error does not matter. Otherwise a read error is reported first, as the likely cause.
         let fed = feeding.await.map_err(|e| ImportError::Format(e.to_string()))?;
         match result {
             Ok(()) => fed,
@@ -199,6 +201,7 @@ impl Store {
         updated.map(drop).map_err(|status| failed(&format!("failed to label {}", blob.digest), status))
     }
 
+    /// Sends the write requests of one blob, and fails unless containerd commits the blob.
     async fn send(&mut self, receiver: mpsc::Receiver<WriteContentRequest>, lease: &str) -> Result<(), Status> {
         let mut responses = self.content.write(in_lease(ReceiverStream::new(receiver), lease)).await?.into_inner();
         let mut committed = false;

@@ -1,4 +1,5 @@
-//! Tests of the decisions about unusual archives and catalogs. The scenario `images` covers archives from real tools.
+//! Tests of the decisions about unusual archives and catalogs. The end-to-end scenario `images` covers archives from
+//! real tools. A machine's *catalog* records the version and digest of each imported image, by name.
 
 use machine_api::v1::CatalogEntry;
 use serde_json::{Value, json};
@@ -27,6 +28,7 @@ impl Layout {
     /// Adds a manifest with two layers, whose diff IDs are `a` and `b`, and returns its descriptor. Unless `has_layers`
     /// is set, the layers' blob is missing from the layout.
     fn manifest(&mut self, architecture: &str, has_layers: bool) -> Value {
+        // A blob that is added to a throwaway layout has a descriptor, but is missing from this layout.
         let layer = if has_layers { self.blob(&json!(1)) } else { Self::default().blob(&json!(2)) };
         let config = self.blob(&json!({"architecture": architecture, "rootfs": {"diff_ids": ["a", "b"]}}));
         let mut manifest = self.blob(&json!({"config": config, "layers": [layer, layer]}));
@@ -35,7 +37,7 @@ impl Layout {
     }
 
     /// Packs the layout into an archive, and plans its import. `tops` has the name and descriptor of each entry of
-    /// index.json.
+    /// index.json. `fallback` is the name for entries that have only a tag, or no name at all.
     fn plan(&self, tops: &[(&str, &Value)], fallback: &str) -> Result<Plan, ImportError> {
         let named = |(name, top): &(&str, &Value)| {
             let annotations = json!({"org.opencontainers.image.ref.name": name});
@@ -73,10 +75,13 @@ fn names_are_normalized_like_containerd() {
 }
 
 #[test]
-fn only_the_own_platform_of_an_index_must_be_whole() {
+fn only_this_machines_platform_must_be_complete_in_an_index() {
     let mut layout = Layout::default();
-    let [own, incomplete_own, other, incomplete_other] =
-        [(OWN, true), (OWN, false), ("s390x", true), ("s390x", false)].map(|(a, whole)| layout.manifest(a, whole));
+    let has_layers = true;
+    let own = layout.manifest(OWN, has_layers);
+    let incomplete_own = layout.manifest(OWN, !has_layers);
+    let other = layout.manifest("s390x", has_layers);
+    let incomplete_other = layout.manifest("s390x", !has_layers);
     // The index lists this manifest, but the archive does not contain it.
     let absent_own = json!({"digest": digest(b""), "size": 0, "platform": own["platform"]});
     let mut plan = |children: [&Value; 2]| {
@@ -100,6 +105,7 @@ fn each_entry_is_named_or_refused() {
     let own = layout.manifest(OWN, has_layers);
     let other = layout.manifest("s390x", has_layers);
     let config = layout.blob(&json!({}));
+    // A manifest without layers, which is not a runnable image.
     let artifact = layout.blob(&json!({"config": config, "layers": null}));
     let hash = own["digest"].as_str().unwrap();
     // Each row has the entries of index.json, the fallback name, the imported name, and the number of refused images.
@@ -143,10 +149,12 @@ fn the_later_change_wins() {
 #[tokio::test]
 async fn the_catalog_outlasts_a_restart_and_versions_never_fall() {
     let root = tempfile::tempdir().unwrap();
+    // Versions are normally the current time, so this entry is like one from a machine whose clock is far ahead.
     let ahead = CatalogEntry { version: i64::MAX - 1, digest: "d".to_owned(), ..CatalogEntry::default() };
     catalog::record(&Machine::new(root.path().into()), [("a".to_owned(), ahead)].into()).await.unwrap();
     let machine = Machine::new(root.path().into());
     load(&machine);
     assert_eq!(catalog::next_version(&machine, "a"), i64::MAX);
+    // A digest that is not in the catalog, such as that of a pulled image, cannot be exported.
     assert_eq!(export(&machine, "of a pulled image").unwrap_err().code(), Code::NotFound);
 }

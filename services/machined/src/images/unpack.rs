@@ -25,7 +25,7 @@ const SNAPSHOTTER: &str = "overlayfs";
 pub(super) async fn unpack(channel: &Channel, root: &RootFs, lease: &str) -> Result<(), Status> {
     let Some(top) = root.layers.last() else { return Ok(()) };
     // This label protects the snapshots from garbage collection. It is set first, so that a snapshot that is shared
-    // with another image stays even if that image is removed meanwhile.
+    // with another image stays even if that image is removed meanwhile. Naming the top layer protects its parents too.
     let label = format!("containerd.io/gc.ref.snapshot.{SNAPSHOTTER}");
     let update_mask = Some(prost_types::FieldMask { paths: vec![format!("labels.{label}")] });
     let info = Info { digest: root.config.clone(), labels: [(label, top.chain_id.clone())].into(), ..Info::default() };
@@ -41,12 +41,14 @@ pub(super) async fn unpack(channel: &Channel, root: &RootFs, lease: &str) -> Res
 /// Unpacks a layer on top of the snapshot `parent`, unless the layer's snapshot already exists.
 async fn extract(channel: &Channel, layer: &Layer, parent: &str, lease: &str) -> Result<(), Status> {
     let mut snapshots = SnapshotsClient::new(channel.clone());
+    // The chain ID is a hash over the diff IDs (digests of the uncompressed content) of this layer and all below it.
     let name = layer.chain_id.clone();
     let stat = StatSnapshotRequest { snapshotter: SNAPSHOTTER.into(), key: name.clone() };
     match snapshots.stat(in_namespace(stat)).await {
         Err(status) if status.code() == Code::NotFound => {}
         found => return found.map(drop),
     }
+    // The snapshot has this temporary name until it is committed.
     let key = format!("{lease}-{name}");
     let prepare = PrepareSnapshotRequest { snapshotter: SNAPSHOTTER.into(), key: key.clone(), parent: parent.into() };
     let mounts = snapshots.prepare(in_lease(prepare, lease)).await?.into_inner().mounts;

@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_events_give_way_and_readers_notice() {
+    fn the_oldest_events_are_overwritten_and_a_lagging_reader_notices() {
         let events = Events::default();
         // The events are numbered from 0, and the first two are overwritten.
         (0..CAPACITY + 2).for_each(|number| events.record(Kind::Boot, &number.to_string()));

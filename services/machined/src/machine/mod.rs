@@ -127,8 +127,8 @@ pub(crate) struct Membership {
     /// Held while the data or the members of the store (Corten's etcd) change. The number counts the changes by
     /// administrators, so that a decision that was made before such a change can be discarded.
     pub(crate) changes: Mutex<u64>,
-    /// Held for writing while this machine bootstraps the cluster, so that another machine that attempts the same can
-    /// detect the conflict.
+    /// Held for writing while this machine bootstraps the cluster, so that another machine that bootstraps at the same
+    /// time can detect the conflict.
     pub(crate) bootstrapping: RwLock<()>,
     /// The last machines that have sent a discovery query for this cluster.
     pub(crate) discovery_clients: watch::Sender<Vec<IpAddr>>,
@@ -175,9 +175,7 @@ impl Machine {
         let init = Init::new(paths.at(init_api::SOCKET));
         let events = Events::default();
         let phase = watch::Sender::new(Phase::Booting);
-        let (revoked, revocation_sync) = Default::default();
         let stages = Stages::new(events.clone());
-        let (network, membership, time, clock_jump) = Default::default();
         let is_trial = paths.at(init_api::trial::MARKER).exists();
         let trial = watch::Sender::new(if is_trial { TrialBoot::Running } else { TrialBoot::None });
         Self {
@@ -188,15 +186,15 @@ impl Machine {
             reports: Reports::default(),
             phase,
             role: OnceLock::new(),
-            revoked,
+            revoked: watch::Sender::default(),
             tenures: watch::Sender::default(),
-            revocation_sync,
-            network,
-            membership,
+            revocation_sync: watch::Sender::default(),
+            network: watch::Sender::default(),
+            membership: Membership::default(),
             callers: callers::Callers::default(),
             images: Images::default(),
-            time,
-            clock_jump,
+            time: watch::Sender::default(),
+            clock_jump: watch::Sender::default(),
             trial,
             owns_kernel,
         }

@@ -11,13 +11,13 @@ use tokio::sync::watch;
 pub(crate) struct Reports {
     /// Keyed by the subsystem's name.
     pub(crate) subsystems: watch::Sender<BTreeMap<&'static str, SubsystemStatus>>,
-    /// `None` if the machine has no part in a virtual IP.
+    /// The virtual IP and its holder, or `None` if the machine does not take part in a virtual IP.
     pub(crate) virtual_ip: watch::Sender<Option<(Ipv4Addr, Holder)>>,
     /// `None` if the machine has no firewall, or has failed to load it.
     pub(crate) firewall: watch::Sender<Option<FirewallStatus>>,
-    /// Keyed by the description of the destination.
+    /// The state of the store's scheduled snapshots, keyed by the description of their destination.
     pub(crate) snapshots: watch::Sender<BTreeMap<String, Backup>>,
-    /// Keyed by the layer's name.
+    /// The driver layers (add-on images with kernel modules), keyed by name.
     pub(crate) layers: watch::Sender<BTreeMap<String, machine_api::v1::Layer>>,
 }
 

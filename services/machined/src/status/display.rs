@@ -30,7 +30,7 @@ const SHOW_MESSAGES: &str = "\x1b[12;1]";
 const KERNEL_ROWS: usize = 4;
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// Keeps the picture current. Does nothing on a machine without virtual terminals.
+/// Redraws the dashboard periodically. Does nothing on a machine without virtual terminals.
 pub(crate) async fn run(machine: &Machine) -> Infallible {
     if machine.owns_kernel
         && machine.paths.at(TERMINAL).exists()
@@ -56,7 +56,7 @@ async fn refresh(machine: &Machine) -> io::Result<Infallible> {
 
 struct Screen {
     terminal: File,
-    /// The size and lines of the picture; `None` if the screen's state is unknown.
+    /// The size and lines of the dashboard as it was last drawn; `None` if the screen's state is unknown.
     shown: Option<(Size, Vec<String>)>,
 }
 
@@ -82,7 +82,7 @@ impl Screen {
         let sequences = match self.shown.take() {
             Some((old_size, old)) if old_size == size => dashboard::update(&old, &lines),
             _ => {
-                // Hides the cursor, clears the screen, sets the scrolling region and moves there.
+                // Hides the cursor, clears the screen, sets the scrolling region and moves the cursor into it.
                 let prepare = format!("\x1b[?25l\x1b[2J\x1b[{0};{rows}r\x1b[{0};1H", size.rows + 1);
                 [vec![prepare], dashboard::update(&[], &lines)].concat()
             }

@@ -4,6 +4,9 @@
 //! A caller is a user (with one of the API's roles), another machine of the cluster, or an unauthenticated client.
 //! Connections of unauthenticated clients have pre-auth limits, such as a timeout, that bound the resources they can
 //! use.
+//!
+//! A machine in *maintenance* mode has no configuration yet, and a *locked* machine waits for the key of its encrypted
+//! disk. A [`tenure`] records which machine holds a node name, and which earlier certificates for it are revoked.
 
 mod table;
 
@@ -57,7 +60,8 @@ impl Guard {
         let admission = peer.as_ref().and_then(|peer| admit(&self.api, peer));
         let call = Arc::new(Call { api: self.api, rule, peer, _admission: admission });
         if call.user().is_some() {
-            // The user's credentials may have been revoked while this machine was off, so wait until it has caught up.
+            // The user's credentials may have been revoked while this machine was off, so wait until the machine has
+            // fetched the current revocations.
             let mut revocation_sync = call.api.machine.revocation_sync.subscribe();
             let _ = revocation_sync.wait_for(|state| *state != RevocationSync::CatchingUp).await;
         }
@@ -66,9 +70,10 @@ impl Guard {
         verdict?;
         if let Some(pre_auth_limits) = pre_auth_limits {
             match call.api.state {
-                // The logged RPCs are those that change something. In maintenance mode their caller becomes the
-                // machine's owner, and on a locked machine the passphrase is slow to check.
+                // `is_logged` marks the RPCs that change something. In maintenance mode, such a call makes the caller
+                // the machine's owner, so the limits are lifted.
                 State::Maintenance { .. } if rule.is_logged => pre_auth_limits.lift(),
+                // On a locked machine, such a call needs more time, because a passphrase is slow to check.
                 State::Locked(_) if rule.is_logged => pre_auth_limits.extend_timeout(),
                 _ => {}
             }
@@ -76,11 +81,12 @@ impl Guard {
                 self.handlers = self.handlers.max_decoding_message_size(MAX_ANONYMOUS_MESSAGE);
             }
         }
+        // The call proves that the machine is reachable, which cancels an automatic fallback from a new configuration.
         if let Some(Peer { identity: Some(identity), since, .. }) = &call.peer {
             call.api.reached(&identity.common_name, *since).await;
         }
         let Ok(response) = self.handlers.call(request.map(|body| call.clone().guard_request(body))).await;
-        // A response that has its status in the headers must not get a body.
+        // gRPC forbids a body in a response that has its status in the headers, so such a response is not wrapped.
         let is_complete = response.headers().contains_key(Status::GRPC_STATUS);
         Ok(if is_complete { response } else { response.map(|body| call.guard_response(body)) })
     }
@@ -123,6 +129,7 @@ struct Call {
     api: Arc<Api>,
     rule: &'static Rule,
     peer: Option<Peer>,
+    /// Keeps the firewall open to the caller while the call lasts. See [`admit`].
     _admission: Option<Arc<()>>,
 }
 
@@ -131,7 +138,8 @@ impl Call {
         self.peer.as_ref()?.identity.as_ref()
     }
 
-    /// Returns the caller's name if revocations apply to the call. A machine may have the same name as a user.
+    /// Returns the caller's name if the caller is a user and the RPC requires authentication. The role is checked
+    /// because a machine may have the same name as a revoked user.
     fn user(&self) -> Option<&str> {
         let identity = self.identity().filter(|_| self.rule.who != Callers::Anyone)?;
         is_in(identity, machine_api::ROLES).then_some(identity.common_name.as_str())
@@ -186,7 +194,8 @@ impl Call {
         }
         match self.rule.who {
             Callers::Anyone => Ok(()),
-            // Nobody can be authenticated in the next two states, so only check that the machine is still in the state.
+            // A machine that is locked or in maintenance mode cannot authenticate anyone. Only check that the machine
+            // has not left that state in the meantime.
             Callers::Groups(_) if stage == Stage::Locked => require_locked(&self.api.machine),
             Callers::Groups(_) if stage == Stage::Maintenance => require_maintenance(&self.api.machine),
             Callers::Groups(groups) => {
@@ -232,12 +241,12 @@ impl Call {
         if self.user().is_none() && self.machine().is_none() {
             return body;
         }
-        let mut client_certificates = self.api.machine.revoked.subscribe();
+        let mut revoked_users = self.api.machine.revoked.subscribe();
         let mut machines = self.api.machine.tenures.subscribe();
         let call = self.clone();
         let revoked = async move {
             while call.require_unrevoked().is_ok() {
-                tokio::select! { _ = client_certificates.changed() => {}, _ = machines.changed() => {} }
+                tokio::select! { _ = revoked_users.changed() => {}, _ = machines.changed() => {} }
             }
         };
         let error_trailers = async move {

@@ -52,6 +52,7 @@ pub(super) struct Rule {
     pub(super) is_logged: bool,
 }
 
+/// Describes a call whose caller is not logged.
 const fn quiet(rpc: &'static str, who: Callers, when: &'static [Stage]) -> Rule {
     Rule { rpc, who, when, is_logged: false }
 }

@@ -2,7 +2,8 @@
 //! certificates and deletes its Node.
 //!
 //! The request may carry a CSR of the worker's machine key, to prove which machine is leaving. The [`Tenure`] of a node
-//! name records which machine key holds that name, and which keys are revoked.
+//! name records which machine key holds that name, and which keys are revoked. The holder is also
+//! recorded in a Lease, and either record is accepted as proof. A key is identified by its fingerprint.
 
 use client::DeleteParams;
 use client::resource::NODES;
@@ -30,22 +31,29 @@ pub(in crate::api) async fn leave(
         ),
     };
     let node = nodes(&api, name, &[]).await.map_err(api_status)?.into_iter().find(|node| node.name == *name);
-    let holder = tenure::lease(&api, &lease_name(name)).await.map_err(api_status)?.as_ref().and_then(holder);
+    let lease_holder = tenure::lease(&api, &lease_name(name)).await.map_err(api_status)?.as_ref().and_then(holder);
+    // Refuse to remove this machine or another control-plane machine.
     // A worker can put the control-plane label on its Node, so the label counts only if no worker holds the name.
-    if *name == running.node.hostname || (holder.is_none() && node.as_ref().is_some_and(|node| node.is_control_plane)) {
+    if *name == running.node.hostname
+        || (lease_holder.is_none() && node.as_ref().is_some_and(|node| node.is_control_plane))
+    {
         return Err(Status::failed_precondition(format!("{name} is no worker: see cortenctl store remove-member")));
     }
     let record = Record::get(&api, name).await.map_err(api_status)?;
-    let is_unknown = node.is_none() && holder.is_none() && record.tenure == Tenure::default();
-    let holds = |key: &str| record.tenure.is_held_by(key) || holder.as_ref().is_some_and(|holder| holder.key == key);
-    // The name comes from the worker that is being reset. Its key must hold that name, or a compromised worker could
-    // get another worker removed.
-    let owns_name = is_unknown || key.as_deref().is_none_or(holds);
+    let is_unknown = node.is_none() && lease_holder.is_none() && record.tenure == Tenure::default();
+    let holds =
+        |key: &str| record.tenure.is_held_by(key) || lease_holder.as_ref().is_some_and(|holder| holder.key == key);
+    // A request with a key uses the name that the worker has reported. The key must hold that name, or a compromised
+    // worker could get another worker removed. The check is skipped if the name is unknown or the request has no key.
+    let may_free_name = is_unknown || key.as_deref().is_none_or(holds);
     let revoke = |tenure: &mut Tenure| {
-        if owns_name {
+        if may_free_name {
             tenure.vacate(pki::now());
         }
-        tenure.revoke(key.as_deref().unwrap_or_default());
+        // The key of the leaving machine is revoked even if it does not hold the name.
+        if let Some(key) = key.as_deref() {
+            tenure.revoke(key);
+        }
     };
     record.change(&api, revoke).await.map_err(api_status)?;
     if is_unknown && key.is_none() {
@@ -55,7 +63,7 @@ pub(in crate::api) async fn leave(
     }
     // The administrator may have deleted the Node already.
     let Some(node) = node else { return Ok(LeaveResponse {}) };
-    if !owns_name {
+    if !may_free_name {
         return Err(Status::permission_denied(format!("Node {name} does not belong to this machine")));
     }
     // A conflict means that the UID differs, so the Node has already been deleted and created again.

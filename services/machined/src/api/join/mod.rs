@@ -4,8 +4,11 @@
 //! templates as on control-plane machines.
 //!
 //! The Lease `kube-system/machine-NAME` records which machine key holds a name. The Node owns the Lease once it
-//! registers, so deleting the Node frees the name. Only an administrator may delete it, because the Node carries the
-//! taints and the cordon that confine its machine. The machine's certificates stay valid until [`tenure`] revokes them.
+//! registers, so deleting the Node frees the name. Only an administrator may delete the Node, because it carries the
+//! taints and the cordon that confine its machine.
+//!
+//! A second record, the name's [`tenure`], outlives the Node. It says which earlier holders of the name are revoked.
+//! A machine's certificates stay valid until the tenure revokes them.
 //!
 //! A worker that the autoscaler has powered off has neither a Node nor a Lease. Its Machine object (see [`Lifecycle`])
 //! then keeps the name reserved for the key that held it.
@@ -50,6 +53,8 @@ const API_SERVER_TIMEOUT: Duration = Duration::from_secs(8);
 /// Serves Join. The caller needs a bootstrap token, unless it presents its machine certificate or has signed the
 /// request with the key that holds its name. Malformed tokens are rejected before any request to the API server. In a
 /// new cluster, the call first waits until the configuration's initial token has been created.
+///
+/// If the name changes hands, the certificates that were issued for it up to a *cutoff* time are revoked.
 pub(super) async fn call(
     machine: &Machine,
     running: &Running,
@@ -67,7 +72,9 @@ pub(super) async fn call(
     let is_proven = has_machines && is_signed_by_holder(machine, &request);
     let needs_token = certificate.is_none() && !is_proven;
     if needs_token && !machine_config::is_token(&request.token) {
-        (if request.token.is_empty() { Token::Missing } else { Token::Rejected }).require()?;
+        let invalid = if request.token.is_empty() { Token::Missing } else { Token::Rejected };
+        // This always returns the error for the missing or malformed token.
+        invalid.require()?;
     }
     if machine.membership.state.borrow().inactive_reason().is_some() {
         return Err(Status::unavailable("this machine runs no control plane: see cortenctl health"));
@@ -88,6 +95,7 @@ pub(super) async fn call(
     if needs_token {
         token.require()?;
     }
+    // The caller is authenticated now, so the limits on anonymous connections no longer apply.
     peer.pre_auth_limits.lift();
     plan::check_host_name(name)?;
     let lease = tenure::lease(&api, &lease_name(name)).await.map_err(api_status)?;
@@ -147,6 +155,7 @@ fn reserved(running: &Running) -> InUse {
     }
 }
 
+/// Collects what `plan` needs to know about the caller. `is_proven` is the result of [`is_signed_by_holder`].
 fn requester(
     peer: &Peer,
     request: &JoinRequest,
@@ -183,7 +192,7 @@ pub(crate) fn sign(
 ) -> Result<HashMap<String, String>, Status> {
     let authorities = Authorities::new(config, keys).map_err(|error| Status::internal(error.to_string()))?;
     let mut requests = node_requests(name, addresses, &[]);
-    // An older worker lacks the services that were added since, and must be able to join until it is upgraded.
+    // A worker of an older release sends no CSRs for newer services, and must still be able to join.
     requests.retain(|(identity, _)| identity.name == credentials::MACHINE || csrs.contains_key(identity.name));
     // Each certificate names the machine's key in its organizational unit. A missing or invalid CSR is reported below.
     let unit = csrs.get(credentials::MACHINE).and_then(|csr| pki::csr_key_fingerprint(csr).ok()).unwrap_or_default();
@@ -231,6 +240,7 @@ async fn nodes(api: &Client, name: &str, addresses: &[IpAddr]) -> Result<Vec<Nod
     Ok(roster::nodes(api, &hosts).await?.iter().map(node).collect())
 }
 
+/// Reads from a machine's Lease which key holds the name, since when, and for which Node.
 fn holder(lease: &Value) -> Option<Holder> {
     let since = lease["spec"]["acquireTime"].as_str().and_then(|time| time.parse().ok());
     Some(Holder {

@@ -1,9 +1,13 @@
 //! Decides whether a machine that asks to join may have certificates for its name and addresses. This module does no
 //! I/O.
 //!
-//! A machine is identified by its key. Two records say which key has a name. The [`Holder`] comes from a Lease that is
-//! deleted together with the Node. The [`Tenure`] outlasts the Node, and also says which keys and certificates are
-//! revoked.
+//! A machine is identified by its key. Two records say which key owns a node name:
+//!
+//! - The [`Holder`] comes from a Lease. The Lease is deleted together with the Node, which frees the name.
+//! - The [`Tenure`] is kept after the Node is deleted, so that the last owner can be recognized. The tenure also says
+//!   which keys and certificates are revoked.
+//!
+//! A worker *sleeps* while the autoscaler has powered it off.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -17,7 +21,7 @@ use crate::identity::lifecycle::Lifecycle;
 
 /// Time for which a name stays reserved between issuing certificates and Node registration.
 pub(super) const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(3600);
-/// The seconds by which a machine's first certificates may seem older than its Lease.
+/// The seconds by which a machine's first certificates may predate its Lease. [`cutoff`] allows for this margin.
 const SIGNING_SLACK: i64 = 60;
 
 /// A machine that asks for certificates.
@@ -30,7 +34,7 @@ pub(super) struct Requester {
     pub(super) peer: IpAddr,
     /// Fingerprint of the machine's key, which it has proven to hold.
     pub(super) key: String,
-    /// The machine certificate that it presented, if that is for this name and key.
+    /// The certificate that the machine presented, if the certificate is for this name and key.
     pub(super) certificate: Option<Certificate>,
     /// The addresses in that certificate.
     pub(super) certified_addresses: Vec<IpAddr>,
@@ -43,8 +47,8 @@ pub(super) struct Requester {
 pub(super) struct Certificate {
     /// The time of signing, in Unix seconds.
     pub(super) issued_at: i64,
-    /// True if the certificate names the machine's key. Certificates from older versions do not, and back then deleting
-    /// the Node was the way to remove a machine.
+    /// True if the certificate contains the fingerprint of the machine's key. Certificates from older versions do not.
+    /// Those versions removed a machine by deleting its Node, so such a certificate alone cannot reclaim a name.
     pub(super) names_machine: bool,
 }
 
@@ -79,6 +83,7 @@ pub(super) struct InUse {
     /// The latest holder of the requested name.
     pub(super) holder: Option<Holder>,
     pub(super) tenure: Tenure,
+    /// Whether the machine with the requested name sleeps or has been reinstalled.
     pub(super) lifecycle: Lifecycle,
 }
 
@@ -162,8 +167,9 @@ pub(super) fn decide(requester: &Requester, in_use: &InUse, now: Timestamp) -> R
     }
     let certificate = requester.certificate.filter(|own| !tenure.revokes(&requester.key, own.issued_at));
     let node = in_use.nodes.iter().find(|node| node.name == requester.name);
+    // Ignore a holder whose claim has ended or whose key is revoked.
     let holder = in_use.holder.as_ref().filter(|holder| holder.holds(node, now) && !tenure.has_revoked(&holder.key));
-    // A machine that provisioning has reinstalled no longer has the holder's key.
+    // Also ignore a holder without a Node if its machine has since been reinstalled, which has erased the key.
     let is_erased = |holder: &Holder| matches!(in_use.lifecycle, Lifecycle::Installed(at) if holder.since < at);
     let holder = holder.filter(|holder| node.is_some() || !is_erased(holder));
     let is_holder = holder.is_some_and(|holder| holder.key == requester.key);
@@ -173,28 +179,29 @@ pub(super) fn decide(requester: &Requester, in_use: &InUse, now: Timestamp) -> R
     let is_sleeping = in_use.lifecycle == Lifecycle::Sleeping && !tenure.is_vacant();
     // A worker that the autoscaler powered off needs only its key, since its certificates may have expired meanwhile.
     let wakes = is_sleeping && requester.is_proven && tenure.is_held_by(&requester.key);
-    // The holder renews with its certificate, and another key only with a newer certificate that names it. No token is
-    // needed then.
-    let renews =
-        wakes || if is_holder { certificate.is_some() } else { newer_certificate.is_some_and(|own| own.names_machine) };
+    // The holder may present any unrevoked certificate. Any other machine needs a newer certificate that names its key.
+    let has_certificate =
+        if is_holder { certificate.is_some() } else { newer_certificate.is_some_and(|own| own.names_machine) };
+    let needs_no_token = wakes || has_certificate;
     // Authenticate first, because every later rejection reveals something about the cluster.
-    if !renews {
+    if !needs_no_token {
         requester.token.require()?;
     }
     check_name(&requester.name, in_use)?;
     check_addresses(requester, in_use)?;
-    // A Node can list any address in its status. That must not block the renewal of an address that is certified
-    // already.
-    for ip in requester.addresses.iter().filter(|ip| !(renews && requester.certified_addresses.contains(ip))) {
+    // Another Node can list any address in its status, which must not block the renewal of a certified address.
+    for ip in requester.addresses.iter().filter(|ip| !(needs_no_token && requester.certified_addresses.contains(ip))) {
         check_unused(&ip.to_string(), &requester.name, in_use)?;
     }
-    if renews {
+    if needs_no_token {
         return Ok(if is_holder { Grant::Renewal } else { Grant::Return });
     }
+    // No other Node may list the requested name as its host name.
     check_unused(&requester.name, &requester.name, in_use)?;
     match (is_holder, node, holder) {
         // The first response was lost, or the certificates have expired.
         (true, ..) => Ok(Grant::Renewal),
+        // Nobody holds the name, and a certificate or the tenure shows that the requester held it before.
         (false, _, None) if newer_certificate.is_some() || tenure.is_held_by(&requester.key) => Ok(Grant::Return),
         (false, Some(_), _) => Err(Rejection::NodeExists(requester.name.clone())),
         (false, None, _) if is_sleeping => Err(Rejection::Sleeping(requester.name.clone())),
@@ -206,6 +213,7 @@ pub(super) fn decide(requester: &Requester, in_use: &InUse, now: Timestamp) -> R
 /// Returns the Unix time up to which certificates for this name belong to earlier machines, or 0 if that is unknown.
 pub(super) fn cutoff(grant: Grant, in_use: &InUse, now: Timestamp) -> i64 {
     match (grant, &in_use.holder) {
+        // One second is subtracted, so that the certificates that are issued now stay valid.
         (Grant::Joining, _) => now.as_second() - 1,
         (Grant::Renewal, Some(holder)) => holder.since.as_second() - SIGNING_SLACK,
         _ => 0,
@@ -216,7 +224,9 @@ impl Holder {
     /// Returns true if this machine still holds the name. Deleting its Node ends that, even if the Node is recreated.
     fn holds(&self, node: Option<&Node>, now: Timestamp) -> bool {
         match (&self.node, node) {
+            // The holder has registered, so its claim lasts as long as that Node.
             (Some(uid), node) => node.is_some_and(|node| node.uid == *uid),
+            // A Node has registered, but the Lease does not have its UID yet.
             (None, Some(_)) => true,
             (None, None) => now.duration_since(self.since).unsigned_abs() < REGISTRATION_TIMEOUT,
         }
@@ -235,7 +245,8 @@ pub(super) fn check_host_name(name: &str) -> Result<(), Rejection> {
 fn check_name(name: &str, in_use: &InUse) -> Result<(), Rejection> {
     check_host_name(name)?;
     let is_control_plane = |node: &Node| node.is_control_plane && node.name == name;
-    if in_use.control_plane.0.iter().any(|other| other == name) || in_use.nodes.iter().any(is_control_plane) {
+    let (control_plane_names, _) = &in_use.control_plane;
+    if control_plane_names.iter().any(|other| other == name) || in_use.nodes.iter().any(is_control_plane) {
         return Err(Rejection::ControlPlaneName(name.to_owned()));
     }
     Ok(())
@@ -245,15 +256,16 @@ fn check_addresses(requester: &Requester, in_use: &InUse) -> Result<(), Rejectio
     if !requester.addresses.contains(&requester.peer) {
         return Err(Rejection::Peer(requester.peer));
     }
+    let (_, control_plane_addresses) = &in_use.control_plane;
     for &ip in &requester.addresses {
-        let is_link_local = match ip {
+        let is_link_scoped = match ip {
             IpAddr::V4(ip) => ip.is_link_local() || ip.is_broadcast(),
             IpAddr::V6(ip) => ip.is_unicast_link_local(),
         };
-        if ip.is_loopback() || ip.is_unspecified() || ip.is_multicast() || is_link_local {
+        if ip.is_loopback() || ip.is_unspecified() || ip.is_multicast() || is_link_scoped {
             return Err(Rejection::ReservedAddress(ip));
         }
-        if in_use.control_plane.1.contains(&ip) {
+        if control_plane_addresses.contains(&ip) {
             return Err(Rejection::ControlPlaneAddress(ip));
         }
         if let Some(network) = in_use.networks.iter().find(|network| network.contains(&ip)) {
@@ -279,6 +291,9 @@ mod tests {
     /// A certificate from an older version, issued long before the current holder took the name.
     const EARLIER: Certificate = Certificate { issued_at: 1, names_machine: false };
 
+    /// A cutoff time that revokes no certificate.
+    const NO_CUTOFF: i64 = 0;
+
     fn now() -> Timestamp {
         "2026-01-02T00:00:00Z".parse().unwrap()
     }
@@ -287,7 +302,8 @@ mod tests {
         text.parse().unwrap()
     }
 
-    /// A cluster of a control plane and two workers, in which the key `old` holds the name `w1`.
+    /// A cluster with the control-plane machines `c1` (known from the API server's certificate) and `c2` (known from
+    /// its Node), and the workers `w1` and `w2`. The key `old` holds the requested name, with the Node `w1`.
     fn in_use() -> InUse {
         let node = |name: &str, address: &str| Node {
             name: name.into(),
@@ -366,9 +382,11 @@ mod tests {
     #[test]
     fn another_nodes_claims_do_not_block_a_renewal() {
         let mut in_use = in_use();
+        // The Node w2 lists the name and the address of w1 as its own.
         in_use.nodes[2].addresses.extend(["w1".to_owned(), "10.0.0.11".to_owned()]);
         let mut holder = Requester { key: "old".into(), certificate: Some(EARLIER), ..requester("w1") };
         assert_eq!(decide(&holder, &in_use, now()), Ok(Grant::Renewal));
+        // An address that is not in the holder's certificate is still checked.
         holder.addresses.push(ip("10.0.0.12"));
         let taken = Rejection::AddressInUse { address: "10.0.0.12".into(), node: "w2".into() };
         assert_eq!(decide(&holder, &in_use, now()), Err(taken));
@@ -427,11 +445,14 @@ mod tests {
         };
         let mut in_use = in_use();
         in_use.tenure.hand_to("old", now().as_second());
+        // The key `later` got the name after `old`, but the store was then restored from an older snapshot.
         assert_eq!(ask("later", 9, &in_use), Ok(Grant::Return), "unknown to a restored snapshot");
         in_use.holder = None;
         assert_eq!(ask("old", 0, &in_use), Ok(Grant::Return), "its Node was deleted");
+        // Giving the name to `old` has revoked the certificates of earlier machines.
         assert_eq!(ask("earlier", -9, &in_use), Err(Rejection::TokenMissing));
-        in_use.tenure.vacate(0);
+        // Freeing the name revokes the key `old`, even if its certificate is new.
+        in_use.tenure.vacate(NO_CUTOFF);
         assert_eq!(ask("old", 9, &in_use), Err(Rejection::Revoked));
     }
 
@@ -443,12 +464,15 @@ mod tests {
             decide(&Requester { key: key.into(), is_proven, token, ..requester("w3") }, &in_use, now())
         };
         let mut tenure = Tenure::default();
-        tenure.hand_to("old", 0);
+        tenure.hand_to("old", NO_CUTOFF);
         for (lifecycle, key, is_proven, token, expected) in [
+            // The sleeping worker, `old`, needs no token if its key has signed the request.
             (Sleeping, "old", true, Token::Rejected, Ok(Grant::Return)),
             (Sleeping, "old", false, Token::Missing, Err(Rejection::TokenMissing)),
+            // No other key gets the name, even with a token.
             (Sleeping, "new", true, Token::Missing, Err(Rejection::TokenMissing)),
             (Sleeping, "new", true, Token::Valid, Err(Rejection::Sleeping("w3".into()))),
+            // Unless the worker sleeps, a token is required, and another key may take the name.
             (Ordinary, "old", true, Token::Missing, Err(Rejection::TokenMissing)),
             (Ordinary, "new", true, Token::Valid, Ok(Grant::Joining)),
             (Installed(now()), "old", true, Token::Missing, Err(Rejection::TokenMissing)),
@@ -456,7 +480,8 @@ mod tests {
         ] {
             assert_eq!(ask(lifecycle, key, is_proven, token, &tenure), expected, "{lifecycle:?} {key} {token:?}");
         }
-        tenure.vacate(0);
+        // Freeing the name revokes the sleeping worker, and lets another machine join.
+        tenure.vacate(NO_CUTOFF);
         let is_proven = true;
         assert_eq!(ask(Sleeping, "old", is_proven, Token::Valid, &tenure), Err(Rejection::Revoked));
         assert_eq!(ask(Sleeping, "new", is_proven, Token::Valid, &tenure), Ok(Grant::Joining));
@@ -475,6 +500,7 @@ mod tests {
         };
         assert_eq!(decide(&requester("w3"), &since(60), now()), Err(Rejection::NameReserved("w3".into())));
         assert_eq!(decide(&requester("w3"), &since(3601), now()), Ok(Grant::Joining));
+        // A reinstallation ends the reservation only if the name was taken before the reinstallation.
         let installed = |ago| InUse { lifecycle: Lifecycle::Installed(now()), ..since(ago) };
         assert_eq!(decide(&requester("w3"), &installed(60), now()), Ok(Grant::Joining), "the holder was erased");
         assert_eq!(decide(&requester("w3"), &installed(0), now()), Err(Rejection::NameReserved("w3".into())));

@@ -130,17 +130,20 @@ fn ipv6(packet: &[u8]) -> Option<Summary> {
             FRAGMENT => return Some(transport(hosts, rest[0], None)),
             _ => return Some(transport(hosts, next, Some(rest))),
         };
-        (next, rest) = (rest[0], rest.get(length..)?);
+        // Each extension header starts with the type of the next header.
+        next = rest[0];
+        rest = rest.get(length..)?;
     }
 }
 
+/// Builds the summary of an IP packet. `header` is the transport header, or `None` if the packet does not contain it.
 fn transport(hosts: [IpAddr; 2], protocol: u8, header: Option<&[u8]>) -> Summary {
     let ports = header.and_then(|header| Some([u16_at(header, 0)?, u16_at(header, 2)?]));
     let (protocol, ports) = match protocol {
         TCP => (PacketProtocol::Tcp, ports),
         UDP => (PacketProtocol::Udp, ports),
         ICMP | ICMPV6 => (PacketProtocol::Icmp, None),
-        // SCTP has its ports in the same place.
+        // A capture cannot select SCTP by protocol, but it can by port.
         SCTP => (PacketProtocol::Unspecified, ports),
         _ => (PacketProtocol::Unspecified, None),
     };
@@ -164,6 +167,10 @@ mod tests {
 
     use super::*;
 
+    // EtherTypes in network byte order.
+    const IPV4: [u8; 2] = ETHERTYPE_IPV4.to_be_bytes();
+    const IPV6: [u8; 2] = ETHERTYPE_IPV6.to_be_bytes();
+    const ARP: [u8; 2] = ETHERTYPE_ARP.to_be_bytes();
     /// Source port 1000 and destination port 53.
     const PORTS: [u8; 4] = [3, 232, 0, 53];
 
@@ -172,7 +179,7 @@ mod tests {
         [&[0; 12], types, payload].concat()
     }
 
-    /// Builds a packet from 10.0.0.1 to 10.0.0.2, with one word of options.
+    /// Builds a packet from 10.0.0.1 to 10.0.0.2, with one word of options. `ip` describes the header's layout.
     fn v4(protocol: u8, fragment_offset: u8) -> Vec<u8> {
         [
             &[0x46, 0, 0, 0, 0, 0, 0x40, fragment_offset, 64, protocol, 0, 0, 10, 0, 0, 1, 10, 0, 0, 2, 1, 1, 1, 0][..],
@@ -181,7 +188,7 @@ mod tests {
         .concat()
     }
 
-    /// Builds a packet from ::1 to ::2.
+    /// Builds a packet from ::1 to ::2. `next` is the type of the first extension header, or else the protocol.
     fn v6(next: u8, extensions: &[u8]) -> Vec<u8> {
         [&[0x60, 0, 0, 0, 0, 0, next, 64][..], &1u128.to_be_bytes(), &2u128.to_be_bytes(), extensions, &PORTS].concat()
     }
@@ -189,21 +196,24 @@ mod tests {
     #[test]
     fn conditions_match_either_end_of_any_packet() {
         let arp = [&[0; 14][..], &[10, 0, 0, 1], &[0; 6], &[10, 0, 0, 2]].concat();
+        // Each row has a packet, its protocol, one of its two addresses, and whether its ports can be read.
         for (packet, protocol, host, has_ports) in [
-            (frame(&[8, 0], &v4(TCP, 0)), Tcp, "10.0.0.1", true),
-            // Two nested VLAN tags.
+            (frame(&IPV4, &v4(TCP, 0)), Tcp, "10.0.0.1", true),
+            // An 802.1ad tag for VLAN 7, an 802.1Q tag for VLAN 8, and then the EtherType of IPv4.
             (frame(&[0x88, 0xa8, 0, 7, 0x81, 0, 0, 8, 8, 0], &v4(UDP, 0)), Udp, "10.0.0.2", true),
             // A later fragment.
-            (frame(&[8, 0], &v4(UDP, 9)), Udp, "10.0.0.2", false),
-            (frame(&[8, 0], &v4(ICMP, 0)), Icmp, "10.0.0.1", false),
-            (frame(&[8, 6], &arp), Arp, "10.0.0.2", false),
-            (frame(&[0x86, 0xdd], &v6(TCP, &[])), Tcp, "::1", true),
-            (frame(&[0x86, 0xdd], &v6(HOP_BY_HOP, &[ICMPV6, 0, 0, 0, 0, 0, 0, 0])), Icmp, "::2", false),
-            // The first fragment, and then a later one.
-            (frame(&[0x86, 0xdd], &v6(FRAGMENT, &[UDP, 0, 0, 1, 0, 0, 0, 0])), Udp, "::2", true),
-            (frame(&[0x86, 0xdd], &v6(FRAGMENT, &[UDP, 0, 0, 8, 0, 0, 0, 0])), Udp, "::2", false),
+            (frame(&IPV4, &v4(UDP, 9)), Udp, "10.0.0.2", false),
+            (frame(&IPV4, &v4(ICMP, 0)), Icmp, "10.0.0.1", false),
+            (frame(&ARP, &arp), Arp, "10.0.0.2", false),
+            (frame(&IPV6, &v6(TCP, &[])), Tcp, "::1", true),
+            (frame(&IPV6, &v6(HOP_BY_HOP, &[ICMPV6, 0, 0, 0, 0, 0, 0, 0])), Icmp, "::2", false),
+            // The first fragment: the header's fourth byte has only the flag "more fragments".
+            (frame(&IPV6, &v6(FRAGMENT, &[UDP, 0, 0, 1, 0, 0, 0, 0])), Udp, "::2", true),
+            // A later fragment: the same byte has the offset 1 in its upper five bits.
+            (frame(&IPV6, &v6(FRAGMENT, &[UDP, 0, 0, 8, 0, 0, 0, 0])), Udp, "::2", false),
         ] {
             let summary = Summary::of(LinkType::Ethernet, &packet);
+            // An empty host, `None` and `Unspecified` each mean that the filter has no such condition.
             let matches =
                 |host: &str, port, protocol| Filter { host: host.parse().ok(), port, protocol }.matches(&summary);
             assert!(matches("", None, Unspecified) && matches(host, None, protocol), "{summary:?}");
@@ -234,7 +244,7 @@ mod tests {
     #[test]
     fn fuzz_captured_packet() {
         let extensions = [FRAGMENT, 0, 0, 0, 0, 0, 0, 0, UDP, 0, 0, 1, 0, 0, 0, 0];
-        let seeds = [frame(&[0x81, 0, 0, 8, 8, 0], &v4(TCP, 0)), frame(&[0x86, 0xdd], &v6(HOP_BY_HOP, &extensions))];
+        let seeds = [frame(&[0x81, 0, 0, 8, 8, 0], &v4(TCP, 0)), frame(&IPV6, &v6(HOP_BY_HOP, &extensions))];
         fuzzing::check(10_000, &seeds, |packet| Summary::of(LinkType::Ethernet, packet).ports.is_some());
     }
 }

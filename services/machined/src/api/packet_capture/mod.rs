@@ -78,6 +78,7 @@ struct Received {
     /// The length on the wire, which may exceed [`SNAP_LENGTH`].
     length: usize,
     is_outgoing: bool,
+    /// The number of packets that the kernel has dropped on this socket so far.
     dropped: u32,
 }
 
@@ -131,6 +132,7 @@ impl Capture {
     /// Sends the file header and `count` records, or fewer if the client goes away.
     async fn run(&self, count: u64, out: &Out) -> io::Result<()> {
         let mut buffer = vec![0; SNAP_LENGTH];
+        // The first message is the file header, which does not count as a record.
         let mut message = PacketCaptureResponse { bytes: file_header(self.link_type), dropped: 0 };
         let mut records = 0;
         while out.send(Ok(message)).await.is_ok() && records < count {
@@ -162,6 +164,7 @@ impl Capture {
 fn receive(socket: &OwnedFd, buffer: &mut [u8]) -> io::Result<Received> {
     let mut control = nix::cmsg_space!(TimeVal, u32);
     let mut parts = [IoSliceMut::new(buffer)];
+    // With `MSG_TRUNC`, the call returns the packet's full length even if the buffer is shorter.
     let message = recvmsg::<LinkAddr>(socket.as_raw_fd(), &mut parts, Some(&mut control), MsgFlags::MSG_TRUNC)?;
     let is_outgoing = message.address.is_some_and(|address| address.pkttype() == libc::PACKET_OUTGOING);
     let mut received = Received { time: TimeVal::new(0, 0), length: message.bytes, is_outgoing, dropped: 0 };

@@ -26,6 +26,7 @@ pub(super) async fn fetch(paths: &Paths, url: &Uri, sha256: Option<&str>) -> Res
     if sha256.is_some_and(|expected| !expected.eq_ignore_ascii_case(&found)) {
         return Err(format!("its SHA-256 is {found}, not the one on the kernel command line").into());
     }
+    // Error messages refer to the configuration by the last segment of the path.
     let name = url.path().rsplit('/').find(|name| !name.is_empty()).unwrap_or("config");
     Ok(ValidConfig::parse(name, str::from_utf8(&bytes)?)?)
 }
@@ -59,6 +60,7 @@ mod tests {
         let valid = crate::tests::document().0;
         let sha256 = format!("{:X}", Sha256::digest(&valid));
         assert_eq!(fetch_from("200 OK", &valid, Some(&sha256)).await.unwrap().document.text(), valid);
+        // Columns: the response's status and body, the expected checksum, and a part of the error.
         for (status, body, sha256, error) in [
             ("404 Not Found", valid.as_str(), None, "the server answered 404 Not Found"),
             ("200 OK", &format!("{valid}\n"), Some(sha256.as_str()), "its SHA-256 is "),

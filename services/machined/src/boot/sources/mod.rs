@@ -1,7 +1,7 @@
 //! The places where a machine without a stored configuration looks for its first one, in order of precedence.
 //!
-//! The first source that is present decides. If its configuration is missing or invalid there is no fallback to a later
-//! one, since the administrator provided it on purpose.
+//! The first source that is present decides. If its configuration is missing or invalid, later sources are not tried,
+//! since the administrator chose that source on purpose.
 
 mod http;
 
@@ -69,7 +69,8 @@ fn sources(command_line: &str) -> Result<Vec<Source>, ConfigError> {
     Ok(explicit.into_iter().chain(VOLUMES).chain(seed).collect())
 }
 
-/// Extracts the URL from `nocloud;s=URL`, in each of cloud-init's spellings.
+/// Extracts the *seed*, which is the URL prefix of the file `user-data`, from `nocloud;s=URL`. It accepts each of
+/// cloud-init's spellings.
 fn seed(datasource: &str) -> Option<&str> {
     let mut parts = datasource.split(';');
     parts.next().filter(|name| ["nocloud", "nocloud-net"].contains(name))?;
@@ -95,13 +96,14 @@ pub(crate) async fn adopt_late(
     found: Option<ValidConfig>,
 ) -> Result<ValidConfig, disks::Error> {
     let mut changes = disks::Changes::since(&machine.paths, Vec::new())?;
-    let mut last = String::new();
+    let mut last_warning = String::new();
     let attempt = async || {
         let found = if let Some(found) = &found { found.clone() } else { first_of(machine, id, &VOLUMES).await? };
         review::unattended(machine, &found).await?;
         config::adopt(machine, found).await
     };
-    // A NIC may appear late too, so a configuration that fails its review is retried without waiting for a disk.
+    // The review checks a configuration against the machine, for example against its NICs. A NIC may appear late too,
+    // so a configuration that fails the review is retried without waiting for a disk.
     let mut waits_for_disk = match &found {
         Some(found) => review::unattended(machine, found).await.is_ok(),
         None => true,
@@ -122,8 +124,9 @@ pub(crate) async fn adopt_late(
             error,
             ConfigError::Refused(_) | ConfigError::Disk(disks::Error::Encryption(EncryptionError::KeyServer(..)))
         );
+        // `ConfigError::None` only means that no source is present yet.
         if !matches!(error, ConfigError::None) {
-            warn_once(machine, &mut last, error.to_string());
+            warn_once(machine, &mut last_warning, error.to_string());
         }
     }
 }
@@ -150,7 +153,7 @@ async fn download(machine: &Machine, id: &str, url: &Uri, sha256: Option<&str>) 
     let network = Network::bring_up(machine, Desired::default(), id).await;
     let network = network.inspect_err(|error| machine.console_warn(&format!("network: {error}")));
     let mut backoff = Backoff::default();
-    let mut last = String::new();
+    let mut last_warning = String::new();
     let mut knows_time = false;
     // Only the host is printed, because the path and the query may be all that protects the configuration's secrets.
     let host = url.host().unwrap_or_default();
@@ -168,7 +171,7 @@ async fn download(machine: &Machine, id: &str, url: &Uri, sha256: Option<&str>) 
             let offered = network.status().borrow().time_servers.clone();
             knows_time = time::catch_up(machine, &offered).await;
         }
-        warn_once(machine, &mut last, waiting(&error));
+        warn_once(machine, &mut last_warning, waiting(&error));
         tokio::time::sleep(backoff.next_delay()).await;
     };
     if let Ok(network) = network {
@@ -177,10 +180,10 @@ async fn download(machine: &Machine, id: &str, url: &Uri, sha256: Option<&str>) 
     checked
 }
 
-fn warn_once(machine: &Machine, last: &mut String, text: String) {
-    if text != *last {
+fn warn_once(machine: &Machine, last_warning: &mut String, text: String) {
+    if text != *last_warning {
         machine.console_warn(&text);
-        *last = text;
+        *last_warning = text;
     }
 }
 
@@ -208,8 +211,9 @@ mod tests {
                 "{line}"
             );
         }
-        let unchecked = format!("corten.config=/a corten.config.sha256={hash}");
-        for line in ["corten.config=ftp://h/c", "corten.config=c.yaml", "corten.config.sha256=abc", &unchecked] {
+        let path_with_checksum = format!("corten.config=/a corten.config.sha256={hash}");
+        for line in ["corten.config=ftp://h/c", "corten.config=c.yaml", "corten.config.sha256=abc", &path_with_checksum]
+        {
             assert!(matches!(sources(line), Err(ConfigError::Argument(..))), "{line}");
         }
     }

@@ -3,7 +3,12 @@
 //! The [`Applier`] turns a [`Request`] into a [`Proposal`], which the subsystems review. It then commits the proposal
 //! and publishes it to the subsystems. A commit either stores the configuration or starts a trial. A configuration on
 //! trial is in effect but not stored, and is reverted unless it is confirmed in time. A stored change that could make
-//! the machine unreachable is guarded by the [`fallback`] instead.
+//! the machine unreachable is guarded by the [`fallback`] instead, which undoes the change unless an API call reaches
+//! the machine in time.
+//!
+//! The *stored* configuration is the one that the next boot uses. The *current* configuration is the one that the
+//! subsystems are meant to apply, and it becomes the *running* configuration once they have done so. A *staged* change
+//! is stored but not current, and a *live* change takes effect without a reboot.
 
 pub(crate) mod fallback;
 pub(crate) mod plan;
@@ -77,7 +82,7 @@ impl Request<'_> {
 /// A valid configuration that the machine is asked to adopt. The subsystems review it before it is committed unchanged.
 #[derive(Clone)]
 pub(crate) struct Proposal {
-    /// The configuration in effect; `None` if there is none, or only an invalid one.
+    /// The current configuration; `None` if there is none, or only an invalid one.
     pub(crate) old: Option<Arc<Config>>,
     /// The unvalidated fields of the old configuration; null if there is none.
     pub(crate) old_tree: Value,
@@ -90,7 +95,8 @@ pub(crate) struct Proposal {
 }
 
 impl Proposal {
-    /// Proposes to apply `new` at once, on a machine that is not a member of a cluster.
+    /// Proposes to replace `old` with `new`. The defaults are to apply it at once, and that the machine is not a member
+    /// of a cluster. [`Applier::propose`] overrides both.
     pub(crate) fn new(old: Option<&ValidConfig>, new: ValidConfig) -> Self {
         let mut changes = Vec::new();
         if let Some(old) = old {
@@ -232,6 +238,7 @@ impl Applier {
             state.current.clone()
         };
         let document = request.document(&self.machine.paths).await?;
+        // Without a text, the patches apply to the stored configuration, which includes any staged changes.
         let would_patch_staged_changes =
             request.text.is_none() && !machine_config::changes(&current.document, &document).is_empty();
         let proposal = Proposal::new(Some(&current), patched(document, request.patches)?);
@@ -244,7 +251,7 @@ impl Applier {
 
     /// Stores a proposal or puts it on trial, and returns the revision. `timeout` must be the result of
     /// [`Proposal::timeout`]. No other proposal may have been committed since this one was made. A live change takes
-    /// effect only with [`Applier::publish`], so the caller must not be cancelled in between.
+    /// effect only with [`Applier::publish`], so the caller must not be cancelled between the two calls.
     ///
     /// # Errors
     /// A file cannot be written. The configuration in effect is unchanged, but the stored one may be the new one.
@@ -260,6 +267,7 @@ impl Applier {
             Action::Stage | Action::Reboot => proposal.store(paths, timeout)?,
             Action::Apply => {
                 proposal.store(paths, timeout)?;
+                // Also save a copy in /run, which records the current configuration for the rest of this boot.
                 config::keep(paths, &proposal.new)?;
                 self.lock().replace(proposal.new);
             }
@@ -267,7 +275,8 @@ impl Applier {
                 config::begin_trial(paths, &proposal.new)?;
                 let deadline = Instant::now() + timeout.unwrap_or_default();
                 let mut state = self.lock();
-                state.trial = Some(Trial { previous: state.replace(proposal.new), deadline });
+                let previous = state.replace(proposal.new);
+                state.trial = Some(Trial { previous, deadline });
                 tokio::spawn(task::finite("configuration trial", self.clone().expire(deadline)));
             }
         }
@@ -277,7 +286,12 @@ impl Applier {
     /// Records that an API call has arrived on a connection that was opened at `opened`. This cancels a pending
     /// fallback if the current configuration was already in effect at that time.
     pub(crate) async fn reached(self: &Arc<Self>, opened: std::time::Instant) {
-        if !self.was_in_effect_at(opened) || !self.may_have_fallback.swap(false, Ordering::SeqCst) {
+        if !self.was_in_effect_at(opened) {
+            return;
+        }
+        // Clear the flag now, so that concurrent API calls do not queue the same job.
+        let may_have_fallback = self.may_have_fallback.swap(false, Ordering::SeqCst);
+        if !may_have_fallback {
             return;
         }
         let applier = self.clone();
@@ -328,6 +342,7 @@ impl Applier {
             return Err(Error::NoTrial);
         }
         if self.lock().trial.is_none() {
+            // The named revision is current and no longer on trial, so confirming it again succeeds.
             return if revision.is_some() { Ok(()) } else { Err(Error::NoTrial) };
         }
         let paths = &self.machine.paths;
@@ -340,7 +355,8 @@ impl Applier {
         Ok(config::end_trial(paths)?)
     }
 
-    /// Ends the trial and makes the previous configuration the current one. [`Applier::undo`] then puts it into effect.
+    /// Ends the trial and makes the previous configuration the current one. The caller must then call
+    /// [`Applier::undo`] to put that configuration into effect.
     ///
     /// # Errors
     /// No configuration is on trial.
@@ -369,16 +385,17 @@ impl Applier {
         self.publish();
         self.settled().await;
         self.machine.events.record(Kind::Config, "configuration on trial reverted");
-        let forget = move || {
+        let remove_trial_file = move || {
             // The file may belong to the next trial by now.
             let is_on_trial = self.lock().trial.is_some();
             if !is_on_trial && let Err(error) = config::end_trial(&self.machine.paths) {
                 tracing::error!("{error}");
             }
         };
-        CONFIG_WRITES.run(forget).await;
+        CONFIG_WRITES.run(remove_trial_file).await;
     }
 
+    /// Reverts the trial at `deadline`. The deadline also identifies the trial, so a later trial is left alone.
     async fn expire(self: Arc<Self>, deadline: Instant) {
         tokio::time::sleep_until(deadline).await;
         if self.revert_if(move |trial| trial.deadline == deadline).await.is_ok() {

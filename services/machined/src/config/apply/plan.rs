@@ -32,7 +32,8 @@ pub(crate) enum ModeError {
 }
 
 pub(super) fn decide(mode: ApplyMode, changes: &[Change]) -> Result<Action, ModeError> {
-    match (mode, fields(changes, Effect::Reboot)) {
+    let fields_needing_reboot = fields(changes, Effect::Reboot);
+    match (mode, fields_needing_reboot) {
         (ApplyMode::Reboot, _) => Ok(Action::Reboot),
         (ApplyMode::Staged, _) | (ApplyMode::Auto, Some(_)) => Ok(Action::Stage),
         (ApplyMode::NoReboot | ApplyMode::Try, Some(fields)) => Err(ModeError::NeedsReboot(fields)),
@@ -56,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_mode_reboot_reboots() {
+    fn the_action_depends_on_the_mode_and_the_changed_fields() {
         let old = Document::read("c", &crate::tests::document().0).unwrap();
         let modes = [ApplyMode::Auto, ApplyMode::NoReboot, ApplyMode::Try, ApplyMode::Staged, ApplyMode::Reboot];
         // Returns the decision for each of `modes`, in the same order.
@@ -64,10 +65,13 @@ mod tests {
             let changes = machine_config::changes(&old, &old.clone().patch("p", patch).unwrap());
             modes.map(|mode| decide(mode, &changes))
         };
+        // `certSANs` can change while the machine runs.
         let live = [Action::Apply, Action::Apply, Action::Try, Action::Stage, Action::Reboot].map(Ok);
         assert_eq!(decisions("machine: {certSANs: [a]}"), live);
+        // With a network change, the mode `Auto` asks for confirmation.
         let tried = [Action::Try, Action::Apply, Action::Try, Action::Stage, Action::Reboot].map(Ok);
         assert_eq!(decisions("machine: {certSANs: [a], network: {nameservers: [192.0.2.1]}}"), tried);
+        // A new host name needs a reboot, but only the mode `Reboot` causes one.
         let refused = || Err(ModeError::NeedsReboot("machine.network.hostname".into()));
         let later = [Ok(Action::Stage), refused(), refused(), Ok(Action::Stage), Ok(Action::Reboot)];
         assert_eq!(decisions("machine: {certSANs: [a], network: {hostname: b}}"), later);

@@ -1,8 +1,8 @@
 //! Accepts corrections to the configuration of a machine that cannot run with it: a worker that fails to join its
 //! cluster, or a machine whose stored configuration is invalid.
 //!
-//! A correction is stored at once, and machined is restarted. If the correction could make the machine unreachable, the
-//! [`fallback`] undoes it unless an API call arrives in time.
+//! A correction is stored at once, and machined is restarted. If the correction could make the machine unreachable, a
+//! [`fallback`] is armed: the previous configuration is restored unless an API call arrives in time.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -58,14 +58,14 @@ impl UnjoinedApplier {
                 ..Proposal::new(Some(&old), new)
             },
             None => {
-                // A machine with an invalid stored configuration may have data, so it is treated as a member.
+                // A machine with an invalid stored configuration may have data, so it counts as a cluster member.
                 let old_tree = config::read_stored(paths).await?.tree().clone();
                 Proposal { old_tree, is_member: true, ..Proposal::new(None, new) }
             }
         })
     }
 
-    /// Stores a proposal, which takes effect when machined starts again.
+    /// Stores a proposal, which takes effect when machined starts again. A `timeout` arms the fallback.
     pub(crate) async fn commit(
         self: &Arc<Self>,
         paths: &Paths,
@@ -92,7 +92,12 @@ impl UnjoinedApplier {
         let unjoined = self.clone();
         let machine = machine.clone();
         fallback::run_for_api_call(move || {
-            if !unjoined.is_corrected.load(Ordering::SeqCst) && !fallback::cancel(&machine) {
+            if unjoined.is_corrected.load(Ordering::SeqCst) {
+                return;
+            }
+            let is_cancelled = fallback::cancel(&machine);
+            if !is_cancelled {
+                // Let the next API call try again.
                 unjoined.may_have_fallback.store(true, Ordering::SeqCst);
             }
         })

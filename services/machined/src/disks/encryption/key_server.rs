@@ -30,6 +30,7 @@ pub(crate) enum Error {
 
 /// Makes a new secret. Returns it with the LUKS token from which [`recover`] can get the secret back.
 pub(super) fn bind(server: &KeyServer) -> Result<(Secret, Value), Error> {
+    // The advertisement lists the server's public keys. It must be signed by the key with the configured thumbprint.
     let advertisement = Handle::current().block_on(ask(Method::GET, format!("{}/adv", server.url), String::new()))?;
     Ok(tang::bind(&advertisement, &server.url, &server.thumbprint)?)
 }

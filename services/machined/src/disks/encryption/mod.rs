@@ -76,7 +76,7 @@ pub(crate) struct Request {
     pub(crate) config: String,
 }
 
-/// The keys for a disk that has not been touched yet.
+/// The keys and key slots for a new disk. They are prepared before anything is written to the disk.
 pub(super) struct Prepared {
     keys: [VolumeKey; 2],
     slots: Vec<Slot>,
@@ -97,8 +97,8 @@ impl Prepared {
         Ok(Prepared { keys, slots: slots.into_iter().flatten().collect(), config: request.config })
     }
 
-    /// Formats both volumes and leaves them open. STATE is created with the configuration in it, so that no power cut
-    /// leaves an encrypted machine without one.
+    /// Formats both volumes and leaves them open. STATE is created with the configuration in it, so that a power cut
+    /// cannot leave an encrypted machine without a configuration.
     pub(super) fn format(&self, writer: &Writer<'_>, table: &mut Table) -> Result<(), Error> {
         let paths = writer.paths;
         let seed = writer.paths.at(SEED);
@@ -110,7 +110,7 @@ impl Prepared {
             let path = paths.at(&partition.device);
             luks::format(open_device(&path)?, label, key, &self.slots).map_err(Error::at(&path))?;
             let made = make_file_system(kind, label, &map(name, partition, key)?, (kind == STATE).then_some(&*seed));
-            // The table can be written only while nothing claims a partition.
+            // Remove the mapping for now, because the partition table cannot be written while a partition is in use.
             dm::remove(name)?;
             made?;
         }
@@ -164,15 +164,15 @@ struct Volumes {
     headers: [Header; 2],
 }
 
-/// The keys of both volumes, and a name for what has opened them.
+/// The keys of both volumes, and a description of the secret that opened them, such as "the passphrase".
 type Opened = ([VolumeKey; 2], &'static str);
 
 impl Volumes {
     fn find(machine: &Machine) -> Result<Volumes, Error> {
         let paths = &machine.paths;
         let (disk, mut table) = encrypted_disk(paths).ok_or(EncryptionError::NoDisk)?;
-        // The kernel does not fall back to the backup table, so a disk without partitions has a damaged primary table,
-        // which must be rewritten.
+        // If the kernel sees no partitions, the primary GPT is damaged and `table` came from the backup GPT. The kernel
+        // does not read the backup, so the primary must be rewritten.
         if disk.partitions.is_empty() {
             let is_boot_medium = false;
             Writer { paths, disk: &disk, report: &|step| machine.console_info(step) }
@@ -184,16 +184,19 @@ impl Volumes {
         Ok(Volumes { partitions, headers })
     }
 
+    /// Opens both volumes with `secret`. `kind` is the type of the slot's token, or `None` for a passphrase slot.
     fn open(&self, kind: Option<&str>, secret: &Secret, secret_name: &'static str) -> Result<Opened, EncryptionError> {
         let both = || Some([self.headers[0].open(kind, secret)?, self.headers[1].open(kind, secret)?]);
         Ok((both().ok_or(EncryptionError::WrongKey(secret_name))?, secret_name))
     }
 
+    /// Tries the TPM and then the key server. If neither works, the error lists the reasons.
     fn open_with_tokens(&self, paths: &Paths, is_online: bool) -> Result<Opened, Error> {
         let mut errors = Vec::new();
         if let Some(token) = self.headers[0].token(tpm::TOKEN) {
             let wrong = EncryptionError::WrongKey("the TPM's key");
-            // A key that did not fit is not unsealed again, or the restart below would repeat forever.
+            // If the TPM's secret has already failed to open the disk during this boot, do not unseal it again.
+            // Otherwise the restart of machined below would repeat forever.
             let is_known_wrong = tpm_error(paths) == Some(wrong.to_string());
             let secret = if is_known_wrong { Err(wrong) } else { unseal(paths, token) };
             let is_unsealed = secret.is_ok();
@@ -229,7 +232,7 @@ impl Volumes {
         Ok(files::remove(&paths.at(TPM_ERROR_FILE))?)
     }
 
-    /// Returns true if the slots are those that `wanted` asks for.
+    /// Returns true if the key slots match the settings in `wanted`.
     fn has(&self, wanted: &Encryption) -> bool {
         let header = &self.headers[0];
         let text = |token: &Value, field: &str| token[field].as_str().unwrap_or_default().to_owned();
@@ -258,7 +261,7 @@ pub(crate) fn check_tpm(paths: &Paths, wanted: Option<&Encryption>) -> Result<()
     Ok(())
 }
 
-/// Refuses a first configuration whose encryption is not that of the disk which is mounted already.
+/// Rejects a machine's first configuration if its encryption settings differ from those of the mounted disk.
 pub(crate) async fn check_unchanged(machine: &Arc<Machine>, wanted: Option<Encryption>) -> Result<(), Error> {
     exclusively(machine, move |machine| match (wanted, is_open(&machine.paths)) {
         (None, false) => Ok(()),
@@ -272,7 +275,7 @@ pub(crate) async fn check_unchanged(machine: &Arc<Machine>, wanted: Option<Encry
 /// not encrypted, because another disk may be.
 ///
 /// # Errors
-/// The TPM does not extend its PCR. The boot must not go on.
+/// The TPM fails to extend the register (PCR) that the keys are sealed to. The boot must not go on.
 pub(crate) async fn lock_tpm(machine: &Arc<Machine>) -> Result<(), Error> {
     if !machine.owns_kernel || !machine.paths.at(TPM_DEVICE).exists() {
         return Ok(());
@@ -290,6 +293,7 @@ pub(crate) fn is_used(paths: &Paths) -> bool {
     is_open(paths) || is_locked(paths)
 }
 
+/// Returns true if there is an encrypted disk that is not open, and no other disk provides a stored configuration.
 pub(super) fn is_locked(paths: &Paths) -> bool {
     !paths.stored_config().exists() && !is_open(paths) && encrypted_disk(paths).is_some()
 }
@@ -298,6 +302,7 @@ fn is_open(paths: &Paths) -> bool {
     VOLUMES.iter().all(|(_, _, name)| is_mapped(paths, name))
 }
 
+/// Returns true if the device-mapper device exists. This is never the case on a machine that runs in namespaces.
 fn is_mapped(paths: &Paths, name: &str) -> bool {
     !crate::machine::in_namespace() && dm::find(&paths.at("/sys/block"), name).is_some()
 }
@@ -308,8 +313,8 @@ pub(super) fn close(paths: &Paths) -> Result<(), Error> {
     Ok(mapped.try_for_each(|(_, _, name)| dm::remove(name))?)
 }
 
-/// Closes the volumes and fails if they are open while PID 1 has mounted another disk. That disk's owner could read
-/// their keys from the kernel.
+/// Closes the volumes and fails if one of them is open but not mounted. PID 1 has then mounted another disk, whose
+/// owner could read the volumes' keys from the kernel.
 pub(crate) fn close_unless_mounted(paths: &Paths) -> Result<(), Error> {
     for (_, _, name) in VOLUMES.into_iter().filter(|(_, _, name)| is_mapped(paths, name)) {
         let device = dm::find(&paths.at("/sys/block"), name);
@@ -328,6 +333,7 @@ fn encrypted_disk(paths: &Paths) -> Option<(block::Disk, Table)> {
         let table = Table::read(&mut File::open(paths.at(&disk.device)).ok()?, disk.sector_size, disk.size).ok()??;
         table.is_encrypted().then_some((disk, table))
     });
+    // `false` sorts first, so the minimum is the disk that has the boot partition.
     encrypted.min_by_key(|(_, table)| !table.has_partition(&efi::boot_partition(paths)))
 }
 
@@ -382,6 +388,7 @@ fn connect(paths: &Paths) -> Result<Tpm<File>, EncryptionError> {
     }
 }
 
+/// Creates the key slot for the TPM, and checks that the TPM can unseal the slot's secret.
 fn seal(paths: &Paths, state_key: &VolumeKey) -> Result<Slot, EncryptionError> {
     let secret = tpm::secret_for(state_key);
     let token = json!({"type": tpm::TOKEN, "blob": STANDARD.encode(connect(paths)?.seal(&secret)?)});
@@ -396,6 +403,7 @@ fn unseal(paths: &Paths, token: &Value) -> Result<Secret, EncryptionError> {
     Ok(connect(paths)?.unseal(&blob.ok_or(EncryptionError::WrongKey("the TPM's key"))?)?)
 }
 
+/// Creates the key slot for a Tang key server, and checks that the slot's secret can be recovered with that server.
 fn bind(server: &KeyServer) -> Result<Slot, EncryptionError> {
     let bound = key_server::bind(server);
     let (secret, token) = bound.map_err(|error| EncryptionError::KeyServer(server.url.clone(), error))?;

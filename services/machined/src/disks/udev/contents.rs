@@ -83,8 +83,7 @@ fn mbr(head: &[u8], number: Option<u32>, facts: &mut Facts) {
     if head.get(510..512) != Some(b"\x55\xaa") {
         return;
     }
-    let id = &head[440..444];
-    let id = little_endian_hex(id);
+    let id = little_endian_hex(&head[440..444]);
     facts.set("ID_PART_TABLE_TYPE", "dos");
     facts.set("ID_PART_TABLE_UUID", &id);
     if let Some(uuid) = number.map(|number| format!("{id}-{number:02x}")) {
@@ -100,7 +99,7 @@ fn little_endian_hex(bytes: &[u8]) -> String {
 }
 
 /// Describes the file system or other format of a device. Every recognized format gets an `ID_FS_TYPE`, since lsblk
-/// trusts the record, and Rook treats a disk without a type as empty.
+/// reports what udev has recorded, and Rook treats a disk without a type as empty.
 fn format(ends: &Ends) -> Facts {
     let mut facts = Facts::default();
     let Some(name) = ends.format() else { return facts };
@@ -124,6 +123,7 @@ fn format(ends: &Ends) -> Facts {
         "ext4" => (name, "filesystem", (uuid(1024 + 104), text(1024 + 120..1024 + 136))),
         "xfs" => (name, "filesystem", (uuid(32), text(108..120))),
         "btrfs" => (name, "filesystem", (uuid(0x10020), text(0x1012b..0x1022b))),
+        // FAT32, which has its name at byte 82, keeps the volume ID at a later offset than FAT12 and FAT16.
         "vfat" => (name, "filesystem", fat(if bytes(82..87) == b"FAT32" { 67 } else { 39 })),
         "iso9660" => (name, "filesystem", (String::new(), ends.iso_label().unwrap_or_default().to_owned())),
         "swap" => (name, "other", (uuid(1036), text(1052..1068))),

@@ -31,7 +31,7 @@ use crate::machine::{Machine, Paths};
 use record::{Facts, File};
 use sysfs::Disk;
 
-/// The pause after each round, which bounds the work that a stream of events causes.
+/// The pause after each update of the files, which bounds the work that a stream of events causes.
 const PAUSE: Duration = Duration::from_millis(50);
 const RETRY: Duration = Duration::from_secs(10);
 
@@ -100,8 +100,8 @@ struct State {
     found: BTreeMap<String, Found>,
     /// The disks that need to be read.
     due: BTreeSet<String>,
-    /// The disks that are being read, each with its sequence number. A read that hangs thus does not hold up the next
-    /// disk that gets the same name.
+    /// The disks that are being read, as pairs of name and `diskseq`, a number that the kernel changes for each new
+    /// medium. A read that hangs thus does not hold up the next disk that gets the same name.
     reading: BTreeSet<(String, String)>,
 }
 
@@ -125,11 +125,11 @@ impl State {
         let mut taken = Vec::new();
         self.due.retain(|name| {
             let Some(disk) = self.disks.get(name).filter(|disk| disk.may_be_read) else { return false };
-            let is_free = self.reading.insert((name.clone(), disk.sequence.clone()));
-            if is_free {
+            let is_already_being_read = !self.reading.insert((name.clone(), disk.sequence.clone()));
+            if !is_already_being_read {
                 taken.push(disk.clone());
             }
-            !is_free
+            is_already_being_read
         });
         taken
     }
@@ -146,6 +146,7 @@ impl State {
     /// Returns all files that should exist, by path. If several devices claim a link, the first by name gets it.
     fn files(&self) -> BTreeMap<String, File> {
         let files = |(name, disk): (&String, &Disk)| record::files(disk, self.found.get(name));
+        // Later entries overwrite earlier ones in the map, so the disks are visited in reverse order.
         self.disks.iter().rev().flat_map(files).collect()
     }
 }
@@ -207,7 +208,7 @@ fn publish(paths: &Paths, published: &mut BTreeMap<String, File>, wanted: BTreeM
             tracing::warn!("{path}: {error}");
         }
     }
-    // The reverse order puts /run before /dev, so that whoever has waited for a link also finds the record.
+    // The reverse order puts /run before /dev, so that a device's record exists by the time its link appears.
     for (path, file) in wanted.iter().rev() {
         if published.get(path) != Some(file)
             && let Err(error) = write(paths.at(path), file)

@@ -38,7 +38,8 @@ impl Facts {
     }
 }
 
-/// Returns the records and links of a disk and its partitions, by their paths.
+/// Returns the records and links of a disk and its partitions, by their paths. `found` has the facts that were read
+/// from the devices themselves, by device name.
 pub(super) fn files(disk: &Disk, found: Option<&Found>) -> Vec<(String, File)> {
     let mut files = Vec::new();
     for device in disk.devices() {
@@ -52,6 +53,7 @@ pub(super) fn files(disk: &Disk, found: Option<&Found>) -> Vec<(String, File)> {
         let own = found.and_then(|found| found.get(&device.name)).cloned().unwrap_or_default();
         facts.properties.extend(own.properties);
         facts.links.extend(own.links);
+        // A record's file name is `b`, for a block device, followed by `MAJOR:MINOR`.
         files.push((format!("{DIRECTORY}/b{}", device.numbers), File::Record(text(&facts))));
         let link = File::Link { device: device.name.clone() };
         files.extend(facts.links.iter().map(|name| (format!("/dev/disk/{name}"), link.clone())));

@@ -54,8 +54,8 @@ pub(super) fn disks(paths: &Paths) -> BTreeMap<String, Disk> {
     disks.map(|disk| (disk.whole.name.clone(), disk)).collect()
 }
 
-/// Describes the disk at a sysfs directory. Returns `None` for a hidden path to an NVMe namespace, which has no device
-/// numbers.
+/// Describes the disk at a sysfs directory. Returns `None` for the hidden per-controller devices of NVMe multipath,
+/// which have no device numbers.
 fn disk(directory: &Path) -> Option<Disk> {
     let whole = device(directory)?;
     let below = fs::read_dir(directory).ok()?.flatten().filter(|entry| entry.path().join("partition").exists());
@@ -73,7 +73,7 @@ fn disk(directory: &Path) -> Option<Disk> {
     facts.set("ID_PATH", &path);
     facts.link("by-path", &path);
     // Without udev, programs remove their device-mapper and loop devices without waiting for readers. The removal would
-    // fail if machined had the device open.
+    // fail if machined had the device open. This applies to the loop devices of the local storage driver.
     let is_removed_at_will =
         whole.name.starts_with("dm-") || text(directory, "loop/backing_file").contains("/local-storage/");
     Some(Disk {
@@ -170,11 +170,12 @@ fn scsi(directory: &Path, facts: &mut Facts) {
     let wwid = text(directory, "device/wwid");
     if let Some(number) = wwid.strip_prefix("naa.").map(sanitize) {
         facts.set("ID_WWN_WITH_EXTENSION", &format!("0x{number}"));
+        // `ID_WWN` is the first 64 bits (16 hexadecimal digits) of the World Wide Name.
         facts.set("ID_WWN", &format!("0x{}", number.get(..16).unwrap_or(&number)));
         facts.link("by-id", &format!("wwn-0x{number}"));
     }
-    // The ATA identification starts at byte 60 of its page. It has the full model name in its bytes 54 to 93, with each
-    // pair of bytes swapped.
+    // The ATA identification data starts at byte 60 of page 0x89. Bytes 54 to 93 of that data are the full model name,
+    // with each pair of bytes swapped.
     if vendor == "ATA"
         && let Some(words) = page("89").get(60 + 54..60 + 94)
     {
@@ -183,7 +184,8 @@ fn scsi(directory: &Path, facts: &mut Facts) {
         facts.set("ID_MODEL", &model);
         return identify(facts, "ata", &format!("{model}_{serial}"));
     }
-    // The ID starts with a digit for the type of the designator. Type 0 is vendor-specific, and is read from the page.
+    // A designator is a unique ID of the disk, and udev prefixes it with the digit of its type. Type 0
+    // (vendor-specific) is read from page 0x83, where a designator has the type in byte 1 and the length in byte 3.
     let id = match (wwid.split_once('.'), page("83").get(4..)) {
         (Some(("naa", rest)), _) => format!("3{rest}"),
         (Some(("eui", rest)), _) => format!("2{rest}"),
@@ -198,6 +200,7 @@ fn scsi(directory: &Path, facts: &mut Facts) {
 fn path_id(directory: &Path) -> Option<String> {
     let is_numbered =
         |path: &Path, prefix| file_name(path).strip_prefix(prefix).is_some_and(|n| n.parse::<u32>().is_ok());
+    // Finds the nearest ancestor whose name is `prefix` and a number, such as `ata3`, or `session1` for iSCSI.
     let above = |prefix| directory.ancestors().find(|path| is_numbered(path, prefix));
     // HOST:CHANNEL:TARGET:LUN for SCSI.
     let address: Vec<&str> = file_name(directory.parent()?.parent()?).split(':').collect();
@@ -207,16 +210,17 @@ fn path_id(directory: &Path) -> Option<String> {
     let is_pci = |path: &&Path| fs::read_link(path.join("subsystem")).is_ok_and(|bus| bus.ends_with("pci"));
     let controller = directory.ancestors().find(is_pci)?;
     let pci = format!("pci-{}", file_name(controller));
-    let between = directory.strip_prefix(controller).ok()?.to_string_lossy();
+    let below_controller = directory.strip_prefix(controller).ok()?.to_string_lossy();
     match (above("ata"), address.as_slice()) {
-        _ if ["usb", "end_device-", "rport-", "mmc"].iter().any(|mark| between.contains(mark)) => None,
+        // These names in the sysfs path indicate USB, SAS, Fibre Channel and MMC.
+        _ if ["usb", "end_device-", "rport-", "mmc"].iter().any(|mark| below_controller.contains(mark)) => None,
         (Some(port), [_, _, target, _]) => {
             Some(format!("{pci}-ata-{}.{target}", text(port, &format!("ata_port/{}/port_no", file_name(port)))))
         }
-        // udev counts the SCSI hosts of each controller from 0, and few controllers have more than one.
+        // The host number is assumed to be 0: udev counts each controller's SCSI hosts from 0, and most have only one.
         (None, [_, channel, target, lun]) => Some(format!("{pci}-scsi-0:{channel}:{target}:{lun}")),
-        _ if between.starts_with("nvme/") => Some(format!("{pci}-nvme-{}", text(directory, "nsid"))),
-        _ => between.starts_with("virtio").then_some(pci),
+        _ if below_controller.starts_with("nvme/") => Some(format!("{pci}-nvme-{}", text(directory, "nsid"))),
+        _ => below_controller.starts_with("virtio").then_some(pci),
     }
 }
 

@@ -26,9 +26,10 @@ impl Root {
     }
 
     /// Adds a disk of 320 MiB at `location` in /sys/devices. `CARD` in the location stands for the PCI controller. The
-    /// paths of `files` are relative to the disk's directory.
+    /// `files` are sysfs attributes, each as a path relative to the disk's directory and a content.
     fn add(&self, location: &str, files: &[(&str, &str)]) -> Disk {
         let directory = self.paths.at("/sys/devices").join(location.replace("CARD", CONTROLLER));
+        // sysfs gives the size in sectors of 512 bytes.
         for (file, text) in [("dev", "8:0\n"), ("size", "655360\n")].iter().chain(files) {
             fs::create_dir_all(directory.join(file).parent().unwrap()).unwrap();
             fs::write(directory.join(file), text).unwrap();
@@ -54,13 +55,15 @@ fn links_have_the_names_of_udev() {
         ("../../../../connection3:0/iscsi_connection/connection3:0/persistent_port", "3260\n"),
         ("device/wwid", "naa.6001405a\n"),
     ];
-    // The page 0x83 of this disk has one vendor-specific designator, "d1".
+    // A `vpd_pg*` file is a page of SCSI vital product data, with a header of four bytes. Page 0x83 identifies the
+    // device, here with one vendor-specific designator, "d1".
     let qemu = [
         ("device/vendor", "QEMU  \n"),
         ("device/model", "QEMU HARDDISK\n"),
         ("device/vpd_pg83", "\0s\0\x06\x02\0\0\x02d1"),
     ];
-    // The ATA model name "Big Disk" is at byte 114 of the page, with each pair of bytes swapped.
+    // Page 0x80 has the serial number "W1". Page 0x89 has the ATA model name "Big Disk" at byte 114, with each pair of
+    // bytes swapped.
     let identification = format!("{:114}{:40}", "", "iB giDks");
     let ata = [
         ("device/vendor", "ATA\n"),
@@ -69,6 +72,7 @@ fn links_have_the_names_of_udev() {
         ("../../../../../ata_port/ata3/port_no", "2\n"),
     ];
     let nvme = [("wwid", "eui.01\n"), ("device/model", "Fast  One \n"), ("device/serial", "S4/\n"), ("nsid", "1\n")];
+    // Each row has the arguments of `Root::add`, and the expected links in /dev/disk, separated by spaces.
     for (location, files, links) in [
         (
             "platform/host2/session3/target2:0:0/2:0:0:1/block/sda",
@@ -96,8 +100,10 @@ fn links_have_the_names_of_udev() {
     ] {
         assert_eq!(root.add(location, files).facts.links.join(" "), links, "{location}");
     }
+    // The name of an LVM volume is `GROUP-VOLUME`, with each dash within the two parts doubled.
     let volume = root.add("virtual/block/dm-0", &[("dm/name", "ceph--1-osd--2\n"), ("dm/uuid", "LVM-x\n")]);
     assert_eq!(["DM_VG_NAME", "DM_LV_NAME"].map(|key| volume.facts.properties[key].as_str()), ["ceph-1", "osd-2"]);
+    // Device-mapper devices and the loop devices of local-storage may be removed at any time, so they are not opened.
     let image = [("loop/backing_file", "/var/lib/local-storage/a/image\n")];
     assert!(!volume.may_be_read && !root.add("virtual/block/loop1", &image).may_be_read);
 }
@@ -137,26 +143,31 @@ fn every_device_has_a_record_that_ceph_volume_can_parse_and_files_follow_changes
     let partition = [("vda1/dev", "8:1"), ("vda1/size", "8192"), ("vda1/start", "2048"), ("vda1/partition", "1")];
     let disk = root.add("CARD/virtio1/block/vda", &partition);
     root.add("virtual/block/loop0", &[("dev", "7:0"), ("size", "0")]);
+    // A disk is "due" if its contents must be read. `take_due` begins the read, and `finish` ends it.
     let mut state = State::default();
     state.update(sysfs::disks(&root.paths));
     assert_eq!(state.take_due(), std::slice::from_ref(&disk), "an empty loop device is not opened");
     state.due.insert("vda".to_owned());
     assert_eq!(state.take_due(), [], "it is still being read");
     let uuid = "0f8fad5b-d9cb-469f-a165-70867728950e";
+    // The partition begins at sector 2048, which is byte 1048576, and has 4 MiB. Its label contains `=` on purpose.
     let table = format!("printf 'label: gpt\\nstart=2048,size=8192,uuid={uuid},name=..' | sfdisk disk");
     state.finish(&disk, root.examine(&disk, &format!("{table} && mkfs.ext4 -F -L a=b -E offset=1048576 disk 4M")));
+    // The disk became due again during the first read, so the second read begins now.
     assert_eq!(state.take_due().len(), 1);
 
     publish(&root.paths, &mut BTreeMap::new(), state.files());
     for link in ["by-label/a=b", "by-path/pci-0000:00:04.0-part1", &format!("by-partuuid/{uuid}")] {
         assert_eq!(fs::read_link(root.paths.at("/dev/disk").join(link)).unwrap(), Path::new("../../vda1"));
     }
+    // Each line of a udev record must be `TYPE:DATA`, and a property (`E:`) must have exactly one `=`.
     for numbers in ["7:0", "8:0", "8:1"] {
         let text = fs::read_to_string(root.paths.at(format!("/run/udev/data/b{numbers}"))).unwrap();
         let is_valid = |line: &str| line.contains(':') && (!line.starts_with("E:") || line.matches('=').count() == 1);
         assert!(!text.is_empty() && text.lines().all(is_valid), "{text}");
     }
 
+    // Once the disk is gone, only the record of the loop device remains. `leftovers` lists the existing files.
     fs::remove_file(root.paths.at("/sys/block/vda")).unwrap();
     state.update(sysfs::disks(&root.paths));
     publish(&root.paths, &mut leftovers(&root.paths), state.files());

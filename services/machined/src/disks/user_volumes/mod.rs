@@ -32,7 +32,7 @@ use plan::{Observed, Step};
 const ROOT: &str = "/var/mnt";
 /// A file with the names of the configured volumes that have been mounted at least once, one per line.
 const KNOWN: &str = "/var/lib/corten/volumes";
-const NO_DEVICES: MsFlags = MsFlags::MS_NOSUID.union(MsFlags::MS_NODEV);
+const NOSUID_NODEV: MsFlags = MsFlags::MS_NOSUID.union(MsFlags::MS_NODEV);
 
 /// The result of [`converge`].
 #[derive(Debug, Default)]
@@ -55,7 +55,9 @@ impl Outcome {
 #[derive(Debug, Default)]
 pub(crate) struct Preview {
     pub(crate) notes: Vec<String>,
+    /// True if a disk would be formatted.
     pub(crate) formats: bool,
+    /// True if a volume would be unmounted.
     pub(crate) removes: bool,
 }
 
@@ -75,8 +77,8 @@ pub(crate) async fn converge(machine: &Arc<Machine>, config: watch::Receiver<Arc
 /// Asks `device-manager` which devices are allocated to pods. Returns `None` if it does not answer although the running
 /// configuration may offer disks to pods.
 ///
-/// Early in the boot, `device-manager` counts as switched off. That is safe, because no pod runs yet, and it later
-/// refuses to hand out a disk that the machine uses.
+/// Early in the boot, `device-manager` counts as switched off. That is safe, because no pod runs yet, and
+/// `device-manager` later refuses to hand out a disk that the machine uses.
 async fn allocations(paths: &Paths, running: Option<&Config>) -> Option<Vec<DeviceStatus>> {
     if crate::host::devices::is_switched_off(paths) {
         return Some(Vec::new());
@@ -86,7 +88,8 @@ async fn allocations(paths: &Paths, running: Option<&Config>) -> Option<Vec<Devi
     crate::host::devices::status(paths).await.ok().or_else(|| (!may_offer_disks).then(Vec::new))
 }
 
-/// Plans the volumes with what `device-manager` says now, so that no caller can format a disk without asking it.
+/// Returns a step or an error for each of `volumes`, in the same order. The allocations are fetched here, so that no
+/// caller can format a disk without asking `device-manager`. `reserved` is a disk that no volume may use.
 async fn steps<'a>(
     paths: &Paths,
     running: Option<&Config>,
@@ -126,6 +129,7 @@ pub(crate) async fn preview(machine: &Arc<Machine>, old: Option<&Config>, new: &
             Ok(step @ (Step::Create(disk) | Step::Reuse(disk, _))) if step.formats().is_some() => {
                 format!("formats {disk}")
             }
+            // An unchanged volume needs no note unless its disk would be formatted.
             _ if before.contains(volume) => continue,
             Ok(Step::Create(disk) | Step::Reuse(disk, _)) => format!("keeps the data on {disk}"),
             Err(error @ (Error::NoMatch { .. } | Error::VolumeLost)) => format!("waits for its disk: {error}"),
@@ -147,9 +151,10 @@ fn apply(machine: &Machine, config: &Config) -> Result<Outcome, Error> {
     }
     let mounted: Vec<_> = mount::mounted()?.into_iter().map(|mount| mount.target).collect();
     if !mounted.contains(&root) {
-        let flags = NO_DEVICES | MsFlags::MS_RDONLY;
+        let flags = NOSUID_NODEV | MsFlags::MS_RDONLY;
         mount::mount_dir("tmpfs", &root, "tmpfs", flags, Some("mode=0755,size=64k"))?;
     }
+    // Unmount and forget the volumes that are no longer configured.
     for name in known.clone().iter().filter(|name| !volumes.iter().any(|volume| volume.name == **name)) {
         if mounted.contains(&root.join(name)) {
             // Pods that use the volume keep it until they end.
@@ -165,7 +170,8 @@ fn apply(machine: &Machine, config: &Config) -> Result<Outcome, Error> {
         return Ok(Outcome::default());
     }
     let disks = inventory::scan(paths)?;
-    let steps = Handle::current().block_on(steps(paths, Some(config), volumes, &disks, None, &known));
+    let reserved = None;
+    let steps = Handle::current().block_on(steps(paths, Some(config), volumes, &disks, reserved, &known));
     let mut outcome = Outcome::default();
     for (volume, step) in volumes.iter().zip(steps).filter(|(volume, _)| !is_mounted(volume)) {
         if let Err(error) = step.and_then(|step| set_up(machine, &volume.name, &step, &mut known)) {
@@ -186,8 +192,8 @@ fn set_up(machine: &Machine, name: &str, step: &Step<'_>, known: &mut BTreeSet<S
         Step::Create(_) => writer.partition_for_volume(name)?,
         Step::Reuse(_, table) => Table::clone(table),
     };
-    // The kernel does not fall back to the backup table, so a disk without partitions has a damaged primary table,
-    // which must be rewritten.
+    // If the kernel sees no partitions on a disk that has a table, the primary GPT is damaged, and the kernel does not
+    // fall back to the backup GPT. `adopt` rewrites the table.
     if matches!(step, Step::Reuse(..)) && disk.block.partitions.is_empty() {
         let is_boot_medium = false;
         writer.adopt(&mut table, is_boot_medium)?;
@@ -202,7 +208,7 @@ fn set_up(machine: &Machine, name: &str, step: &Step<'_>, known: &mut BTreeSet<S
     let target = root.join(name);
     let file_system = write::prepare_mount(&device)?;
     edit(&root, || fs::create_dir_all(&target))?;
-    let flags = NO_DEVICES | MsFlags::MS_NOATIME;
+    let flags = NOSUID_NODEV | MsFlags::MS_NOATIME;
     if let Err(error) = mount::mount_dir(&device.to_string_lossy(), &target, file_system, flags, None) {
         edit(&root, || fs::remove_dir(&target))?;
         return Err(error.into());
@@ -214,7 +220,7 @@ fn set_up(machine: &Machine, name: &str, step: &Step<'_>, known: &mut BTreeSet<S
 /// Makes the tmpfs at `root` writable for one change.
 #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 fn edit(root: &Path, change: impl FnOnce() -> std::io::Result<()>) -> Result<(), Error> {
-    let remount = |flags| mount::mount(None, root, None, MsFlags::MS_REMOUNT | NO_DEVICES | flags, None);
+    let remount = |flags| mount::mount(None, root, None, MsFlags::MS_REMOUNT | NOSUID_NODEV | flags, None);
     remount(MsFlags::empty())?;
     let changed = change();
     remount(MsFlags::MS_RDONLY)?;

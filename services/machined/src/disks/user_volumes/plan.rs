@@ -18,7 +18,7 @@ const MIN_DISK_BYTES: u64 = 64 * disk_layout::MIB;
 pub(super) enum Step<'a> {
     /// Erase the disk, partition it and format it.
     Create(&'a Disk),
-    /// Use the volume on this disk. If its table says so, an interrupted format is repeated first.
+    /// Use the volume on this disk. If the partition table shows that formatting was interrupted, format it first.
     Reuse(&'a Disk, &'a Table),
 }
 
@@ -28,7 +28,8 @@ pub(super) struct Observed<'a, 'k> {
     pub(super) reserved: Option<&'a Disk>,
     /// Names of the volumes that this machine has mounted before.
     pub(super) known: &'k BTreeSet<String>,
-    /// The devices with their allocations; `None` if pods may have disks but `device-manager` does not answer.
+    /// The devices with their allocations; `None` if `device-manager`, which allocates disks to pods, is needed but
+    /// does not answer.
     pub(super) devices: Option<&'k [DeviceStatus]>,
 }
 
@@ -39,6 +40,7 @@ pub(super) fn decide<'a>(volumes: &[Volume], observed: &Observed<'a, '_>) -> Vec
     for volume in volumes {
         let reason = |disk: &Disk| {
             let is_in = |list: &[&Disk]| list.iter().any(|other| other.block == disk.block);
+            // `has_data` refers to the data of a Corten installation, not to arbitrary content.
             if disk.has_data() || disk.is_boot_medium || is_in(observed.reserved.as_slice()) {
                 Some("is the system disk")
             } else if is_in(&claimed) || volumes.iter().any(|other| table_of(disk, other).is_some()) {
@@ -72,12 +74,14 @@ fn check_allocations(step: &Step<'_>, devices: Option<&[DeviceStatus]>) -> Resul
 
 /// Looks for the disk that already holds a volume. Returns `None` if the volume has yet to be created.
 fn existing<'a>(volume: &Volume, observed: &Observed<'a, '_>) -> Option<Result<Step<'a>, Error>> {
+    // `all` lists the disks that hold a volume of this name. `selected` lists those that also match the selector.
     let all: Vec<_> = observed.disks.iter().filter_map(|disk| Some((disk, table_of(disk, volume)?))).collect();
     let selected: Vec<_> = all.iter().copied().filter(|(disk, _)| fits(disk, &volume.disk)).collect();
     match (&all[..], &selected[..]) {
         (&[(disk, _)], _) if observed.reserved.is_some_and(|reserved| reserved.block == disk.block) => {
             Some(Err(unsuitable(disk, "is the system disk")))
         }
+        // If only one disk holds the volume, it is used whatever the selector says. Otherwise the selector must decide.
         (&[(disk, table)], _) | (_, &[(disk, table)]) => Some(Ok(Step::Reuse(disk, table))),
         // A volume that was mounted before is never recreated. That could erase another disk, and pods would mistake
         // the empty volume for the old one.
@@ -94,9 +98,11 @@ fn new<'a>(
 ) -> Result<Step<'a>, Error> {
     let matching = || disks.iter().filter(|disk| fits(disk, &volume.disk));
     let free: Vec<&Disk> = matching().filter(|disk| reason(disk).is_none()).collect();
-    let disk = match (&free[..], matching().find_map(|disk| Some(unsuitable(disk, reason(disk)?)))) {
+    let first_objection = matching().find_map(|disk| Some(unsuitable(disk, reason(disk)?)));
+    let disk = match (&free[..], first_objection) {
         (&[disk], _) => disk,
         ([], Some(objection)) => return Err(objection),
+        // No disk matches, so `select` returns the error that lists the available disks.
         ([], None) => select(disks, &volume.disk)?,
         _ => return Err(Error::SeveralMatch { selector: volume.disk.to_string(), disks: listed(free) }),
     };
@@ -141,14 +147,14 @@ mod tests {
     use super::*;
     use crate::disks::plan::tests::disk;
 
-    /// Reads `NAME=SERIAL`, where a final `!` stands for `wipe: true`.
+    /// Parses `NAME=SERIAL`, where `*` in the serial number is a wildcard, and a final `!` stands for `wipe: true`.
     fn volume(text: &str) -> Volume {
         let (name, serial) = text.trim_end_matches('!').split_once('=').unwrap();
         let disk = DiskSelector { serial: Some(serial.into()), ..DiskSelector::default() };
         Volume { name: name.into(), disk, wipe: text.ends_with('!') }
     }
 
-    /// Makes the controller of a disk, which a pod has if the disk's name ends with `lent`.
+    /// Builds the status of a disk's PCI controller. It is allocated to a pod if the disk's name ends with `lent`.
     fn controller(disk: &Disk) -> DeviceStatus {
         let nodes = vec![Node { path: disk.block.device.clone(), major: 259, minor: 0, is_block: true }];
         let allocation = Allocation { owner: Owner::Kubelet, pods: vec!["default/db".into()] };
@@ -163,6 +169,14 @@ mod tests {
     /// Each row has the names of the disks (see [`disk`]), the configured volumes (see [`volume`]), the volumes that
     /// were mounted before, and the expected step or error for each volume. A disk's name may end with `reserved`
     /// (about to become the system disk), `lent` (allocated to a pod) or `unknown` (device-manager does not answer).
+    ///
+    /// A disk's name is also its serial number, and the selector `x` matches no disk. The name's first word gives the
+    /// disk's state:
+    ///
+    /// - `data`, `legacy`: an installed Corten system. `booted`: the boot medium. `flashed`: an unused Corten image.
+    /// - `volume-a`: holds the volume `a`. `interrupted-a`: the same, but its formatting was interrupted.
+    /// - `foreign`: holds another file system. `failing`: unreadable. `locked`: read-only. `held`: in use.
+    /// - `blank`: empty. `small`: empty, and too small for a system disk but large enough for a volume.
     const CASES: &[(&str, &str, &str, &[&str])] = &[
         ("data blank", "a=blank", "", &["formats blank"]),
         ("data booted blank", "a=*", "", &["formats blank"]),
@@ -202,7 +216,7 @@ mod tests {
     ];
 
     #[test]
-    fn a_volume_erases_only_what_it_asks_for_and_only_once() {
+    fn each_volume_gets_the_expected_disk_or_error() {
         for (names, wanted, known, expected) in CASES {
             let disks: Vec<Disk> = names.split(' ').map(disk).collect();
             let volumes: Vec<Volume> = wanted.split(' ').map(volume).collect();

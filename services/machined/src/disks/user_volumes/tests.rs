@@ -1,4 +1,5 @@
 //! Tests that `device-manager` is asked, over a real socket, whether a pod has a disk before the disk is formatted.
+//! `preview` describes what a new configuration would do to the disks.
 
 use std::fs::{self, File};
 use std::sync::Arc;
@@ -37,7 +38,7 @@ fn serve(paths: &Paths, answer: String) {
     tokio::spawn(async move { listener.accept().await.unwrap().0.write_all(answer.as_bytes()).await.unwrap() });
 }
 
-/// Returns a report in which a pod has the disk with this node.
+/// Returns an answer of `device-manager` in which the pod `default/db` has the device file `path`.
 fn held(path: &str) -> String {
     let nodes = vec![Node { path: path.to_owned(), major: 259, minor: 0, is_block: true }];
     let allocations = vec![Allocation { owner: Owner::Kubelet, pods: vec!["default/db".into()] }];
@@ -55,7 +56,8 @@ async fn device_manager_is_asked_before_a_disk_is_formatted() {
     let disk = DiskSelector { serial: Some("S1".into()), ..DiskSelector::default() };
     let mut new = plain.clone();
     new.machine.volumes.push(Volume { name: "a".into(), disk, wipe: false });
-    // `offering` has a device class that offers disks to pods, and `plain` has none. `None` means no answer at all.
+    // Each row has the running configuration, the answer of device-manager (`None` if it does not listen), and a part
+    // of the expected text. `offering` has a device class that offers disks to pods, and `plain` has none.
     for (running, answer, expected) in [
         (&offering, Some(held(DISK)), "is in use by pod default/db"),
         (&offering, Some(held("/dev/nvme9n1")), "formats /dev/nvme8n1"),
@@ -63,6 +65,7 @@ async fn device_manager_is_asked_before_a_disk_is_formatted() {
         (&offering, None, "device-manager does not answer"),
         // A pod keeps its disk when the class is removed.
         (&plain, Some(held(DISK)), "is in use by pod default/db"),
+        // Without a class, the disk is formatted even if device-manager does not answer.
         (&plain, None, "formats /dev/nvme8n1"),
     ] {
         let dir = tempfile::tempdir().unwrap();

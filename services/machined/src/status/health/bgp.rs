@@ -8,6 +8,7 @@ use crate::config::Running;
 use crate::machine::Machine;
 
 pub(super) async fn check(machine: &Machine, running: &Running) -> Option<Verdict> {
+    // The check is skipped if BGP is not configured.
     running.config.machine.network.bgp.as_ref()?;
     let with_routes = false;
     let json = crate::host::bgp::status(&machine.paths, with_routes).await;
@@ -43,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_present_problems_warn() {
+    fn only_current_problems_cause_a_warning() {
         for (fields, expected) in [
             (r#""state": "Established", "bfd": "Up", "last_error": "old""#, None),
             (r#""state": "Idle", "last_error": "refused""#, Some("no session with r: refused")),

@@ -53,7 +53,7 @@ struct Usage {
 pub(super) async fn check(machine: &Machine, running: &Running) -> Option<Verdict> {
     let mut overlaps = Vec::new();
     let (cluster, descriptors) = tokio::join!(
-        tokio::time::timeout(TIMEOUT, of_cluster(machine, running, &mut overlaps)),
+        tokio::time::timeout(TIMEOUT, cluster_usage(machine, running, &mut overlaps)),
         tokio::time::timeout(TIMEOUT, descriptors(machine))
     );
     let mut all = Vec::new();
@@ -86,11 +86,12 @@ fn evaluate(mut all: Vec<Usage>, overlaps: Vec<String>) -> Option<Verdict> {
 
 /// Counts pod CIDRs and Service addresses, on a control-plane machine only. Adds a warning to `overlaps` for each
 /// ServiceCIDR that overlaps a pod subnet.
-async fn of_cluster(machine: &Machine, running: &Running, overlaps: &mut Vec<String>) -> Option<Vec<Usage>> {
+async fn cluster_usage(machine: &Machine, running: &Running, overlaps: &mut Vec<String>) -> Option<Vec<Usage>> {
     let Role::ControlPlane(own) = &running.config.role else { return None };
     let api = Client::from_kubeconfig(&machine.paths.at(KUBECONFIG)).ok()?;
     let nodes = count(&api, resource::NODES).await?;
     let subnets = &running.config.cluster.pod_subnets;
+    // Each node takes one pod CIDR of each family.
     let mut all = Vec::from(FAMILIES.map(|family| Usage {
         what: format!("{} pod CIDRs", family.name),
         used: nodes,
@@ -103,6 +104,7 @@ async fn of_cluster(machine: &Machine, running: &Running, overlaps: &mut Vec<Str
         Some(format!("the ServiceCIDR {range} overlaps the pod subnet {subnet}: remove the one that was added last"))
     }));
     all.extend(service_addresses(&api, &IpNet::aggregate(&ranges)).await.unwrap_or_default());
+    // Drop the IP family that the cluster does not use.
     all.retain(|usage| usage.limit > 0);
     Some(all)
 }
@@ -117,6 +119,7 @@ async fn service_addresses(api: &Client, ranges: &[IpNet]) -> Option<Vec<Usage>>
     let total = count(api, ADDRESSES).await?;
     let mut all = Vec::new();
     for family in FAMILIES {
+        // A block with the full prefix length is a single address.
         let limit = blocks(ranges, family, family.bits);
         let is_dual_stack = ranges.iter().any(|range| range.max_prefix_len() != family.bits);
         let used = if !is_dual_stack {
@@ -172,7 +175,7 @@ async fn descriptors(machine: &Machine) -> Option<Vec<Usage>> {
             // Since Linux 6.2, the size of this directory is the number of open descriptors.
             used: std::fs::metadata(process.join("fd")).ok()?.len().into(),
             limit: limit.into(),
-            remedy: more_descriptors(&service.name),
+            remedy: descriptor_remedy(&service.name),
         })
     };
     Some(services.iter().filter_map(usage).collect())
@@ -180,7 +183,7 @@ async fn descriptors(machine: &Machine) -> Option<Vec<Usage>> {
 
 /// Returns the advice for a service that is running out of file descriptors. The limit cannot be set directly: PID 1
 /// derives it from the load that the service is sized for.
-fn more_descriptors(service: &str) -> String {
+fn descriptor_remedy(service: &str) -> String {
     match service {
         "kube-apiserver" => "add control planes, or give this one more memory".to_owned(),
         "gateway" => "raise machine.sizing.gateway.connections, or spread its clients over more machines".to_owned(),
@@ -209,8 +212,9 @@ mod tests {
     #[test]
     fn pod_cidrs_are_counted_over_all_subnets_of_a_family() {
         let subnets = ["10.244.0.0/16", "fd00::/56", "10.8.0.0/22"].map(|subnet| subnet.parse().unwrap());
-        // The flag is set to 25, and the expected counts are for IPv4 and IPv6. The flag `v` is unrelated, so the IPv4
-        // subnets hold 256 + 4 blocks of the default size /24. They hold twice as many of the size /25.
+        // Each row has a flag that is set to 25, and the expected counts for IPv4 and IPv6. The unrelated flag `v`
+        // leaves the default size /24, of which the IPv4 subnets hold 256 + 4. They hold twice as many /25 blocks. The
+        // IPv6 subnet holds 256 blocks of the default size /64.
         for (flag, expected) in [("v", [260, 256]), ("node-cidr-mask-size-ipv4", [520, 256])] {
             let flags = ExtraArgs::from([(flag.to_owned(), vec!["25".to_owned()])]);
             assert_eq!(FAMILIES.map(|family| blocks(&subnets, family, node_mask_size(&flags, family))), expected);
@@ -226,6 +230,7 @@ mod tests {
             std::fs::write(paths.at(path), text).unwrap();
         };
         write("/proc/sys/net/ipv4/neigh/default/gc_thresh3", "100\n");
+        // The entries are in hexadecimal: 0x4f is 79, and 0x50 is 80.
         for (entries, status, reason) in [
             ("0000004f", Status::Ok, "79 of 100 IPv4 neighbour entries are used"),
             (

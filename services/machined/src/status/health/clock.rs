@@ -15,7 +15,7 @@ use tokio::io::Interest;
 use super::{Status, Verdict, worst};
 use crate::machine::{ClockJump, Machine};
 
-/// Smaller steps disturb neither leases nor certificates.
+/// Smaller jumps are ignored, because they disturb neither leases nor certificates.
 const SMALLEST_JUMP: SignedDuration = SignedDuration::from_secs(1);
 const JUMP_SHOWN_FOR: Duration = Duration::from_secs(3600);
 /// The year 2200, in seconds since 1970. A timer with this deadline never expires.
@@ -25,6 +25,7 @@ pub(super) async fn check(machine: &Machine) -> Option<Verdict> {
     Some(evaluate(&machine.time.borrow(), *machine.clock_jump.borrow(), linux::clock::since_boot()))
 }
 
+/// `now` is the time since boot, like the time of the jump.
 fn evaluate(time: &TimeResponse, jump: Option<ClockJump>, now: Duration) -> Verdict {
     let jumped = jump.map(|jump| (jump.by, now.saturating_sub(jump.at))).filter(|(_, age)| *age < JUMP_SHOWN_FOR);
     let jumped = jumped.map(|(by, age)| format!("{} {} s ago", describe(by), age.as_secs()));
@@ -78,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_jump_is_named_for_an_hour() {
+    fn a_missing_synchronization_or_a_jump_in_the_last_hour_is_a_warning() {
         // `by` is the size of the jump and `at` its time since boot, in seconds. The check runs 4000 s after boot.
         let jump = |by, at| Some(ClockJump { by: SignedDuration::from_secs(by), at: Duration::from_secs(at) });
         for (state, error, jump, status, reason) in [

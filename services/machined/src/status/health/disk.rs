@@ -20,7 +20,7 @@ const PROBE: &str = "/var/lib/.latency-probe";
 const LOW_PERCENT: u64 = 15;
 /// With less free space, the disk counts as full: there is no room for an image layer or a compaction of etcd.
 const FULL_BYTES: u64 = 128 * MIB;
-/// The latency from which a synced write is slow. It is ten times etcd's recommended limit for the 99th percentile.
+/// A synced write that takes this long is slow. This is ten times etcd's recommended limit for the 99th percentile.
 pub(super) const SLOW: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone, Copy)]
@@ -47,8 +47,10 @@ fn evaluate_space(bytes: Free, inodes: Free) -> Verdict {
         ..FULL_BYTES => Some((Status::Failed, format!("the data disk is full: {free}"))),
         _ => is_low(bytes).then(|| (Status::Warning, format!("the data disk is nearly full: {free}"))),
     };
-    let status = if inodes.available == 0 { Status::Failed } else { Status::Warning };
-    let of_inodes = is_low(inodes).then(|| (status, format!("the data disk has {} inodes left", inodes.available)));
+    let inode_status = if inodes.available == 0 { Status::Failed } else { Status::Warning };
+    let of_inodes =
+        is_low(inodes).then(|| (inode_status, format!("the data disk has {} inodes left", inodes.available)));
+    // If there is no problem, the verdict is `Ok` with `free` as its message.
     worst(of_bytes.into_iter().chain(of_inodes), free)
 }
 
@@ -94,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lack_of_space_or_inodes_is_named() {
+    fn a_lack_of_space_or_inodes_is_reported() {
         // The first two columns are the free MiB out of 10,000, and the free inodes out of 1,000.
         for (mebibytes, inodes, status, reason) in [
             (5000, 500, Status::Ok, "free"),
@@ -110,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_disk_is_named() {
+    fn a_slow_or_unwritable_disk_is_reported() {
         let slow = (Status::Warning, "the data disk is slow: a synced write takes 250.0 ms".to_owned());
         assert_eq!(evaluate_latency(Ok(Duration::from_millis(250))), slow);
         assert_eq!(evaluate_latency(Ok(Duration::from_millis(2))).0, Status::Ok);

@@ -36,6 +36,7 @@ fn failed_checks(text: &str) -> String {
     }
 }
 
+/// Checks this machine's Node. Each finding is a pair of an optional subject, such as [`CNI`], and a verdict.
 pub(super) async fn node(machine: &Machine, running: &Running) -> Findings {
     let failed = |reason| vec![(None, (Status::Failed, reason))];
     if machine.membership.state.borrow().inactive_reason().is_some() {
@@ -92,7 +93,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_judged_by_this_boots_conditions() {
+    fn node_health_follows_the_conditions_of_the_current_boot() {
+        // Columns: the Node's boot ID (the current ID is "now"), its conditions Ready and DiskPressure, and the result.
         for (boot_id, ready, pressure, status, reason) in [
             ("now", "True", "False", Status::Ok, "Ready"),
             ("before", "True", "False", Status::Failed, "the kubelet has not reported since the machine booted"),

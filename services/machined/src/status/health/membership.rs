@@ -60,7 +60,8 @@ mod tests {
     #[test]
     fn each_weakness_is_named() {
         // `kinds` has one letter per member: `v` is a healthy voter, `d` a voter that is down, and `l` a learner. The
-        // members are named m0, m1 and so on, and m0 is this machine. All have the peer URL `u`.
+        // members are named m0, m1 and so on, and m0 is this machine. All have the peer URL `u`, and
+        // `url` is the peer URL that m0 should have.
         for (kinds, has_quorum, url, status, reason) in [
             ("vvv", true, "u", Status::Ok, "3 of 3 voters are healthy"),
             ("vvd", true, "u", Status::Warning, "m2 is down or cut off"),

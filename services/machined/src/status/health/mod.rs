@@ -40,12 +40,15 @@ use crate::machine::Machine;
 /// Kept short, because a user is waiting at a terminal.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The name of the check of the machine's services.
 pub(crate) const SERVICES: &str = "services";
+/// The name of the check of the driver layers, which add drivers to the system image.
 pub(crate) const LAYERS: &str = "layers";
 /// The subject that the check `node` reports if the Node's only problem is that the administrator has not installed a
 /// CNI plugin yet.
 pub(crate) const CNI: &str = "cni";
 
+/// One verdict of a check. A check with several subjects yields one `Check` for each.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Check {
     pub(crate) name: &'static str,

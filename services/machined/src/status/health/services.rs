@@ -13,13 +13,15 @@ use crate::subsystems::services::args;
 /// A service that has run for less than this since it crashed may be about to crash again.
 const STABLE_AFTER: Duration = Duration::from_secs(60);
 
+/// Returns a verdict for each service that has a problem, paired with its name, or else one overall verdict with
+/// `None`.
 pub(super) async fn check(machine: &Machine, running: &Running) -> Findings {
     let mut services = match machine.init.call(Request::ServiceList).await {
         Ok(Reply::Services(services)) => services,
         Ok(other) => return vec![(None, (Status::Failed, format!("unexpected reply from init: {other:?}")))],
         Err(error) => return vec![(None, (Status::Failed, error.to_string()))],
     };
-    // Boot targets are ordered, and a machine runs the services of its own target and of all lower targets.
+    // A target is a set of services, like a runlevel. A machine runs the services of its target and of all lower ones.
     let target = args::target(&running.config);
     services.retain(|service| SERVICES.iter().any(|spec| spec.name == service.name && spec.target <= target));
     let finding = |service: &Service| Some((Some(service.name.clone()), problem(service, linux::clock::since_boot())?));
@@ -27,6 +29,7 @@ pub(super) async fn check(machine: &Machine, running: &Running) -> Findings {
     if problems.is_empty() { vec![(None, (Status::Ok, format!("{} running", services.len())))] } else { problems }
 }
 
+/// Returns `None` if the service is healthy. `now` is the time since boot.
 fn problem(service: &Service, now: Duration) -> Option<Verdict> {
     let Service { name, restarts, last_exit, .. } = service;
     let logs = format!("see `cortenctl logs {name}`");
@@ -65,6 +68,7 @@ mod tests {
             (State::Waiting, 0, Status::Failed, "kubelet has not started yet"),
         ] {
             let service = Service { name: "kubelet".into(), state, restarts, last_exit: "SIGKILL".into() };
+            // If there is no problem, `worst` returns the status OK with the given reason.
             let verdict = worst(problem(&service, Duration::from_secs(100)), "fine");
             assert!(verdict.0 == status && verdict.1.starts_with(reason), "{service:?}: {verdict:?}");
         }

@@ -13,8 +13,8 @@ use crate::config::Running;
 use crate::machine::Machine;
 use crate::subsystems::membership::peers;
 
-/// The share of the quota at which the check starts to warn. The API server rejects new Events from
-/// `STORE_PERCENT_FOR_EVENTS`, so the margin leaves time to act.
+/// The share of the quota at which the check starts to warn. The API server rejects new Events once usage
+/// reaches `STORE_PERCENT_FOR_EVENTS`, so warning earlier leaves time to act.
 const WARN_AT_PERCENT: i64 = STORE_PERCENT_FOR_EVENTS - 10;
 const MIB: i64 = 1 << 20;
 
@@ -25,6 +25,7 @@ pub(super) async fn check(machine: &Machine, running: &Running) -> Option<Verdic
     }
     let channel = peers::connect(&machine.paths, &running.node.ip.to_string(), peers::PORT).await.ok()?;
     let response = MaintenanceClient::new(channel).status(StatusRequest {}).await.ok()?;
+    // The sync time is not part of the etcd API, so the store sends it as gRPC metadata.
     let micros = response.metadata().get(store_api::SYNC_MICROS)?.to_str().ok()?.parse().ok()?;
     Some(evaluate(response.get_ref(), Duration::from_micros(micros)))
 }
@@ -56,6 +57,8 @@ mod tests {
 
     #[test]
     fn alarms_slow_syncs_and_lack_of_space_are_named() {
+        // Columns: the member's alarms, its sync time, its size (the quota is 100 MiB), the expected status, and a part
+        // of the expected reason.
         for (errors, sync_millis, db_size, status, reason) in [
             (vec![], 2, 59 * MIB, Status::Ok, "synced in 2.0 ms; it uses 59 % of its quota of 100 MiB"),
             (vec![], 2, 60 * MIB, Status::Warning, "Events are refused from 70 %: delete objects"),

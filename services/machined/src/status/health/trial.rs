@@ -23,7 +23,8 @@ pub(crate) async fn evaluate(machine: Arc<Machine>, running: watch::Receiver<Arc
     .await;
 }
 
-/// Lists the failures that block the trial. The only warning that counts is a recent crash of a service.
+/// Lists the failures that block the trial. A warning of the check `services`, which means that a service has crashed
+/// recently, counts as a failure here.
 fn blockers(checks: &[Check], known_failures: &[String]) -> Vec<String> {
     let is_bad = |check: &&Check| is_failure(check) || (check.status == Status::Warning && check.name == SERVICES);
     let new = checks.iter().filter(is_bad).filter(|check| !known_failures.contains(&check.key()));
@@ -73,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cni_plugin_must_return_if_there_was_one() {
+    fn a_missing_cni_plugin_blocks_a_trial_unless_it_was_missing_before() {
         let waits = [Check { name: "node", subject: Some(CNI.into()), status: Status::Warning, reason: "why".into() }];
         assert_eq!(blockers(&waits, &[]), ["node: why"]);
         assert!(blockers(&waits, &failure_keys(&waits)).is_empty());
@@ -95,6 +96,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_single_failure_is_not_recorded_as_known() {
         let failing = |name| Check { name, subject: None, status: Status::Failed, reason: String::new() };
+        // These are the failing checks of three rounds. `node` passes in the second round.
         let mut rounds = [&["node", "disk-space"][..], &["disk-space"], &["node", "disk-space"]].into_iter();
         let check = || std::future::ready(rounds.next().unwrap().iter().copied().map(failing).collect());
         assert_eq!(persistent_failures(check).await, ["disk-space"]);

@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_broken_chain_is_a_warning() {
+    fn only_secure_boot_without_dm_verity_is_a_warning() {
         for (is_secure, is_verified, status, reason) in [
             (true, true, Status::Ok, "Secure Boot is on, and the root file system is verified"),
             (true, false, Status::Warning, "Secure Boot is on, and the root file system is not verified"),

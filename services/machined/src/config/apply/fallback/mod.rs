@@ -65,6 +65,7 @@ pub(super) fn arm(paths: &Paths, old: &Value, timeout: Duration) -> Result<(), F
     files::replace(&paths.at(RECORD), record.to_string().as_bytes(), WriteOptions::PRIVATE.durable())
 }
 
+/// Disarms the fallback, and forgets why the last change was undone.
 pub(super) fn clear(paths: &Paths) -> Result<(), FileError> {
     files::remove(&paths.at(REASON))?;
     disarm(paths)
@@ -134,18 +135,20 @@ pub(crate) async fn run(machine: Arc<Machine>, mut published: watch::Receiver<Ar
     }
 }
 
+/// Probes the connectivity after a pending change until its timeout, and then keeps the change or rolls it back.
 async fn enforce_deadline(machine: &Arc<Machine>, config: &Config) -> Result<(), Failure> {
     let Some(change) = STATE_READS.with_paths(&machine.paths, pending).await else { return Ok(()) };
     // On a running machine, the probes start late, because an early one could still succeed over the old network.
     let delay = if *machine.phase.borrow() == Phase::Running { change.timeout / 2 } else { Duration::ZERO };
     sleep(delay).await;
     let probing = async {
+        // Probing also ends once an API call has cancelled the fallback.
         while is_pending(&machine.paths).await && !is_connected(machine, config, &change).await {
             sleep(PROBE_INTERVAL).await;
         }
     };
     let is_cut_off = timeout(change.timeout - delay, probing).await.is_err();
-    // A new configuration cancels this function. That must not happen between a rollback and the restart that it needs.
+    // `run` drops this future when a new configuration arrives, but a rollback must always be followed by its restart.
     uncancellable(conclude(machine.clone(), change, is_cut_off)).await
 }
 
@@ -171,8 +174,8 @@ async fn conclude(machine: Arc<Machine>, change: Pending, is_cut_off: bool) -> R
     Ok(())
 }
 
-/// Returns true if another control-plane machine answers. A sole control-plane machine has nobody to ask, so if only
-/// drivers have changed, having an address counts as success.
+/// Returns true if another control-plane machine answers. A sole control-plane machine has nobody to ask. On such a
+/// machine, having an address counts as success, provided that only the settings of kernel drivers have changed.
 async fn is_connected(machine: &Machine, config: &Config, change: &Pending) -> bool {
     if *machine.phase.borrow() != Phase::Running {
         return false;
@@ -214,10 +217,11 @@ fn roll_back(machine: &Machine, change: &Pending) -> Result<Request, Failure> {
         tracing::warn!("{error}");
     }
     if change.patch.keys().any(|key| plan::concerns_drivers(key)) {
+        // Settings of kernel drivers take effect only at boot.
         return Ok(Request::Reboot);
     }
-    // Pretend that a trial was interrupted, so that the next machined restarts the services that have the failed
-    // settings.
+    // Record the failed configuration as an interrupted trial (a temporary configuration). The next machined process
+    // then restarts the services that still have the failed settings.
     config::begin_trial(paths, &failed)?;
     config::keep(paths, &restored)?;
     disarm(paths)?;

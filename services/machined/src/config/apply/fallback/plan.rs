@@ -22,7 +22,7 @@ pub(super) fn fields(config: &Value) -> Value {
     fields
 }
 
-/// Returns the merge patch (RFC 7386) that turns one mapping into another.
+/// Returns the merge patch (RFC 7386) that turns the object `from` into the object `to`.
 pub(super) fn difference(from: &Value, to: &Value) -> Map<String, Value> {
     let names = [from, to].into_iter().filter_map(Value::as_object).flat_map(Map::keys);
     let patch = |from: &Value, to: &Value| match (from, to) {
