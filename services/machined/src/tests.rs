@@ -1,4 +1,6 @@
 //! Tests of the generated files, and of the machine API over loopback TLS with a fake PID 1.
+//!
+//! The argument "c" is the file name that a configuration has in error messages. The *store* is Corten's etcd.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::{Read as _, Write as _};
@@ -86,14 +88,17 @@ fn all_files(config: &Config) -> BTreeMap<String, String> {
 }
 
 #[test]
-fn control_planes_agree_on_a_ca_for_pods_that_only_its_signer_reads() {
+fn the_pod_ca_is_deterministic_and_only_the_controller_manager_reads_it() {
     let config = config::check("c", &document().0).unwrap();
-    let [files, again] = [(); 2].map(|()| all_files(&config));
+    // Two control planes render their files from the same configuration.
+    let files = all_files(&config);
+    let again = all_files(&config);
     let path = "/etc/kubernetes/pki/spiffe-ca.crt";
     assert_eq!(files[path], again[path]);
-    let with = |text: &str| files.iter().filter(|(_, all)| all.contains(text)).map(|(at, _)| at).collect::<Vec<_>>();
-    assert_eq!(with(files[path].trim()), [path]);
-    assert!(matches!(with("spiffe-ca")[..], [reader] if reader.contains("kube-controller-manager")));
+    let paths_with =
+        |text: &str| files.iter().filter(|(_, all)| all.contains(text)).map(|(at, _)| at).collect::<Vec<_>>();
+    assert_eq!(paths_with(files[path].trim()), [path]);
+    assert!(matches!(paths_with("spiffe-ca")[..], [reader] if reader.contains("kube-controller-manager")));
 }
 
 #[test]
@@ -185,6 +190,7 @@ fn arguments_follow_the_configuration() {
         assert!(files["/etc/kubernetes/kubelet.yaml"].lines().any(|line| line == field), "{field}");
     }
     assert!(args("kube-scheduler").ends_with('\n'));
+    // On a worker, metal-controller-manager only announces load balancer addresses.
     let worker = Config { role: machine_config::Role::Worker, ..config };
     let files = crate::subsystems::services::args::files(&worker, &node(), CGROUP_V2);
     let announcer = files.iter().find(|entry| entry.path.ends_with("args/metal-controller-manager")).unwrap();
@@ -294,7 +300,8 @@ fn the_signer_of_pod_certificates_finds_its_own_ca_during_a_rotation() {
     // The CA's key must match the certificate whichever of the two service account keys is the signing key.
     for [signing, accepted] in [[0, 1], [1, 0]].map(|order| order.map(|at| pair[at].clone())) {
         let mut keys = keys(&config).clone();
-        (keys.service_account_key, keys.accepted_service_account_keys) = (signing, vec![accepted]);
+        keys.service_account_key = signing;
+        keys.accepted_service_account_keys = vec![accepted];
         let files = credentials::own_files(&config, &keys, &node(), "").unwrap();
         let file = |name: &str| &files.iter().find(|entry| entry.path.ends_with(name)).unwrap().content;
         pki::Ca::from_pem(file("spiffe-ca.crt"), file("spiffe-ca.key")).unwrap();
@@ -322,7 +329,7 @@ fn the_api_server_is_configured_by_files() {
     );
     assert_eq!(encryption["resources"][0]["resources"], json!(["secrets"]));
 
-    // The configuration of a cluster that is older than these settings.
+    // Cut out the section `apiServer`, which the configuration of an older cluster does not have.
     let (start, rest) = text.split_once("  apiServer:\n").unwrap();
     let end = &rest[rest.find("  network:\n").unwrap()..];
     let older = all_files(&config::check("c", &format!("{start}{end}")).unwrap());
@@ -351,6 +358,7 @@ fn a_restart_keeps_the_configuration_of_this_boot_and_a_bad_one_is_an_error() {
     .unwrap();
     let wrong = config::load(&paths).unwrap_err().to_string();
     assert!(wrong.contains("config.yaml:3: machine.type: \"king\" is not a machine type"), "{wrong}");
+    // The configuration that was kept for this boot takes precedence over the invalid stored one.
     config::keep(&paths, &ValidConfig::parse("c", &text).unwrap()).unwrap();
     assert_eq!(config::load(&paths).unwrap().unwrap().document.text(), text);
     // Keys of one cluster with the certificates of another.
@@ -393,6 +401,7 @@ fn fake_init(socket: &Path) {
     });
 }
 
+/// A control-plane machine in a temporary directory, which serves its API on a loopback port.
 struct Served {
     address: SocketAddr,
     dir: tempfile::TempDir,
@@ -446,6 +455,7 @@ impl Served {
         MachineServiceClient::new(Endpoint::from_static("http://machine").connect_with_connector_lazy(connect))
     }
 
+    /// Issues a client certificate for the user "someone" in `group`.
     fn client(&self, group: &str) -> Issued {
         self.ca
             .issue(IssueRequest {
@@ -531,11 +541,12 @@ async fn a_control_plane_without_data_waits_for_one_bootstrap() {
 }
 
 #[tokio::test]
-async fn a_bootstrap_is_seen_from_its_beginning() {
+async fn other_machines_detect_a_bootstrap_in_progress() {
     use crate::subsystems::membership::{plan::MembershipError, probe::HostKind, probe::check_no_cluster_at};
     let served = serve().await;
     let paths = &served.machine.paths;
     let host = served.address.to_string();
+    // Before a bootstrap, a machine with the address `own` checks that no other machine is founding the cluster.
     let check = |own| check_no_cluster_at(paths, &host, HostKind::Endpoint, own);
     let other = IpAddr::from([10, 0, 2, 16]);
     assert_eq!(check(other).await, Ok(()));
@@ -604,7 +615,7 @@ async fn a_fingerprint_admits_one_certificate() {
 }
 
 #[tokio::test]
-async fn logs_and_configurations() {
+async fn admin_can_follow_logs_and_stage_a_configuration() {
     let served = serve().await;
     let mut admin = served.connect(Some(served.client("os:admin"))).await;
     let log = served.machine.paths.at("/var/log/services/store.log");
@@ -654,8 +665,8 @@ fn worker_certificates_carry_own_name_and_addresses() {
         let info = CertInfo::from_pem(&granted[name]).unwrap();
         let found = (info.common_name.as_str(), info.organizations.join(","), info.issuer_common_name.as_str());
         assert_eq!(found, (user, group.to_owned(), authority), "{name}");
-        let serves = info.dns_names.is_empty() || (info.dns_names == ["w1"] && info.ips == [own]);
-        assert!(serves, "{name}: {:?} {:?}", info.dns_names, info.ips);
+        let has_only_own_names = info.dns_names.is_empty() || (info.dns_names == ["w1"] && info.ips == [own]);
+        assert!(has_only_own_names, "{name}: {:?} {:?}", info.dns_names, info.ips);
     }
     // An older worker may request fewer certificates, but the certificate `machine` is required.
     csrs.remove("pod-network");
@@ -712,7 +723,7 @@ async fn a_worker_that_cannot_join_serves_only_administrators() {
 }
 
 #[tokio::test]
-async fn maintenance_mode_accepts_only_configuration() {
+async fn maintenance_mode_serves_only_setup_calls_and_accepts_one_configuration() {
     daemon::tls::install_provider();
     let dir = tempfile::tempdir().unwrap();
     let machine = Arc::new(Machine::new(dir.path().to_owned()));

@@ -36,7 +36,7 @@ pub(crate) enum Log {
 struct Sample {
     busy: u64,
     total: u64,
-    /// The busy share of the time since the sample before.
+    /// The CPU usage since the previous sample.
     percent: u32,
 }
 
@@ -89,6 +89,7 @@ impl Sample {
             + [ticks.irq, ticks.softirq, ticks.steal].into_iter().flatten().sum::<u64>();
         let total = busy + ticks.idle + ticks.iowait.unwrap_or(0);
         let passed = total.saturating_sub(self.total);
+        // The ticks are summed over all CPUs, so the minimum is multiplied by the number of CPUs.
         if passed < MIN_TICKS * cpu_time.len().max(1) as u64 {
             return self;
         }
@@ -137,6 +138,7 @@ fn log_lines(text: &str, log: Log) -> Vec<String> {
             Log::Warnings => matches!(level, "WARN" | "ERROR"),
             Log::Everything => true,
         };
+        // `HH:MM:SS` is the first 8 characters after the `T` of an RFC 3339 timestamp.
         let time = time.split_once('T')?.1.get(..8)?;
         let message = rest.split_once(": ")?.1;
         is_shown.then(|| format!("{time} {level} {message}"))
@@ -150,13 +152,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_cpu_share_is_that_since_the_last_sample() {
+    fn cpu_usage_covers_the_time_since_the_last_sample() {
         let mut sample = Sample { busy: 0, total: 0, percent: 0 };
         // The ticks are user, nice, system, idle, iowait, irq, softirq, steal, guest and guest_nice.
         for (ticks, percent) in [
             // 200 of 1000 ticks are busy.
             ("100 0 100 700 100 0 0 0 50 0", 20),
-            // Only 90 ticks have passed, which is too few for a new sample.
+            // Only 90 ticks have passed, and a new sample of two CPUs needs 200.
             ("190 0 100 700 100 0 0 0 50 0", 20),
             // 150 of the 200 ticks since the first row are busy.
             ("250 0 100 750 100 0 0 0 50 0", 75),
@@ -170,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn readers_see_only_their_lines() {
+    fn log_lines_are_filtered_and_shortened() {
         let text = "2026-01-02T03:04:05.678Z  INFO machined::a: not a WARN line\n\
                     2026-01-02T03:04:06.678Z  WARN machined::b: network: no card\nfree text\n";
         let warning = "03:04:06 WARN network: no card";

@@ -38,7 +38,7 @@ pub(super) async fn list_volumes(api: &Client) -> Result<Vec<LocalVolume>, Error
     }
 }
 
-/// The objects that decide an operation on one claim.
+/// The objects that are needed to plan a backup, a restore or a move of one claim's volume.
 #[derive(Debug, Default)]
 pub(super) struct ClaimState {
     pub(super) claim: Option<Value>,

@@ -1,5 +1,5 @@
-//! Backs up, restores or moves the volume of a claim. `plan` decides on the write that starts an operation. This module
-//! makes that write, and polls until `local-storage` has done the work.
+//! Backs up, restores or moves the volume of a claim. The module `plan` decides which API request starts an operation.
+//! This module sends that request, and polls until `local-storage` has done the work.
 
 use std::time::Duration;
 
@@ -53,7 +53,7 @@ impl Operation {
         Ok(if is_replacement { outcome + kept } else { outcome })
     }
 
-    /// Makes the write that starts a restore or a move, and waits for the result.
+    /// Sends the request that starts a restore or a move, and waits for the result. `backup` is `None` for a move.
     async fn execute(&self, start: Start, backup: Option<&BackupId>) -> Result<String, Error> {
         let Self { api, claim: Claim { namespace, name }, .. } = self;
         let claim = match start {
@@ -80,8 +80,7 @@ impl Operation {
         };
         // Without a selected node, nothing is provisioned until a pod is scheduled, so there is nothing to wait for.
         let has_node = claim["metadata"]["annotations"][SELECTED_NODE].is_string();
-        let backup = if has_node { backup } else { None };
-        let Some(backup) = backup else {
+        let Some(backup) = backup.filter(|_| has_node) else {
             return Ok("the claim is filled from the backup when a pod uses it".to_owned());
         };
         let stage = || async {
@@ -123,6 +122,7 @@ impl Operation {
             let name = str_at(pod, &["metadata", "name"]);
             let params = DeleteParams {
                 uid: Some(str_at(pod, &["metadata", "uid"]).to_owned()),
+                // If the node is down, no kubelet would confirm a graceful deletion.
                 grace_period_seconds: is_node_gone.then_some(0),
                 ..DeleteParams::default()
             };

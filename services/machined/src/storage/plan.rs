@@ -3,6 +3,8 @@
 //! A claim that has a volume is restored or moved by creating a new LocalVolume whose `spec.replaces` names the old
 //! LocalVolume. `local-storage` fills the new volume from a backup, switches the claim over, and clears
 //! `spec.replaces`. A claim without a volume only gets an annotation that names the backup.
+//!
+//! A volume is *lost* if its node reports that it no longer has the data.
 
 use apimachinery::quantity::Quantity;
 use apimachinery::tree::{items, str_at};
@@ -58,6 +60,7 @@ pub(super) fn back_up(state: &ClaimState) -> Result<&LocalVolume, Error> {
     Ok(volume)
 }
 
+/// Plans a move of the claim's volume to `node`. Nothing is written if the volume is there or on its way there already.
 pub(super) fn move_to(state: &ClaimState, node: &str) -> Result<Start, Error> {
     let current = replacement(state, claim(state)?).or(state.bound());
     if let Some(there) = current.filter(|volume| volume.spec.node_name == node && !volume.is_lost()) {
@@ -92,6 +95,7 @@ pub(super) fn restore(state: &ClaimState, name: &Claim, request: &Restore, about
         return claim_patch(state, claim, request, about).map(Start::PatchClaim);
     }
     let source = Some(Source::Backup(request.backup.clone()));
+    // Repeating the request for a restore in progress resumes that restore. Any other request is refused.
     if let Some(other) = replacement(state, claim) {
         let is_same =
             other.spec.source == source && request.node.as_ref().is_none_or(|node| *node == other.spec.node_name);
@@ -134,6 +138,7 @@ fn replace(
     if !state.is_ready(node) {
         return Err(Error::NodeNotReady(node.to_owned()));
     }
+    // A running pod prevents the replacement, unless the data is lost anyway or the pod's node is down.
     if let Some(pod) = state.pods.iter().find(|pod| !old.is_lost() && is_running(pod) && state.is_ready(node_of(pod))) {
         return Err(Error::InUse { pod: str_at(pod, &["metadata", "name"]).to_owned(), node: node_of(pod).to_owned() });
     }
@@ -169,10 +174,12 @@ fn new_claim(state: &ClaimState, name: &Claim, request: &Restore, about: &About)
     }))
 }
 
+/// Builds the patch that makes an unbound claim get its volume from the backup. It fails if a volume with other content
+/// has already been provisioned, or if the claim is too small for the backup.
 fn claim_patch(state: &ClaimState, claim: &Value, request: &Restore, about: &About) -> Result<Value, Error> {
     // Fails if the claim's class cannot restore a backup.
     own_class(state, claim["spec"]["storageClassName"].as_str())?;
-    if provisioned(&state.volumes, claim).is_some_and(|volume| !holds(volume, &request.backup)) {
+    if provisioned(&state.volumes, claim).is_some_and(|volume| !is_restored_from(volume, &request.backup)) {
         return Err(Error::OtherContent);
     }
     let requested = Quantity::parse(str_at(claim, &["spec", "resources", "requests", "storage"]));
@@ -209,7 +216,7 @@ fn provisioned<'a>(volumes: &'a [LocalVolume], claim: &Value) -> Option<&'a Loca
     })
 }
 
-fn holds(volume: &LocalVolume, backup: &BackupId) -> bool {
+fn is_restored_from(volume: &LocalVolume, backup: &BackupId) -> bool {
     matches!(&volume.spec.source, Some(Source::Backup(id)) if id == backup)
 }
 
@@ -245,6 +252,7 @@ pub(super) fn backup_stage(volume: &LocalVolume, generation: i64) -> Result<Stag
     let node = &volume.spec.node_name;
     match (&backup.last, &backup.failure) {
         _ if volume.is_lost() => Err(Error::Unreachable(node.clone())),
+        // The node copies the request into the status once it has made the backup.
         (Some(id), _) if backup.request.is_some() && backup.request == volume.spec.backup_request => {
             Ok(Stage::Done(format!("backed up as {id}; sent {}", disk_layout::format_size(backup.sent_bytes))))
         }
@@ -267,6 +275,7 @@ pub(super) fn replacement_stage(new: &LocalVolume, old: Option<&LocalVolume>) ->
         }
         (Some(problem), ..) => Stage::Waiting(format!("{node}: {}", problem.message)),
         (None, Some(_), _) => Stage::Waiting(format!("restoring on {node}")),
+        // A new volume without a source is a move that still waits for the final backup of `old`.
         (None, None, Some(failure)) => Stage::Waiting(format!("the last backup is failing: {failure}")),
         (None, None, None) => Stage::Waiting("making a last backup, once no pod uses the volume".to_owned()),
     })
@@ -277,7 +286,7 @@ pub(super) fn claim_stage(claim: &Value, volumes: &[LocalVolume], backup: &Backu
     let is_bound = claim["status"]["phase"] == "Bound";
     let selected = claim["metadata"]["annotations"][SELECTED_NODE].as_str();
     Ok(match (provisioned(volumes, claim), selected) {
-        (Some(volume), _) if !holds(volume, backup) => return Err(Error::OtherContent),
+        (Some(volume), _) if !is_restored_from(volume, backup) => return Err(Error::OtherContent),
         (None, _) if is_bound => return Err(Error::NotLocal),
         (Some(LocalVolume { metadata, spec, .. }), _) if is_bound => {
             Stage::Done(format!("the claim has LocalVolume {} on {}", metadata.name, spec.node_name))

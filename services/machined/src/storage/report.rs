@@ -20,6 +20,7 @@ pub(crate) async fn list(api: &Client) -> Result<Vec<Volume>, Error> {
         node: volume.spec.node_name.clone(),
         disk: volume.spec.layout.disk.clone(),
         format: volume.format().to_string(),
+        // The status has no size until the node has created the volume.
         size_bytes: if volume.status.bytes > 0 { volume.status.bytes } else { volume.spec.bytes },
         state: state(volume, &volumes, &nodes, &persistent_volumes).to_owned(),
         problem: volume.status.problem.as_ref().map(|problem| problem.message.clone()).unwrap_or_default(),

@@ -78,7 +78,7 @@ fn under_way(state: &mut ClaimState) {
 
 /// Asserts that a description of the outcome contains each of the space-separated `parts`. The description is the
 /// error, or the kind of write followed by its JSON without quotation marks.
-fn assert_starts(outcome: Result<Start, Error>, parts: &str) {
+fn assert_outcome(outcome: Result<Start, Error>, parts: &str) {
     let found = match outcome {
         Ok(Start::CreateClaim(object)) => format!("claim {object}"),
         Ok(Start::PatchClaim(patch)) => format!("patch {patch}"),
@@ -89,6 +89,7 @@ fn assert_starts(outcome: Result<Start, Error>, parts: &str) {
     assert!(parts.split(' ').all(|part| found.replace('"', "").contains(part)), "{parts}: {found}");
 }
 
+/// Describes an operation's progress or error in its `Debug` form, without quotation marks.
 fn stage(outcome: Result<Stage, Error>) -> String {
     outcome.map_or_else(|error| format!("{error:?}"), |stage| format!("{stage:?}")).replace('"', "")
 }
@@ -102,12 +103,18 @@ fn a_restore_fits_the_state_of_the_claim() {
         (|state| state.pods.push(pod("n1", "Running")), Some("n2"), "InUse"),
         (|state| state.pods.push(pod("n1", "Pending")), Some("n2"), "volume nodeName:n2"),
         (
-            |state| (state.pods, state.volumes[0].status.problem) = (vec![pod("n1", "Running")], problem(Reason::Lost)),
+            |state| {
+                state.pods = vec![pod("n1", "Running")];
+                state.volumes[0].status.problem = problem(Reason::Lost);
+            },
             Some("n2"),
             "volume nodeName:n2",
         ),
         (
-            |state| (state.claim, state.classes[0]["parameters"]["type"]) = (None, "directory".into()),
+            |state| {
+                state.claim = None;
+                state.classes[0]["parameters"]["type"] = "directory".into();
+            },
             None,
             "ForeignClass",
         ),
@@ -120,7 +127,14 @@ fn a_restore_fits_the_state_of_the_claim() {
         (|state| claim(state)["metadata"]["deletionTimestamp"] = "now".into(), None, "ClaimDeleted"),
         (|state| state.claim = None, None, "claim storage:2Gi storageClassName:local restore-from:n1/shop Filesystem"),
         (|state| state.claim = None, Some("n2"), "claim selected-node:n2"),
-        (|state| (state.claim, state.classes[0]["provisioner"]) = (None, "other".into()), None, "ForeignClass(local)"),
+        (
+            |state| {
+                state.claim = None;
+                state.classes[0]["provisioner"] = "other".into();
+            },
+            None,
+            "ForeignClass(local)",
+        ),
         (unbound, None, "patch restore-from:n1/shop"),
         // The claim is not bound yet, but already has a volume that was not made from the backup.
         (|state| drop(claim(state)["spec"]["volumeName"].take()), None, "OtherContent"),
@@ -137,15 +151,15 @@ fn a_restore_fits_the_state_of_the_claim() {
     let named = |namespace: &str| Claim { namespace: namespace.to_owned(), name: "data".to_owned() };
     for (change, node, expected) in table {
         let request = Restore { backup: backup(), node: node.map(str::to_owned), class: None };
-        assert_starts(plan::restore(&claim_state(*change), &named("shop"), &request, &about), expected);
+        assert_outcome(plan::restore(&claim_state(*change), &named("shop"), &request, &about), expected);
     }
     let request = Restore { backup: backup(), node: None, class: Some("fast".to_owned()) };
-    assert_starts(plan::restore(&claim_state(|_| {}), &named("shop"), &request, &about), "OtherClass(local)");
-    assert_starts(plan::restore(&claim_state(|_| {}), &named("spy"), &request, &about), "OtherNamespace(shop)");
+    assert_outcome(plan::restore(&claim_state(|_| {}), &named("shop"), &request, &about), "OtherClass(local)");
+    assert_outcome(plan::restore(&claim_state(|_| {}), &named("spy"), &request, &about), "OtherNamespace(shop)");
 }
 
 #[test]
-fn a_move_needs_an_idle_image_on_a_node_that_is_up() {
+fn a_move_needs_an_unused_image_volume_and_ready_nodes() {
     // Each row has the change, the node to move to, and the expected parts.
     let table: &[(Change, &str, &str)] = &[
         (|_| {}, "n2", "volume nodeName:n2 replaces:old bytes:1073741824"),
@@ -169,14 +183,14 @@ fn a_move_needs_an_idle_image_on_a_node_that_is_up() {
         ),
     ];
     for (change, node, expected) in table {
-        assert_starts(plan::move_to(&claim_state(*change), node), expected);
+        assert_outcome(plan::move_to(&claim_state(*change), node), expected);
     }
 }
 
 #[test]
 fn only_pods_that_cannot_get_the_volume_are_deleted() {
-    // The volume is now on `n2`. `None` means that the pod stays, and `Some` says whether the deleted pod's node is
-    // gone.
+    // The volume is now on `n2`. Each row has a pod's node and phase. The result is `None` if the pod stays. Otherwise
+    // the pod is deleted, and the boolean tells whether its node is down or deleted.
     for (node, phase, expected) in [
         ("n1", "Pending", Some(false)),
         ("n1", "Running", Some(false)),
@@ -196,11 +210,12 @@ fn only_pods_that_cannot_get_the_volume_are_deleted() {
     let volumes =
         json!([{"name": "a", "persistentVolumeClaim": {"claimName": "data"}}, {"name": "b", "ephemeral": {}}]);
     let user = json!({"metadata": {"name": "p"}, "spec": {"volumes": volumes}});
+    // The claim of an ephemeral volume is named `POD-VOLUME`, and only the volume `b` is ephemeral.
     assert_eq!(["data", "p-b", "p-a"].map(|claim| objects::uses(&user, claim)), [true, true, false]);
 }
 
 #[test]
-fn a_backup_fails_only_by_an_attempt_after_its_request() {
+fn a_backup_ignores_failures_from_before_its_request() {
     // The request "ours" was made in generation 2. Each row has the status: the observed generation, the last completed
     // request, and the last failure.
     for (observed, request, failure, expected) in [
@@ -220,11 +235,15 @@ fn a_backup_fails_only_by_an_attempt_after_its_request() {
 
 #[test]
 fn a_replacement_tells_what_it_waits_for() {
+    // Each row starts from `under_way`, where `volumes[0]` is the old volume and `volumes[1]` is its replacement.
     let table: &[(Change, &str)] = &[
         (|_| {}, "Waiting(restoring on n2"),
         (|state| state.volumes[1].spec.source = None, "Waiting(making a last backup"),
         (
-            |state| (state.volumes[1].spec.source, state.volumes[0].status.backup.failure) = (None, Some("403".into())),
+            |state| {
+                state.volumes[1].spec.source = None;
+                state.volumes[0].status.backup.failure = Some("403".into());
+            },
             "Waiting(the last backup is failing: 403",
         ),
         (|state| state.volumes[1].status.problem = problem(Reason::Failed), "Waiting(n2: trouble"),
@@ -245,6 +264,7 @@ fn a_claim_counts_as_restored_only_with_a_volume_from_the_backup() {
     let empty = [volume("new", "n2")];
     let mut filled = empty.clone();
     filled[0].spec.source = Some(Source::Backup(backup()));
+    // Each row has the claim's phase, its selected node, the existing volumes, and the start of the expected result.
     for (phase, node, volumes, expected) in [
         ("Pending", Some("n2"), &[][..], "Waiting(waiting for a volume"),
         ("Pending", Some("n2"), &filled, "Waiting(restoring on n2"),
@@ -260,7 +280,8 @@ fn a_claim_counts_as_restored_only_with_a_volume_from_the_backup() {
 }
 
 #[test]
-fn a_volume_has_one_state() {
+fn each_volume_is_listed_with_its_state() {
+    // The expected text has one state for each volume, separated by commas.
     let table: &[(Change, &str)] = &[
         (|_| {}, "bound"),
         (|state| state.nodes.clear(), "node gone"),
@@ -270,7 +291,10 @@ fn a_volume_has_one_state() {
         (under_way, "being replaced, replacing"),
         (|state| state.persistent_volume = None, "creating"),
         (
-            |state| (state.persistent_volume, state.volumes[0].spec.persistent_volume_name) = (None, Some("pv".into())),
+            |state| {
+                state.persistent_volume = None;
+                state.volumes[0].spec.persistent_volume_name = Some("pv".into());
+            },
             "released",
         ),
     ];

@@ -11,7 +11,8 @@ use daemon::backoff::Backoff;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-/// Marks a cordon as made by an upgrade, which lifts no other cordon. A Node cannot set labels with this prefix.
+/// Marks a cordon that an upgrade has made. The upgrade lifts only cordons with this label. A kubelet cannot set labels
+/// with this prefix.
 const LABEL: &str = "node-restriction.kubernetes.io/cordoned-for-upgrade";
 /// The time for the scheduler to see a cordon. Until then it may still bind pods to the Node, especially while other
 /// Nodes are being drained. A pod that the drain misses would stop at the reboot, despite its PodDisruptionBudget.
@@ -34,11 +35,12 @@ pub(crate) async fn drain(api: &Client, name: &str, timeout: Duration) -> Result
         Err(error) if error.is_not_found() => Value::Null,
         found => found?,
     };
-    if !has_other_node(api, name, has_control_plane_taint(&node)).await? {
+    let pods_tolerate_taint = has_control_plane_taint(&node);
+    if !has_other_node(api, name, pods_tolerate_taint).await? {
         return Ok("not drained, because no other node can take its pods".to_owned());
     }
     if !is_cordoned(&node) {
-        cordon(api, name, Some(true)).await?;
+        patch_cordon(api, name, CORDONED).await?;
         tokio::time::sleep(CORDON_DELAY).await;
     }
     let deadline = Instant::now() + timeout;
@@ -79,13 +81,17 @@ async fn has_other_node(api: &Client, name: &str, pods_tolerate_taint: bool) -> 
 pub(crate) async fn uncordon(api: &Client, name: &str) -> Result<bool, Error> {
     let is_ours = api.get(NODES, None, name).await?["metadata"]["labels"].get(LABEL).is_some();
     if is_ours {
-        cordon(api, name, None).await?;
+        patch_cordon(api, name, UNCORDONED).await?;
     }
     Ok(is_ours)
 }
 
-/// Sets `spec.unschedulable` and [`LABEL`] with `Some(true)`, or removes both with `None`.
-async fn cordon(api: &Client, name: &str, value: Option<bool>) -> Result<(), client::Error> {
+const CORDONED: Option<bool> = Some(true);
+/// Becomes null in the merge patch, which removes a field.
+const UNCORDONED: Option<bool> = None;
+
+/// Sets `spec.unschedulable` and [`LABEL`] for [`CORDONED`], or removes both for [`UNCORDONED`].
+async fn patch_cordon(api: &Client, name: &str, value: Option<bool>) -> Result<(), client::Error> {
     let labels = json!({LABEL: value.map(|value| value.to_string())});
     let patch = Patch::Merge(json!({"metadata": {"labels": labels}, "spec": {"unschedulable": value}}));
     api.patch(NODES, None, name, None, &patch).await.map(drop)
@@ -187,12 +193,14 @@ mod tests {
     #[tokio::test]
     async fn a_pod_from_another_drain_is_evicted_when_the_budget_allows() {
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
-        let (ca, directory) = (pki::Ca::generate("ca").unwrap(), tempfile::tempdir().unwrap());
+        let ca = pki::Ca::generate("ca").unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let write = |name: &str, text: &str| {
             std::fs::write(directory.path().join(name), text).unwrap();
             directory.path().join(name)
         };
-        let (ips, usage) = (vec!["127.0.0.1".parse().unwrap()], pki::Usage::Server);
+        let ips = vec!["127.0.0.1".parse().unwrap()];
+        let usage = pki::Usage::Server;
         let own = ca.issue(pki::IssueRequest { ips, usage, valid_for_days: 1, ..Default::default() }).unwrap();
         let pem = write("server.pem", &[own.cert_pem, own.key_pem].concat());
         let tls = server_config(&pem, &pem, None, ClientAuth::None, &[b"h2"]).unwrap();
@@ -208,6 +216,7 @@ mod tests {
         let (_running, shutdown) = daemon::Shutdown::pair();
         // The client makes only one connection, so the state of the fake cluster can be local to that connection.
         tokio::spawn(daemon::accept::tls(listener, tls, shutdown, async |stream, _| {
+            // Lift the limits that apply to a connection until its client has authenticated.
             stream.get_ref().0.pre_auth_limits().lift();
             let cluster = Contended::default();
             let service = hyper::service::service_fn(move |request: http::Request<hyper::body::Incoming>| {
@@ -241,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reserved_control_plane_is_no_place_for_the_pods_of_a_worker() {
+    fn only_the_control_plane_taint_keeps_a_node_from_taking_pods() {
         let reserved = json!({"taints": [{"key": "node-role.kubernetes.io/control-plane", "effect": "NoSchedule"}]});
         // The first two columns describe the node that might take the pods: its spec and its Ready condition.
         for (spec, ready, pods_tolerate_taint, want) in [

@@ -70,7 +70,7 @@ pub(crate) fn version(machine: &Machine) -> String {
     format!("v{}", version.as_deref().unwrap_or(env!("CARGO_PKG_VERSION")))
 }
 
-/// Returns the state of the last upgrade or rollback, with a sentence about it.
+/// Returns the state of the last upgrade or rollback, and a message that describes the state.
 pub(crate) async fn state(machine: &Machine) -> (UpgradeState, String) {
     let is_on_trial = *machine.trial.borrow() != TrialBoot::None;
     let record = STATE_READS.with_paths(&machine.paths, Record::load).await;
@@ -134,10 +134,12 @@ impl<'a> Upgrade<'a> {
             return Err(Error::TooLarge(manifest.size));
         }
         let record = Record::latest(&self.machine.paths).await;
-        if record.slots.get(&self.spare.other()).is_some_and(|image| image.sha256 == manifest.sha256) {
+        let running_slot = self.spare.other();
+        if record.slots.get(&running_slot).is_some_and(|image| image.sha256 == manifest.sha256) {
             return Ok(true);
         }
-        Ok(self.release.admits(&manifest.release, needs_way_back).map(|()| false)?)
+        self.release.admits(&manifest.release, needs_way_back)?;
+        Ok(false)
     }
 
     /// Writes the image to the spare slot. The machine does not boot that slot until [`Upgrade::arm`] is called.
@@ -198,6 +200,7 @@ impl<'a> Upgrade<'a> {
         let release = self.release.clone();
         // Write the record before arming the slot, so that every trial has a record.
         Record::update(&self.machine.paths, move |record| {
+            // The running slot has no entry if its image came from the installation. The checksum is then unknown.
             let installed = Image { release: release.clone(), sha256: String::new(), has_run: true };
             let running = record.slots.entry(slot.other()).or_insert(installed);
             // Refresh the description of the running release. An older system may have written it with fewer fields,

@@ -69,7 +69,7 @@ impl Record {
             .unwrap_or_default()
     }
 
-    /// Reads the record after all updates that have begun, even those whose callers were cancelled.
+    /// Waits for all updates that have begun, even those whose callers were cancelled, and then reads the record.
     pub(crate) async fn latest(paths: &Paths) -> Record {
         STATE_WRITES.with_paths(paths, Record::load).await
     }
@@ -100,7 +100,8 @@ impl Record {
 }
 
 impl Attempt {
-    /// Sets the outcome once the trial is over. `refused` is the slot that the firmware would not start, if any.
+    /// Sets the outcome once the trial is over. `running` is the slot that the machine now runs, and `refused` is the
+    /// slot that the firmware would not start, if any.
     pub(crate) fn close(&mut self, running: Option<Slot>, refused: Option<Slot>) {
         self.outcome = if running == Some(self.slot) { Outcome::Passed } else { Outcome::RolledBack };
         if refused == Some(self.slot) {
@@ -135,6 +136,9 @@ mod tests {
     use super::*;
     use crate::machine::Machine;
 
+    const ON_TRIAL: bool = true;
+    const NOT_ON_TRIAL: bool = false;
+
     fn attempt(reason: &str) -> Attempt {
         let version = "2".to_owned();
         let boot_id = "first".to_owned();
@@ -161,11 +165,11 @@ mod tests {
             ("", Slot::A, Some(Slot::B), UpgradeState::RolledBack, "the firmware refused"),
         ] {
             let mut attempt = attempt(reason);
-            // The first boot schedules the trial, the second is the trial (hence `true`), and the third comes after it.
-            assert_eq!(state(Some(&attempt), "first", false).0, UpgradeState::Rebooting);
-            assert_eq!(state(Some(&attempt), "second", true).0, UpgradeState::Trial);
+            // The first boot schedules the trial, the second is the trial, and the third comes after it.
+            assert_eq!(state(Some(&attempt), "first", NOT_ON_TRIAL).0, UpgradeState::Rebooting);
+            assert_eq!(state(Some(&attempt), "second", ON_TRIAL).0, UpgradeState::Trial);
             attempt.close(Some(running), refused);
-            let got = state(Some(&attempt), "third", false);
+            let got = state(Some(&attempt), "third", NOT_ON_TRIAL);
             assert!(got.0 == want && got.1.contains(text), "{got:?}");
         }
     }

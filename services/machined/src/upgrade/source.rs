@@ -1,4 +1,6 @@
-//! The places that an image comes from: the client's stream, an HTTP server, or a registry by way of containerd.
+//! Downloads an OS image from a client's stream, from an HTTP server, or from a registry through containerd.
+//!
+//! Each image comes with a release manifest, which the `from_*` functions return as text together with the download.
 
 use std::io::{self, BufRead as _, BufReader, Cursor, Read, Write};
 use std::time::Duration;
@@ -57,7 +59,8 @@ impl Download {
         let mut entries = archive.entries()?.raw(true);
         // Stop at the first regular file, or at the first error.
         let entry = entries.find(|entry| entry.as_ref().map_or(true, |entry| entry.header().entry_type().is_file()));
-        io::copy(&mut entry.ok_or_else(|| io::Error::other("the layer has no file"))??.take(size + 1), file).map(drop)
+        let image = entry.ok_or_else(|| io::Error::other("the layer has no file"))??;
+        io::copy(&mut image.take(size + 1), file).map(drop)
     }
 }
 
@@ -107,10 +110,12 @@ async fn from_runtime(machine: &Machine, id: &str) -> Result<(String, Download),
     let target = image.and_then(|image| image.target).ok_or("the container runtime has lost it")?;
     let layers = json(&channel, &target.digest).await?["layers"].take();
     let layer = layers.as_array().and_then(|layers| layers.last()?["digest"].as_str());
+    // A multi-platform index lists other images instead of layers.
     let layer = layer.ok_or("it is an index; name the image for this machine's board")?;
     Ok((manifest.to_owned(), Download { is_layer: true, ..Download::new(blob(&channel, layer).await?) }))
 }
 
+/// Streams a blob from containerd's content store.
 async fn blob(channel: &Channel, digest: &str) -> Result<Chunks, Failure> {
     // A size of 0 requests the whole blob.
     let request = in_namespace(ReadContentRequest { digest: digest.to_owned(), offset: 0, size: 0 });

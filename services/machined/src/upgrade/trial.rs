@@ -3,6 +3,8 @@
 //! The system disk has two *slots* for system images. The new slot is marked good once the machine is healthy. If that
 //! does not happen before a deadline, the machine reboots into the other slot. PID 1 has armed watchdogs that force
 //! this reboot if machined fails.
+//!
+//! Two tasks share the work: [`guard`] enforces the deadline, and [`evaluate`] runs the health checks.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -19,6 +21,7 @@ use crate::machine::{Machine, Phase, TrialBoot};
 use crate::upgrade::record::{Attempt, Outcome, Record};
 use crate::upgrade::{self, Error};
 
+/// The interval between health checks, and between feeds of the hardware watchdog.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(2);
 /// Time for pods and services to stop, before the software watchdog cuts a shutdown short.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(200);
@@ -67,7 +70,8 @@ async fn feed(machine: &Machine, hardware: &mut Option<Watchdog>) -> Infallible 
     }
 }
 
-/// Records the reason why the machine is not yet a member of its cluster. Once it is, [`evaluate`] records the reasons.
+/// Records why the machine has not yet reached the phase `Running`. From then on, [`evaluate`] records what keeps the
+/// trial from passing.
 async fn note_phases(machine: &Machine) -> Infallible {
     let mut phases = machine.phase.subscribe();
     loop {
@@ -103,12 +107,13 @@ async fn reboot_after(machine: &Machine, length: Duration) -> Infallible {
 
 /// Passes the trial once the machine is healthy. In the boot after a trial, records and reports its outcome.
 ///
-/// `check` runs the health checks and describes each failure. Its argument lists the checks to ignore, because they
-/// already failed before the upgrade.
+/// `check` runs the health checks and describes each failure. Its argument lists the checks that already failed before
+/// the upgrade, which it must ignore.
 pub(crate) async fn evaluate<F: Future<Output = Vec<String>>>(machine: Arc<Machine>, check: impl Fn(Vec<String>) -> F) {
     let attempt = Record::latest(&machine.paths).await.attempt;
     if *machine.trial.borrow() == TrialBoot::None {
-        let settled = match attempt.and_then(|attempt| leftover(&attempt, &upgrade::boot_id(&machine))) {
+        // This boot is not a trial, but an earlier upgrade attempt may still need to be cleaned up.
+        let cleanup = match attempt.and_then(|attempt| leftover(&attempt, &upgrade::boot_id(&machine))) {
             None => Ok(()),
             Some(Leftover::Armed) => upgrade::disarm(&machine).await,
             Some(Leftover::Ended) => {
@@ -119,14 +124,14 @@ pub(crate) async fn evaluate<F: Future<Output = Vec<String>>>(machine: Arc<Machi
                 kept.and(closed)
             }
         };
-        return settled.unwrap_or_else(|error| machine.console_warn(&format!("upgrade: {error}")));
+        return cleanup.unwrap_or_else(|error| machine.console_warn(&format!("upgrade: {error}")));
     }
     let known_failures = attempt.map(|attempt| attempt.known_failures).unwrap_or_default();
     let mut healthy_rounds = 0;
     let loader = loop {
         let blockers = check(known_failures.clone()).await;
         healthy_rounds = if blockers.is_empty() { healthy_rounds + 1 } else { 0 };
-        // The machine is shutting down. Failures are now an effect of that, and must not replace the recorded reason.
+        // This file exists during a shutdown. Failures that the shutdown causes must not replace the recorded reason.
         if machine.paths.at(init_api::ENDING).exists() {
             return;
         }
@@ -149,7 +154,7 @@ pub(crate) async fn evaluate<F: Future<Output = Vec<String>>>(machine: Arc<Machi
 /// An upgrade attempt without an outcome, found by machined in a boot that is not a trial.
 #[derive(Debug, PartialEq, Eq)]
 enum Leftover {
-    /// machined ended between arming the trial and asking for the reboot.
+    /// machined exited after it had made the next boot a trial ("armed" it), but before it asked for the reboot.
     Armed,
     /// The machine has rebooted since the trial was armed, so the trial is over.
     Ended,
@@ -198,20 +203,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_trial_that_outlives_machined_in_its_own_boot_is_cancelled() {
+    fn an_open_attempt_is_still_armed_in_the_same_boot_and_has_ended_in_a_later_boot() {
         // `boot_id` is the ID of the current boot. The trial was armed in the boot with the ID "armed".
         for (outcome, boot_id, expected) in [
             (Outcome::Open, "armed", Some(Leftover::Armed)),
             (Outcome::Open, "later", Some(Leftover::Ended)),
             (Outcome::Passed, "later", None),
         ] {
-            let (version, known_failures, reason) = Default::default();
             let attempt = Attempt {
                 slot: slots::Slot::B,
-                version,
+                version: Default::default(),
                 boot_id: "armed".into(),
-                known_failures,
-                reason,
+                known_failures: Default::default(),
+                reason: Default::default(),
                 outcome,
                 loader: None,
             };

@@ -12,6 +12,7 @@ pub(super) async fn check(machine: &Machine, running: &Running) -> Option<Verdic
     if running.config.cluster.storage.enabled { evaluate(records::read(&machine.paths).await) } else { None }
 }
 
+/// Returns `None` if there is nothing to report. `failures` are the errors in reading the volumes' records.
 fn evaluate(VolumesResponse { volumes, failures }: VolumesResponse) -> Option<Verdict> {
     let failed = |volume: &Volume| {
         if volume.backup_failure.is_empty() {
@@ -36,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_is_worse_than_a_warning() {
+    fn failures_are_reported_only_as_warnings() {
         let claim = Some(VolumeClaim { namespace: "shop".into(), name: "data".into() });
         let volume =
             |failure: &str| Volume { claim: claim.clone(), backup_failure: failure.into(), ..Volume::default() };

@@ -22,12 +22,15 @@ use crate::subsystems::membership::{self, peers};
 const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) async fn write(page: &mut Page, machine: &Machine, running: &Running) {
+    // `family` takes the name of a metric together with the name of its only label, and then pairs of a label value and
+    // a sample value.
     let leaves = running.leaves();
     let authorities = certificates::authorities(&running.config);
-    let name = ("corten_certificate_expiration_timestamp_seconds", "file");
-    family(page, name, "Unix time at which the certificate ends.", leaves.iter().map(Certificate::end));
-    let name = ("corten_authority_expiration_timestamp_seconds", "field");
-    family(page, name, "Unix time at which the CA ends.", authorities.iter().map(Certificate::end));
+    let name_and_label = ("corten_certificate_expiration_timestamp_seconds", "file");
+    family(page, name_and_label, "Unix time at which the certificate ends.", leaves.iter().map(Certificate::end));
+    let name_and_label = ("corten_authority_expiration_timestamp_seconds", "field");
+    family(page, name_and_label, "Unix time at which the CA ends.", authorities.iter().map(Certificate::end));
+    // A machine that shares its host's kernel does not control the clock.
     if machine.owns_kernel {
         clock(page, &machine.time.borrow());
     }
@@ -116,10 +119,13 @@ mod tests {
     #[test]
     fn members_are_reported_only_with_a_quorum() {
         let member = StoreMember { name: "a".into(), ..StoreMember::default() };
-        let of = |has_quorum| Cluster { own: 0, has_quorum, members: vec![member.clone(), StoreMember::default()] };
-        assert_eq!(samples(|page| members(page, &of(false))), ["corten_store_has_quorum 0"]);
+        let cluster =
+            |has_quorum| Cluster { own: 0, has_quorum, members: vec![member.clone(), StoreMember::default()] };
+        let has_quorum = false;
+        assert_eq!(samples(|page| members(page, &cluster(has_quorum))), ["corten_store_has_quorum 0"]);
+        let has_quorum = true;
         let expected = ["corten_store_has_quorum 1", r#"corten_store_member_healthy{member="a"} 0"#];
-        assert_eq!(samples(|page| members(page, &of(true))), expected);
+        assert_eq!(samples(|page| members(page, &cluster(has_quorum))), expected);
     }
 
     #[test]

@@ -37,6 +37,7 @@ pub(crate) async fn run(machine: Arc<Machine>, running: watch::Receiver<Arc<Runn
         let mut gathered = gathered.subscribe();
         let disk_metrics = disk_metrics.subscribe();
         let paths = machine.paths.clone();
+        // The text is empty until the first round of gathering is complete.
         let _ = gathered.wait_for(|text| !text.is_empty()).await.map(drop);
         let page = move || {
             let mut page = Page::default();

@@ -11,6 +11,7 @@ use crate::machine::{Machine, Paths};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Asks PID 1 for the services and writes their states. Writes nothing if PID 1 does not answer in time.
 pub(super) async fn states(page: &mut Page, machine: &Machine) {
     if let Ok(Ok(Reply::Services(all))) = tokio::time::timeout(TIMEOUT, machine.init.call(Request::ServiceList)).await {
         write_states(page, &all);
