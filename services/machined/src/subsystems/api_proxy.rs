@@ -72,6 +72,7 @@ pub(crate) async fn run(listener: TcpListener, machine: Arc<Machine>, running: w
 /// Lists the servers that a machine may use. A control-plane machine that is not a confirmed etcd member uses only its
 /// own API server. Otherwise, its kubelet could take over the Node of a member with the same name.
 fn candidates(config: &Config, own: IpAddr, remembered: &[IpAddr], is_member: bool) -> Servers {
+    // `own` is this machine's address, and `remembered` has the known addresses of all API servers.
     let at = |ip: IpAddr| SocketAddr::new(ip, API_PORT).to_string();
     let others: Servers = remembered.iter().filter(|ip| **ip != own).map(|ip| at(*ip)).collect();
     let mut servers = Servers::new();
@@ -93,11 +94,13 @@ fn candidates(config: &Config, own: IpAddr, remembered: &[IpAddr], is_member: bo
 
 /// Moves a server to the front, if it is listed.
 fn preferring(mut servers: Servers, first: Option<&String>) -> Servers {
+    // `false` sorts first, and the stable sort keeps the order of the other servers.
     servers.sort_by_key(|server| Some(server) != first);
     servers
 }
 
 /// Keeps `order` current, and moves to another server when the one in use is not ready.
+/// `order` is the channel that publishes the [`Servers`] to the connections.
 async fn choose(
     machine: &Machine,
     mut running: watch::Receiver<Arc<Running>>,
@@ -122,8 +125,8 @@ async fn choose(
             if !has_choice {
                 return std::future::pending().await;
             }
-            let kept = probe.take().filter(|(server, _)| *server == servers[0]).map(|(_, client)| client);
-            probe = match ready(&machine.paths, &servers[0], kept).await {
+            let last_client = probe.take().filter(|(server, _)| *server == servers[0]).map(|(_, client)| client);
+            probe = match ready(&machine.paths, &servers[0], last_client).await {
                 None => first_ready(&machine.paths, &servers[1..]).await,
                 found => found,
             };
@@ -171,7 +174,11 @@ async fn rebalance(
 fn better(worker: &str, known: &[IpAddr], in_use: &str) -> Servers {
     let mut ranked: Servers = known.iter().map(|ip| SocketAddr::new(*ip, API_PORT).to_string()).collect();
     ranked.sort_by_cached_key(|server| Sha256::digest(format!("{worker} {server}")));
-    ranked.into_iter().take_while(|server| known.len() > 1 && server != in_use).collect()
+    if known.len() <= 1 {
+        // With a single server, there is no load to spread.
+        return Servers::new();
+    }
+    ranked.into_iter().take_while(|server| server != in_use).collect()
 }
 
 /// Returns the server with its client if it is ready.
@@ -300,6 +307,7 @@ mod tests {
         let all = [1, 2, 3].map(|last| IpAddr::from([10, 0, 0, last]));
         let mut on_third = 0;
         for worker in (0..3000).map(|number| format!("worker-{number}")) {
+            // While the third server is down, the worker picks the better of the first two. Then the third returns.
             let meanwhile = better(&worker, &all[..2], "endpoint:6443").remove(0);
             let afterwards = better(&worker, &all, &meanwhile);
             assert!(afterwards.is_empty() || afterwards == ["10.0.0.3:6443"], "{afterwards:?}");
@@ -325,11 +333,13 @@ mod tests {
             () = &mut forwarding => panic!("the connection was closed"),
             byte = received => assert_eq!(byte, 7),
         }
+        // `received` has dropped the server's socket, which must end the forwarding.
         timeout(DEAD_PEER_TIMEOUT, forwarding).await.expect("the client has outstayed the server");
     }
 
     #[tokio::test]
     async fn connections_fail_over_and_end_when_their_server_is_abandoned() {
+        // This listener is dropped at once, so its address refuses connections.
         let dead = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string();
         let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let alive = server.local_addr().unwrap().to_string();

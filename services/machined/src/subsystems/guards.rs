@@ -13,7 +13,7 @@ use crate::config::Subscription;
 
 /// A chain that drops BGP connections from pods. A router identifies its peer by address, and a pod's packets are
 /// masqueraded with the node's address. The router answers at all of its addresses, so the rule matches any
-/// destination. The priority is just after that of source NAT.
+/// destination. The priority is just after that of source NAT (100), and 179 is BGP's port.
 const BGP: &str = "chain guard { type filter hook postrouting priority 110; tcp dport 179 ct status snat drop; }";
 
 pub(super) async fn run(mut updates: Subscription) {
@@ -46,7 +46,7 @@ fn render(has_bgp: bool, has_netboot: bool) -> String {
 
 /// Renders a table that protects `ports` and also has `chains`. Packets for these ports get a DNAT to their unchanged
 /// destination, before any other NAT rule runs. Since a connection is translated only once, no host port or Service can
-/// redirect them afterwards.
+/// redirect them afterwards. The table is added before it is deleted, because deleting a missing table fails.
 fn table(family: &str, service: &str, ports: &str, chains: &str) -> String {
     let table = format!("table {family} {service}");
     format!(
@@ -86,6 +86,7 @@ mod tests {
         let thief = "table ip t { chain c { type nat hook prerouting priority -100; udp dport > 9 redirect to 9; }; }";
         let (has_bgp, has_netboot) = (true, true);
         netlink::nft(&format!("{}{thief}\n", super::render(has_bgp, has_netboot))).await.unwrap();
+        // The ports of DHCP, TFTP, BFD and PXE are protected. Port 70 is not, so its packet is redirected.
         for (port, arrives_at) in [(67, 67), (69, 69), (3784, 3784), (4011, 4011), (70, 9)] {
             let server = UdpSocket::bind(("10.9.0.1", arrives_at)).unwrap();
             server.set_read_timeout(Some(Duration::from_secs(60))).unwrap();

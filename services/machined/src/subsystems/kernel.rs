@@ -86,7 +86,7 @@ pub(crate) async fn load(machine: &Machine, module: &Module) -> Result<(), Error
         return Err(Error::SharedKernel);
     }
     run_loader(machine, "/sbin/modprobe", &module.name, &module.parameters).await?;
-    // Clear any earlier failure: a driver layer may have provided the module since.
+    // Clear any earlier failure: the module may have arrived since in a driver layer (see `load_layer`).
     replace_problems(machine, &format!("{MODULES}: {}", module.name), &[]);
     Ok(())
 }
@@ -107,7 +107,8 @@ pub(crate) async fn load_layer(machine: &Machine, config: &Config, name: &str, r
     outcome.and(run_loader(machine, "/sbin/hotplug", name, &[]).await)
 }
 
-/// Returns true if the text of a `modules.dep` has a line for this module.
+/// Returns true if the text of a `modules.dep` has a line for this module. A line starts with `DIRECTORY/NAME.ko`, and
+/// `-` and `_` are interchangeable in the name.
 fn lists(index: &str, module: &str) -> bool {
     let mut names = index.lines().filter_map(|line| line.split_once(".ko")?.0.rsplit('/').next());
     names.any(|name| name.replace('-', "_") == module.replace('-', "_"))
@@ -124,7 +125,7 @@ async fn run_loader(machine: &Machine, program: &str, name: &str, parameters: &[
     }
 }
 
-/// Sets the configured sysctls, and restores those that an earlier configuration had set.
+/// Sets the configured sysctls, and restores the original values of the sysctls that are no longer configured.
 pub(crate) async fn set_sysctls(machine: &Arc<Machine>, config: &Arc<Config>) {
     // A queue of its own, since a sysctl such as vm.nr_hugepages can take a long time to set.
     static SYSCTLS: BlockingQueue = BlockingQueue::new();
@@ -144,6 +145,7 @@ fn set_sysctls_blocking(machine: &Machine, config: &Config) {
             originals.insert(name.clone(), value);
         }
     }
+    // Save the original values before changing anything, in case machined exits halfway.
     write_originals(machine, &originals);
     let removed = originals.iter().filter(|(name, _)| !wanted.contains_key(*name));
     let failed = |(name, value): (&String, &String)| Some((name.clone(), set(machine, name, value).err()?));
@@ -165,7 +167,8 @@ fn set(machine: &Machine, name: &str, value: &str) -> Result<(), Error> {
     Ok(linux::sysctl::set(name, &format!("{value}\n"))?)
 }
 
-/// Shows failures on the console and in the status. The first outcome of a stage also goes into the boot report.
+/// Shows failures on the console and in the status. `stage` is the name of a step in the boot report, and `count` is
+/// the number of its configured items. Only the first outcome of a stage goes into the boot report.
 fn report(machine: &Machine, stage: &str, count: usize, failures: &Failures) {
     let lines: Vec<String> = failures.iter().map(|(name, error)| format!("{name}: {error}")).collect();
     let is_first = count > 0 && machine.stages.list().iter().all(|earlier| earlier.name != stage);
@@ -207,6 +210,7 @@ mod tests {
     #[test]
     fn modules_of_a_layer_are_found_in_its_index() {
         let index = "updates/nvidia-uvm.ko: updates/nvidia.ko\nkernel/drm.ko.xz:\n";
+        // `nvidia` appears only as a dependency, and `uvm` is only a part of a name.
         for (module, expected) in [("nvidia_uvm", true), ("drm", true), ("nvidia", false), ("uvm", false)] {
             assert_eq!(super::lists(index, module), expected, "{module}");
         }

@@ -22,6 +22,7 @@ impl Table {
     pub(super) async fn load(rules: String, machines: BTreeSet<IpAddr>) -> Result<Self, Failure> {
         // The table is declared first, so that deleting it also succeeds if it did not exist.
         let mut commands = format!("table inet {TABLE}\ndelete table inet {TABLE}\n{rules}");
+        // IPv4 and IPv6 addresses go into separate sets. `machines` is sorted, so each family forms one chunk.
         for family in Vec::from_iter(&machines).chunk_by(|a, b| a.is_ipv4() == b.is_ipv4()) {
             commands += &format!("add element inet {TABLE} {} {}\n", set_of(*family[0]), list(family));
         }

@@ -42,7 +42,10 @@ const RECORD: &str = "/run/corten/firewall-nodes";
 const LIST_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 
-/// Follows the configuration. The boot waits for this task's first report before it brings up the network.
+/// Installs or removes the firewall whenever the configuration changes. `updates.begin()` returns the current
+/// configuration, and `updates.published()` waits for the next configuration.
+///
+/// The boot waits for this task's first report before it brings up the network.
 pub(super) async fn run(machine: Arc<Machine>, mut updates: Subscription) {
     loop {
         if updates.begin().machine.network.firewall.is_some() {
@@ -56,7 +59,8 @@ pub(super) async fn run(machine: Arc<Machine>, mut updates: Subscription) {
         let removed = remove(&machine.paths).await;
         machine.reports.firewall.send_replace(None);
         report(&machine, &updates, &removed);
-        // Callers are recorded even without a firewall, so the expired ones must be dropped periodically.
+        // Callers are recorded even without a firewall, so drop the expired callers every `LINGER`, which is the time
+        // for which a caller stays admitted.
         let _ = timeout(LINGER, updates.published()).await;
         machine.callers.sweep();
     }
@@ -91,22 +95,25 @@ async fn enforce(machine: &Machine, updates: &mut Subscription, mut nodes: watch
         let knows_nodes = listed.is_some();
         let outcome = converge(machine, &mut table, rules::render(firewall, &config, &subnets), listed).await;
         machine.reports.firewall.send_modify(|status| {
-            // `since` restarts only when the firewall's settings change.
+            // `since` is the time at which these settings took effect, so it is kept while they stay the same.
             let since =
                 status.take().filter(|old| old.in_force == *firewall).map_or_else(Instant::now, |old| old.since);
             *status = outcome.is_ok().then(|| FirewallStatus { in_force: firewall.clone(), since, knows_nodes });
         });
         report(machine, updates, &outcome);
+        // After a failure, retry with backoff, or at once if the configuration changes.
         let (Ok(()), Some(loaded)) = (outcome, &mut table) else {
             let _ = timeout(backoff.next_delay(), updates.published()).await;
             continue;
         };
         backoff.reset();
         // This pause batches frequent changes, as when a cluster grows or another program keeps deleting the table.
+        // A new configuration ends the pause early.
         if timeout(cooldown_after(began.elapsed()), updates.published()).await.is_ok() {
             continue;
         }
         tokio::select! {
+            // Another program may have changed the table, so the next round must load it from scratch.
             () = loaded.tampered() => table = None,
             () = updates.published() => {}
             _ = nodes.changed() => {}
@@ -119,18 +126,20 @@ async fn enforce(machine: &Machine, updates: &mut Subscription, mut nodes: watch
     }
 }
 
-/// Loads `rules` if they have changed, and updates the sets of machines. `nodes` is `None` until the Nodes are listed,
-/// in which case the recorded addresses are used.
+/// Loads `rules` if they have changed, and updates the addresses of the admitted machines.
+///
+/// `nodes` is `None` until the Nodes are listed,
+/// in which case the addresses in [`RECORD`] are used.
 async fn converge(machine: &Machine, table: &mut Option<Table>, rules: String, nodes: Option<Vec<IpAddr>>) -> Outcome {
     let path = machine.paths.at(RECORD);
     let recorded = || std::fs::read_to_string(&path).unwrap_or_default().lines().flat_map(str::parse).collect();
     let nodes: Vec<IpAddr> = nodes.unwrap_or_else(recorded);
     let lines: Vec<String> = nodes.iter().map(ToString::to_string).collect();
     files::replace(&path, lines.join("\n").as_bytes(), WriteOptions::PUBLIC)?;
-    let members =
+    let store_members =
         STATE_READS.with_paths(&machine.paths, data::record).await.map(|record| record.peers).unwrap_or_default();
     let mut machines = BTreeSet::from_iter(nodes);
-    machines.extend(members.iter().filter_map(|host| host.parse::<IpAddr>().ok()).chain(machine.callers.sweep()));
+    machines.extend(store_members.iter().filter_map(|host| host.parse::<IpAddr>().ok()).chain(machine.callers.sweep()));
     *table = Some(match table.take().filter(|table| table.rules == rules) {
         Some(table) => table.update(machines).await?,
         None => Table::load(rules, machines).await?,

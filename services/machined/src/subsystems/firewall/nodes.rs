@@ -52,6 +52,7 @@ impl PartialObject for Node {
 #[derive(Default)]
 pub(super) struct Nodes {
     by_name: HashMap<Box<str>, Box<[IpAddr]>>,
+    /// True once the first list of Nodes is complete.
     pub(super) is_listed: bool,
 }
 
@@ -69,6 +70,7 @@ impl Nodes {
                 let internal = status.addresses.iter().filter(|entry| entry.r#type == "InternalIP");
                 let new: Box<[IpAddr]> =
                     internal.filter_map(|entry| entry.address.parse().ok()).take(MAX_ADDRESSES).collect();
+                // `insert` returns the previous addresses.
                 self.by_name.insert(metadata.name, new.clone()) != Some(new)
             }
             Delta::Deleted(identity) => self.by_name.remove(&identity.name).is_some(),

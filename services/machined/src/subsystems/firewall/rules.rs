@@ -28,12 +28,16 @@ const VRRP: &str = "meta l4proto 112";
 /// ICMP (1), IGMP (2) and ICMPv6 (58).
 const ICMP_AND_IGMP: &str = "meta l4proto { 1, 2, 58 }";
 
-/// Returns the name of the set for a machine's address.
+/// Returns the name of the nft set that holds the cluster's machines in the family of `address`.
 pub(super) fn set_of(address: IpAddr) -> &'static str {
     if address.is_ipv4() { "machines-ip" } else { "machines-ip6" }
 }
 
 /// Renders the whole table. `subnets` are those of the machine's own addresses.
+///
+/// The chain `host` filters the packets for this machine and for Service addresses. It admits the cluster's machines
+/// and pods, and applies [`external_rules`] to all other sources. A new configuration may have to be confirmed through
+/// the machine API, so even established connections to that port pass through `host`.
 ///
 /// The set `discovering` has the source ports of this machine's recent discovery broadcasts, so that the answers are
 /// admitted. Ports 68 and 546 are those of the DHCP clients. Priority -110 is just before DNAT.
@@ -88,6 +92,7 @@ pub(super) fn external_rules(firewall: &Firewall, config: &Config, subnets: &[Ip
     if config.cluster.virtual_ip.is_some() {
         nearby.push(VRRP);
     }
+    // These two are not part of `nearby`, because everything in `nearby` is closed to other sources below.
     let mut rules = [accept(subnets, &api), accept(subnets, &answer)].concat();
     if let Some(netboot) = &config.cluster.netboot
         && config.role != Role::Worker
@@ -103,8 +108,8 @@ pub(super) fn external_rules(firewall: &Firewall, config: &Config, subnets: &[Ip
     rules.extend(firewall.rules.iter().flat_map(|rule| accept(&rule.from, &ports(rule))));
 
     // The following ports are closed to all sources that were not accepted above.
-    let named: Vec<String> = firewall.rules.iter().map(ports).collect();
-    let mut closed: Vec<&str> = named.iter().map(String::as_str).chain(INTERNAL).chain(nearby).collect();
+    let configured_ports: Vec<String> = firewall.rules.iter().map(ports).collect();
+    let mut closed: Vec<&str> = configured_ports.iter().map(String::as_str).chain(INTERNAL).chain(nearby).collect();
     if !routers.is_empty() {
         closed.extend(ROUTING);
     }
@@ -147,6 +152,7 @@ fn each_family(field: &str, networks: &[IpNet], rest: &str) -> Vec<String> {
     let mut outermost: Vec<IpNet> = networks.iter().map(IpNet::trunc).filter(is_outermost).collect();
     outermost.sort();
     outermost.dedup();
+    // Sorting has put the IPv4 networks before the IPv6 networks.
     let families = outermost.chunk_by(|a, b| keyword(a.addr()) == keyword(b.addr()));
     families.map(|nets| format!("{} {field} {} {rest}", keyword(nets[0].addr()), list(nets))).collect()
 }
@@ -155,6 +161,7 @@ fn keyword(address: IpAddr) -> &'static str {
     if address.is_ipv4() { "ip" } else { "ip6" }
 }
 
+/// Renders an anonymous nft set, such as `{ 67, 69 }`.
 pub(super) fn list(items: impl IntoIterator<Item = impl Display>) -> String {
     format!("{{ {} }}", items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", "))
 }

@@ -1,4 +1,7 @@
 //! Tests of the firewall's rules, and of loading them into the kernel in a network namespace of the test's own.
+//!
+//! A *trial* applies a configuration temporarily. The machine reverts it unless a new connection confirms that the
+//! machine is still reachable.
 
 use std::sync::LazyLock;
 
@@ -35,7 +38,8 @@ fn patched(patch: &str) -> ValidConfig {
     ValidConfig::new(Document::read("c", &BASE).unwrap().patch("p", patch).unwrap()).unwrap()
 }
 
-fn with(firewall: &str) -> ValidConfig {
+/// Returns a configuration with this YAML as `machine.network.firewall`.
+fn with_firewall(firewall: &str) -> ValidConfig {
     patched(&format!("machine: {{network: {{firewall: {firewall}}}}}"))
 }
 
@@ -44,11 +48,12 @@ async fn ruleset() -> String {
 }
 
 #[test]
-fn ports_of_a_feature_are_filtered_only_with_it() {
+fn the_rules_of_a_feature_exist_only_if_it_is_enabled() {
     let subnets = ["10.0.0.5/24", "10.0.0.9/32"].map(|net| net.parse().unwrap());
-    let [plain, full] = [with("{default: accept}").config, patched(EVERYTHING).config]
+    let [plain, full] = [with_firewall("{default: accept}").config, patched(EVERYTHING).config]
         .map(|config| rules::external_rules(config.machine.network.firewall.as_ref().unwrap(), &config, &subnets));
     // `full` must have every rule. `is_always` says whether `plain`, which enables no features, has the rule too.
+    // 50000 is the machine API, protocol 112 is VRRP, 179 is BGP, 3784 is BFD, and 67, 69 and 4011 are for netboot.
     for (rule, is_always) in [
         ("ip saddr { 10.0.0.0/24 } tcp dport 50000 accept", true),
         ("tcp dport { 2379, 2380, 10250, 10261 } counter drop", true),
@@ -71,7 +76,7 @@ fn ports_of_a_feature_are_filtered_only_with_it() {
 
 #[tokio::test]
 #[ignore = "needs root"]
-async fn nft_takes_the_rules_and_a_large_cluster_changes_by_elements() {
+async fn nft_accepts_the_rules_and_the_addresses_of_5000_nodes_are_updated() {
     unshare(CloneFlags::CLONE_NEWNET).unwrap();
     let dir = tempfile::tempdir().unwrap();
     let machine = Machine::new(dir.path().to_owned());
@@ -87,11 +92,11 @@ async fn nft_takes_the_rules_and_a_large_cluster_changes_by_elements() {
         println!("5,000 nodes: {:?}", began.elapsed());
     }
     // Node 5001 (172.16.19.137) was added, and node 1 was removed.
-    let has_moved_on = |text: String| text.contains("172.16.19.137") && !text.contains("fd01::1:1");
-    assert!(has_moved_on(ruleset().await));
+    let has_updated_nodes = |text: String| text.contains("172.16.19.137") && !text.contains("fd01::1:1");
+    assert!(has_updated_nodes(ruleset().await));
     // This simulates a restart of machined while the API server is down.
     converge(&machine, &mut None, rules, None).await.unwrap();
-    assert!(has_moved_on(ruleset().await));
+    assert!(has_updated_nodes(ruleset().await));
     remove(&machine.paths).await.unwrap();
     assert_eq!((ruleset().await.as_str(), machine.paths.at(RECORD).exists()), ("", false));
 }
@@ -102,39 +107,43 @@ async fn only_a_connection_through_the_new_rules_confirms_them() {
     unshare(CloneFlags::CLONE_NEWNET).unwrap();
     let dir = tempfile::tempdir().unwrap();
     let machine = Arc::new(Machine::new(dir.path().to_owned()));
-    let config = with("{default: drop}").config;
+    let config = with_firewall("{default: drop}").config;
     let publisher = Publisher::new(&machine, config.clone());
     // A directory in place of the record file makes the first attempt to load the rules fail.
     std::fs::create_dir_all(machine.paths.at(RECORD)).unwrap();
     tokio::spawn(run(machine.clone(), publisher.subscribe(NAME)));
+    // `applied` waits for the subsystem, and returns its error messages.
     assert!(publisher.applied(LINGER).await[0].starts_with("machine.network.firewall: "));
-    let early = Instant::now();
-    assert!(!trial::has_passed(&machine, &config, early));
+    let before_loading = Instant::now();
+    assert!(!trial::has_passed(&machine, &config, before_loading));
 
     std::fs::remove_dir(machine.paths.at(RECORD)).unwrap();
     publisher.publish(config.clone());
     assert_eq!(publisher.applied(LINGER).await, [""; 0]);
+    // The last argument is the time at which the connection was opened. The connection must be newer than the rules,
+    // and the rules must be those of the given configuration.
     assert!(trial::has_passed(&machine, &config, Instant::now()));
-    assert!(!trial::has_passed(&machine, &config, early));
-    assert!(!trial::has_passed(&machine, &with("{default: accept}").config, Instant::now()));
+    assert!(!trial::has_passed(&machine, &config, before_loading));
+    assert!(!trial::has_passed(&machine, &with_firewall("{default: accept}").config, Instant::now()));
 }
 
 #[test]
 fn a_change_needs_a_trial_and_must_admit_the_caller() {
-    let closed = "{default: accept, rules: [{ports: [40000-60000], from: [10.0.0.0/8]}]}";
-    let open = "{default: drop, rules: [{ports: [50000], from: []}, {ports: [50000], from: [192.0.2.0/24]}]}";
+    let shuts_caller_out = "{default: accept, rules: [{ports: [40000-60000], from: [10.0.0.0/8]}]}";
+    let admits_caller = "{default: drop, rules: [{ports: [50000], from: []}, {ports: [50000], from: [192.0.2.0/24]}]}";
     // `expected` says whether `require_trial` and `require_caller_admitted` pass. The caller is 192.0.2.1, and the
     // machine API's port is 50000.
+    // "null" means no firewall.
     for (old, new, action, expected) in [
         ("null", "{default: drop}", Action::Try, (true, true)),
         ("null", "{default: drop}", Action::Apply, (false, true)),
-        ("null", closed, Action::Try, (true, false)),
+        ("null", shuts_caller_out, Action::Try, (true, false)),
         ("null", "{default: drop, rules: [{ports: [50000], protocol: udp, from: []}]}", Action::Try, (true, true)),
-        (closed, open, Action::Stage, (false, true)),
-        (closed, closed, Action::Reboot, (true, true)),
-        (closed, "null", Action::Apply, (true, true)),
+        (shuts_caller_out, admits_caller, Action::Stage, (false, true)),
+        (shuts_caller_out, shuts_caller_out, Action::Reboot, (true, true)),
+        (shuts_caller_out, "null", Action::Apply, (true, true)),
     ] {
-        let proposal = Proposal { action, ..Proposal::new(Some(&with(old)), with(new)) };
+        let proposal = Proposal { action, ..Proposal::new(Some(&with_firewall(old)), with_firewall(new)) };
         let admitted = trial::require_caller_admitted(&proposal, [192, 0, 2, 1].into());
         assert_eq!((trial::require_trial(&proposal).is_ok(), admitted.is_ok()), expected, "{old} to {new}");
     }
@@ -142,6 +151,7 @@ fn a_change_needs_a_trial_and_must_admit_the_caller() {
 
 #[test]
 fn only_changed_addresses_are_reported_and_their_number_is_limited() {
+    // Builds the update for a Node with `count` addresses of the type `kind`, starting at 10.0.0.0.
     let node = |name: &str, kind: &str, count: u8| {
         let addresses = Vec::from_iter((0..count).map(|n| json!({"type": kind, "address": format!("10.0.0.{n}")})));
         let object = json!({"metadata": {"name": name}, "status": {"addresses": addresses}});
@@ -150,9 +160,11 @@ fn only_changed_addresses_are_reported_and_their_number_is_limited() {
     let mut nodes = Nodes::default();
     // `expected` says whether a change is reported, and how many addresses are known afterwards.
     for (delta, expected) in [
+        // No addresses are known until the initial list is complete.
         (node("a", "InternalIP", 1), (false, None)),
         (Delta::Synced, (true, Some(1))),
         (node("a", "InternalIP", 1), (false, Some(1))),
+        // The new Node counts as a change, but adds no address.
         (node("b", "ExternalIP", 1), (true, Some(1))),
         // Only 8 of the 200 addresses are kept, in addition to the address of node `a`.
         (node("b", "InternalIP", 200), (true, Some(9))),

@@ -33,13 +33,14 @@ pub(crate) fn require_trial(proposal: &Proposal) -> Result<(), Status> {
     Ok(())
 }
 
-/// Rejects rules for the machine API's port that do not admit the caller. A trial alone would not catch this if the
-/// caller is the dashboard, which gets through as a part of the cluster.
+/// Rejects rules for the machine API's port that do not admit the caller. A trial alone would not catch such rules if
+/// the change is made through the dashboard, whose connections come from the cluster and are always admitted.
 pub(crate) fn require_caller_admitted(proposal: &Proposal, caller: IpAddr) -> Result<(), Status> {
     let port = machine_api::PORT;
     let rules = changed(proposal).into_iter().flat_map(|firewall| &firewall.rules);
     let rules: Vec<_> =
         rules.filter(|rule| rule.protocol == "tcp" && rule.ports.iter().any(|range| range.contains(&port))).collect();
+    // The check applies only if some rule covers the port.
     if rules.is_empty() || rules.iter().flat_map(|rule| &rule.from).any(|network| network.contains(&caller)) {
         return Ok(());
     }
@@ -49,8 +50,8 @@ pub(crate) fn require_caller_admitted(proposal: &Proposal, caller: IpAddr) -> Re
     )))
 }
 
-/// Returns true if a connection that was opened at `opened` has passed the firewall of `config`, or if `config` has
-/// none.
+/// Returns true if a connection that was opened at `opened` has passed the firewall of `config`, because that
+/// firewall was already in force then. Also returns true if `config` has no firewall.
 pub(crate) fn has_passed(machine: &Machine, config: &Config, opened: Instant) -> bool {
     let Some(firewall) = &config.machine.network.firewall else { return true };
     machine.reports.firewall.borrow().as_ref().is_some_and(|now| now.in_force == *firewall && now.since <= opened)

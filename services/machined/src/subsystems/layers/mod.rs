@@ -37,8 +37,8 @@ pub(crate) use plan::sentence;
 use store::Store;
 
 pub(crate) const NAME: &str = "layers";
-/// The time for which `apply-config` waits for the first attempts. It is enough to report an error, but not for a long
-/// download.
+/// How long `apply-config` waits for the first attempt to set up each layer. That is enough to report an error, but not
+/// to finish a long download.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time after which the boot goes on, and leaves the stored layers to [`run`].
 const BOOT_TIMEOUT: Duration = Duration::from_secs(180);
@@ -54,6 +54,7 @@ pub(crate) struct Missing(String);
 
 /// Mounts the stored layers. This needs no network, so a layer can hold the driver of the machine's NIC.
 pub(crate) async fn at_boot(machine: &Machine, config: &Config) {
+    // First remove the images that are no longer needed.
     collect(machine, config).await;
     let layers = &config.machine.settings.layers;
     if layers.is_empty() {
@@ -92,16 +93,17 @@ pub(crate) async fn run(machine: Arc<Machine>, mut updates: Subscription) {
             std::future::pending().await
         };
         tokio::select! {
+            // Report the problems as the subsystem's status, and start over when the configuration changes.
             () = updates.report_until(&problems, |new| *new != *config) => {}
             () = all => {}
-            never = gather(&attempts, &config, &problems) => match never {},
+            never = publish_problems(&attempts, &config, &problems) => match never {},
         }
     }
 }
 
 /// Copies the problems from `attempts` to `problems`, starting once all layers have had an attempt or
 /// [`ATTEMPT_TIMEOUT`] has expired.
-async fn gather(attempts: &Attempts, config: &Config, problems: &LiveProblems) -> Infallible {
+async fn publish_problems(attempts: &Attempts, config: &Config, problems: &LiveProblems) -> Infallible {
     let count = config.machine.settings.layers.len();
     let mut changes = attempts.subscribe();
     let first = async { changes.wait_for(|all| all.len() == count).await.map(drop) };
@@ -134,6 +136,7 @@ async fn converge_with_retry(machine: &Machine, config: &Config, layer: &Layer, 
 /// should be retried.
 async fn converge(machine: &Machine, config: &Config, layer: &Layer, may_fetch: bool) -> bool {
     let provided = provide(machine, config, layer, may_fetch).await.map_err(|error| daemon::chain(&*error));
+    // Without an image from the configured source, try the image from an earlier source.
     let has_fallback = !matches!(provided, Ok(Some(_))) && mount_fallback(machine, config, layer).await;
     let mounted = {
         let name = layer.name.clone();
@@ -158,6 +161,7 @@ async fn activate(machine: &Machine, config: &Config, layer: &Layer) -> Result<(
     if layer.name == victoria_metrics::NAME {
         victoria_metrics::start(machine, config).await?;
     }
+    // A machine that shares its kernel, as in a container, must not load modules.
     if !machine.owns_kernel {
         return Ok(());
     }
@@ -176,6 +180,7 @@ async fn provide(
 ) -> Result<Option<LayerManifest>, Failure> {
     let system = upgrade::release(machine)?;
     let stored = match find(machine, config, layer, &system).await {
+        // A stored image that cannot be read or verified is fetched again, like a missing one.
         Ok(None) | Err(_) if may_fetch => Some(fetch(machine, config, layer, &system).await?),
         found => found?,
     };
@@ -243,7 +248,8 @@ async fn open(
     opened.await.map_err(|error| format!("{address}: {}", daemon::chain(&*error)).into())
 }
 
-/// Stores every layer for the system of an upgrade or, in a dry run, checks that it could be fetched.
+/// Stores every layer for `next`, the release to which the machine will upgrade. A dry run only checks that the layers
+/// could be fetched.
 ///
 /// # Errors
 /// Names each layer that cannot be fetched or verified. The others are stored.
@@ -264,8 +270,8 @@ pub(crate) async fn prepare(machine: &Machine, config: &Config, next: &Release, 
     Err(Missing(format!("layers are missing for the kernel {:?}: {}", next.kernel, missing.join("; "))))
 }
 
-/// Stores the new images of layers whose sources change with the next boot. They cannot wait until that boot, because
-/// the machine may need a layer to reach the network at all.
+/// Stores the new images of layers whose sources change with the next boot. The download cannot wait until that boot,
+/// because the machine may need a layer to reach the network at all.
 pub(crate) async fn prefetch(machine: &Machine, old: &Config, new: &Config, dry_run: bool) -> Result<(), Missing> {
     let mut replacing = new.clone();
     let is_replaced = |layer: &Layer, other: &Layer| other.name == layer.name && other.source != layer.source;

@@ -13,8 +13,8 @@ pub(super) fn address(layer: &Layer, kernel: &str) -> String {
     layer.source.replace(KERNEL_PLACEHOLDER, &kernel_tag(kernel))
 }
 
-/// Returns the file name of a stored image, without its extension: the layer's name and a short hash of the source and
-/// the kernel. `kernel` is `None` for an image that serves all kernels.
+/// Returns the *stem* of a stored image, which is its file name without the extension: the layer's name and a short
+/// hash of the source and the kernel. `kernel` is `None` for an image that serves all kernels.
 pub(super) fn stem(layer: &Layer, kernel: Option<&str>) -> String {
     let hash = hex::encode(Sha256::digest(format!("{}\n{}", layer.source, kernel.unwrap_or_default())));
     format!("{}-{}", layer.name, &hash[..16])
@@ -25,14 +25,17 @@ pub(super) fn serves_all(layer: &Layer, manifest: &LayerManifest) -> bool {
     manifest.layer.kernel.is_none() && !layer.source.contains(KERNEL_PLACEHOLDER)
 }
 
-/// Lists the stems of the images that the configured sources have for these kernels.
+/// Lists the stems of the images to keep: for each layer, one per kernel and the one that serves all kernels.
 pub(super) fn kept(layers: &[Layer], kernels: &[String]) -> BTreeSet<String> {
     let kernels = || kernels.iter().map(|kernel| Some(kernel.as_str())).chain([None]);
     layers.iter().flat_map(|layer| kernels().map(move |kernel| stem(layer, kernel))).collect()
 }
 
-/// Determines the state of a layer. `stored` is the image from the configured source, or the error in providing that
-/// image. `has_fallback` is true if an image from an earlier source is available for the next boot.
+/// Determines the state of a layer.
+///
+/// - `stored` is the image from the configured source, `Ok(None)` until it is fetched, or the error in providing it.
+/// - `mounted` is the image that is in use now.
+/// - `has_fallback` is true if an image from an earlier source is available for the next boot.
 pub(super) fn report(
     layer: &Layer,
     stored: Result<Option<&LayerManifest>, &str>,
@@ -100,12 +103,13 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn the_kernel_is_spelt_as_a_tag() {
+    fn the_kernel_release_becomes_a_valid_oci_tag() {
         assert_eq!(address(&layer("oci://r/gpu:{kernel}"), "6.12.9+deb13-amd64"), "oci://r/gpu:6.12.9_deb13-amd64");
     }
 
     #[test]
     fn only_an_image_without_modules_from_a_fixed_address_serves_all_kernels() {
+        // `kernel` is the release for which the image has modules, or `None` if it has no modules.
         for (source, kernel, expected) in [("a", None, true), ("a", Some("6"), false), ("{kernel}", None, false)] {
             assert_eq!(serves_all(&layer(source), &manifest(kernel, b"")), expected, "{source} {kernel:?}");
         }
@@ -117,6 +121,7 @@ pub(super) mod tests {
         let old = manifest(None, b"old");
         let new = manifest(None, b"new");
         let has_fallback = false;
+        // The first three columns are arguments of `report`. The others are the expected state and the end of its text.
         for (stored, mounted, driver_error, state, text) in [
             (Ok(None), None, None, Fetching, "gpu: not fetched yet"),
             (Err("404"), None, None, Failed, "gpu: 404"),

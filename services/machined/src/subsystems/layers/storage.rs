@@ -39,7 +39,7 @@ const LVM_TIMEOUT: Duration = Duration::from_secs(120);
 /// Prepares the machine once per boot. `root` is the layer's mount point. A failed call can be repeated.
 pub(super) async fn prepare(machine: &Machine, root: &Path) -> Outcome {
     let Some(iscsid) = SERVICES.iter().find(|spec| spec.switch == Some(Switch::StorageLayer)) else { return Ok(()) };
-    // iscsid is switched on by the last step below, so the machine is already prepared if iscsid is on.
+    // iscsid counts as switched on once its argument file exists. That file is written after all other preparations.
     if !machine.is_switched_off(iscsid) {
         return Ok(());
     }
@@ -56,7 +56,6 @@ pub(super) async fn prepare(machine: &Machine, root: &Path) -> Outcome {
     if let Err(error) = activate_volume_groups(machine).await {
         machine.console_warn(&format!("layer {NAME}: activating volume groups: {error}"));
     }
-    // The argument file is written last, because it also records that all other steps are done.
     files::write_all(&machine.paths, &[Entry::secret(iscsid.args_file(), "--foreground\n")])?;
     machine.init.call(Request::ServiceStart(iscsid.name.to_owned())).await?;
     Ok(())
@@ -73,7 +72,7 @@ fn mount_iscsi_records(paths: &Paths) -> linux::Result<()> {
 }
 
 /// Reads the layer's files below `directory`, recursively. They are copied instead of linked, since a link would
-/// dangle in a pod that mounts the directory. Blocks.
+/// dangle in a pod that mounts the directory. This does blocking I/O.
 fn settings(root: &Path, directory: &str) -> std::io::Result<Vec<Entry>> {
     let source = root.join(directory.trim_start_matches('/'));
     let mut found = BTreeMap::new();

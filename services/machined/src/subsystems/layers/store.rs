@@ -1,5 +1,9 @@
 //! Stores the images of layers on the DATA partition, each beside its signed manifest. A layer is a squashfs image with
 //! optional drivers or programs. Both files are verified before every mount.
+//!
+//! The *source* of a layer is the address from which its image is fetched. A *system* is a release of the OS, and an
+//! image with kernel modules fits only the systems with that kernel. An image and its manifest share a *stem*: a file
+//! name without extension, derived from the layer's name, its source and the kernel.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -56,6 +60,7 @@ impl Store {
     }
 
     /// Looks for the image that `system` would mount: the image for its kernel, or else an image for all kernels.
+    /// An invalid or unsuitable manifest is an error only if no usable image is found.
     pub(super) fn find(&self, system: &Release, keys: &[PublicKey]) -> Result<Option<Stored>, Error> {
         let mut found = Ok(None);
         for image in [Some(system.kernel.as_str()), None].map(|kernel| self.image(kernel)) {
@@ -70,8 +75,8 @@ impl Store {
         found
     }
 
-    /// Looks for the newest image that fits `system`, from any source. Returns `None` if the configured source has a
-    /// stored image.
+    /// Looks for a substitute if no image from the configured source is stored: the newest image from any source that
+    /// fits `system`. Returns `None` if no substitute is needed or found.
     ///
     /// If the source's address has no placeholder for the kernel, the administrator must point it at the build for the
     /// next kernel before an upgrade. A rollback then needs the image from the earlier address.
@@ -86,7 +91,8 @@ impl Store {
             let written = fs::metadata(&image).ok().filter(fs::Metadata::is_file)?.modified().ok()?;
             // An image that names this kernel ranks first. An image without modules fits too, but may have been meant
             // for another kernel.
-            Some(((manifest.layer.kernel.is_some(), written), Stored { image, manifest }))
+            let rank = (manifest.layer.kernel.is_some(), written);
+            Some((rank, Stored { image, manifest }))
         };
         let paths = fs::read_dir(&self.directory).ok()?.flatten().map(|entry| entry.path());
         let images = paths.filter(|path| path.extension().is_some_and(|ending| ending == IMAGE));
@@ -203,7 +209,7 @@ mod tests {
             Machine::new(self.root.path().to_owned()).paths
         }
 
-        /// Stores a download of `bytes` under a manifest that expects the content `image`. Kernels are named "1", "2"
+        /// Stores a download of `bytes` under a manifest that expects the bytes `b"image"`. Kernels are named "1", "2"
         /// and so on, and `None` is an image for all kernels.
         async fn add(&self, source: &str, kernel: Option<&'static str>, bytes: &[u8]) -> Result<Stored, Error> {
             let store = Store::of(&self.paths(), &layer(source));
@@ -237,6 +243,7 @@ mod tests {
         let fixture = Fixture::new();
         let sweep =
             || collect(&fixture.paths(), &[layer("new")], &[system("1"), system("2")], &fixture.keys()).unwrap();
+        // The configured source is `new`. Two earlier sources have an image for kernel 1, and only the newer is kept.
         let older = fixture.add("older", Some("1"), b"image").await.unwrap().image;
         File::open(&older).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
         let old = fixture.add("old", Some("1"), b"image").await.unwrap().image;
@@ -259,16 +266,18 @@ mod tests {
         fixture.add("old", None, b"image").await.unwrap();
         assert!(fixture.fallback_image(&layer("new"), "1").is_some());
         assert_eq!(fixture.fallback_image(&Layer { name: "card".to_owned(), ..layer("new") }, "1"), None);
+        // The key that signed the image is no longer trusted.
         fixture.key = Fixture::new().key;
         assert_eq!(fixture.fallback_image(&layer("new"), "1"), None);
     }
 
     #[tokio::test]
-    async fn images_stay_for_the_kernels_of_both_slots() {
+    async fn only_images_of_configured_sources_and_installed_kernels_are_kept() {
         let fixture = Fixture::new();
         for (source, kernel) in [("a", Some("1")), ("a", Some("2")), ("a", Some("3")), ("b", None), ("c", None)] {
             fixture.add(source, kernel, b"image").await.unwrap();
         }
+        // Keep the images of the sources `a` and `b` for the kernels 2 and 3. The image of `b` serves all kernels.
         retain(&fixture.paths(), &plan::kept(&[layer("a"), layer("b")], &["2".into(), "3".into()])).unwrap();
         for (source, kernel, is_found) in
             [("a", "1", false), ("a", "2", true), ("a", "3", true), ("b", "4", true), ("c", "1", false)]

@@ -32,8 +32,8 @@ pub(super) fn missing_layer(config: &Config) -> Option<String> {
     is_missing.then(|| format!("cluster.telemetry.victoriaMetrics.enabled needs the layer {NAME} in machine.layers"))
 }
 
-/// Starts the service unless it runs already. This is called for each configuration once the layer is mounted. The
-/// subsystem `services` switches it off again.
+/// Starts the service if the configuration enables it and it does not run yet. This is called for each configuration
+/// once the layer is mounted. Stopping a disabled service is left to the subsystem `services`.
 pub(super) async fn start(machine: &Machine, config: &Config) -> Outcome {
     let spec = SERVICES.iter().find(|spec| spec.switch == Some(Switch::VictoriaMetrics));
     let Some(spec) = spec.filter(|spec| is_wanted(config) && machine.is_switched_off(spec)) else { return Ok(()) };
@@ -54,13 +54,13 @@ fn args(memory: u64, disk: u64) -> Vec<String> {
         format!("-storageDataPath={DATA_DIRECTORY}"),
         format!("-storage.minFreeDiskSpaceBytes={}", (disk / 100 * FREE_PERCENT).min(MAX_FREE)),
         "-retentionPeriod=31d".to_owned(),
-        // This limit is for VictoriaMetrics's caches, and queries get a quarter of it. The default would be 60 % of the
-        // machine's memory.
+        // VictoriaMetrics's caches get 1/64 of the machine's memory, instead of the default of 60 %. Queries get a
+        // quarter of this limit.
         format!("-memory.allowedBytes={}", (memory / 64).clamp(16 * MIB, 2048 * MIB)),
         // Without deduplication, a retried request would store its samples twice.
         "-dedup.minScrapeInterval=1ms".to_owned(),
-        // VictoriaMetrics silently drops a series with more labels. The scraper limits the length of a series, so no
-        // series has more than this.
+        // VictoriaMetrics silently drops a series that has more labels than this. The scraper limits the length of a
+        // series, so this number is never exceeded.
         "-maxLabelsPerTimeseries=512".to_owned(),
         "-loggerLevel=WARN".to_owned(),
     ]

@@ -1,5 +1,8 @@
 //! The changes to the membership of the store (Corten's etcd) that an administrator requests: bootstrapping the
 //! cluster, removing a member, and leaving before a reset.
+//!
+//! Each change holds the lock `membership.changes`, and increments the counter in that lock to show other tasks that
+//! their observations may be outdated. A *view* is what one member reports about the cluster.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -97,20 +100,21 @@ pub(crate) async fn leave(machine: &Machine, running: &Running, request: &ResetR
     if request.destroy_cluster || data::QUEUE.with_paths(&machine.paths, has_no_member).await {
         return Ok(());
     }
-    // An earlier call was cancelled while it stopped the control plane.
+    // The state says `Removed` but the disk does not: an earlier `decommission` was cancelled, so finish it.
     if *machine.membership.state.borrow() == MemberState::Removed {
         return decommission(machine).await;
     }
     let cluster = cluster(machine, running).await;
-    let is_last = match &cluster {
+    let is_last_voter = match &cluster {
         // The member has just been removed, and has not stopped yet.
         Ok(cluster) if plan::is_removed(cluster) => return decommission(machine).await,
         Ok(cluster) => quorum::voters(&cluster.members).all(|member| member.id == cluster.own),
+        // No member answers, so rely on the peers that were last recorded on disk.
         Err(_) => {
             data::QUEUE.with_paths(&machine.paths, data::record).await.is_none_or(|record| record.peers.is_empty())
         }
     };
-    if is_last {
+    if is_last_voter {
         return Err(MembershipError::LastMember.into());
     }
     let left = async {
@@ -120,6 +124,7 @@ pub(crate) async fn leave(machine: &Machine, running: &Running, request: &ResetR
         }
         remove_member(machine, &cluster, plan::find(&cluster, &format!("{:x}", cluster.own))?).await
     };
+    // A failure to delete the Node only causes a warning. So does a failure to leave, if `force` is set.
     let failure = match left.await {
         Ok(via) => delete_node(machine, &via, &running.node.hostname).await.err(),
         Err(status) if request.force => Some(status),
@@ -185,8 +190,9 @@ async fn delete_node(machine: &Machine, via: &str, name: &str) -> Result<(), Sta
     let client = api_client(&machine.paths, via)?;
     let mut backoff = RETRY;
     let mut reason = "no answer".to_owned();
-    // A replacement machine with this name may already have its certificates. So certificates are revoked by their time
-    // of issue only if there is no record of which machine holds the name. The time 0 revokes none.
+    // The `Tenure` records which machine holds the node name. `vacate` revokes that machine, and all certificates that
+    // were issued up to the given time. A replacement machine may already have certificates for this name, so the time
+    // is 0, which revokes nothing more. Only if there is no record are all certificates up to now revoked.
     let vacate = |tenure: &mut Tenure| tenure.vacate(if *tenure == Tenure::default() { pki::now() } else { 0 });
     let deleted = async {
         loop {

@@ -17,8 +17,10 @@ use crate::identity::tokens::INITIAL_TOKEN_MARKER;
 use crate::machine::Paths;
 use crate::subsystems::services::args::{STORE_DATA, STORE_JOIN_FILE};
 
-/// The store's database. If it is empty and there is no join file, the store founds a cluster.
+/// The directory of the store's database. If it is empty, the store joins the members that the *join file*
+/// ([`STORE_JOIN_FILE`]) lists. Without that file, the store founds a new cluster.
 const DATABASE: &str = "/var/lib/store/member";
+/// The file that holds the [`Record`].
 const RECORD: &str = "/var/lib/store/membership.json";
 /// A marker file, which exists once this machine's member has been removed from the cluster.
 const REMOVED: &str = "/var/lib/store/removed";
@@ -41,7 +43,8 @@ pub(crate) struct Record {
     pub(crate) revision: i64,
 }
 
-/// Returns true if the machine has founded, joined or restored a cluster. An I/O error counts as true.
+/// Returns true if the machine has founded, joined or restored a cluster. An I/O error counts as true, so that
+/// existing data is never taken for missing.
 pub(crate) fn exists(paths: &Paths) -> bool {
     [DATABASE, STORE_JOIN_FILE].iter().any(|path| paths.at(path).try_exists().unwrap_or(true))
 }
@@ -60,11 +63,12 @@ pub(super) fn mark_removed(paths: &Paths) -> Result<(), FileError> {
     files::replace(&paths.at(REMOVED), b"", WriteOptions::PRIVATE.durable())
 }
 
-/// Returns `None` until the store has answered for the first time.
+/// Reads the stored [`Record`]. Returns `None` if none has been written yet, or if [`exists`] is false.
 pub(crate) fn record(paths: &Paths) -> Option<Record> {
     serde_json::from_slice(&fs::read(paths.at(RECORD)).ok()?).ok().filter(|_| exists(paths))
 }
 
+/// Writes the [`Record`] durably.
 pub(super) fn keep(paths: &Paths, record: &Record) -> Result<(), FileError> {
     let path = paths.at(RECORD);
     let text = serde_json::to_vec(record).map_err(|error| FileError::new(&path, error.into()))?;
@@ -117,7 +121,7 @@ mod tests {
     use crate::machine::Machine;
 
     #[test]
-    fn only_a_complete_decision_counts_as_data() {
+    fn data_exists_only_after_a_completed_bootstrap_or_join() {
         let dir = tempfile::tempdir().unwrap();
         let paths = &Machine::new(dir.path().to_owned()).paths;
         let joined = Record { cluster: 1, member: u64::MAX, peers: vec!["10.0.0.1".into()], revision: 7 };

@@ -6,6 +6,10 @@
 //!
 //! One task queries the members (`peers`), decides (`plan`) and takes one step at a time. All of its state is in the
 //! data directory (`data`), so the task can be interrupted at any point.
+//!
+//! A *view* is what one member reports about its cluster. The *record* is what this machine keeps on disk: its cluster
+//! ID, its member ID and its peers. The *endpoint* is the API server address in `cluster.endpoint`. A *target* is the
+//! set of services that PID 1 runs. All access to the data directory runs on a blocking thread, through `data::QUEUE`.
 
 pub(crate) mod admin;
 pub(crate) mod data;
@@ -49,8 +53,8 @@ fn internal(error: impl std::fmt::Display) -> Status {
     Status::internal(error.to_string())
 }
 
-/// Returns the target, that is, the set of services, with which the machine starts. Prints on the console which cluster
-/// the machine belongs to, or what it is waiting for.
+/// Returns the target with which the machine starts. A control-plane machine that is not a member starts only the
+/// services of a worker. Prints on the console which cluster the machine belongs to, or what it is waiting for.
 pub(crate) async fn first_target(machine: &Machine, running: &Running) -> Target {
     if running.config.role == Role::Worker {
         announce(machine, running);
@@ -116,9 +120,10 @@ pub(crate) async fn connect(machine: &Machine, running: &Running) -> Result<Chan
 
 /// Reconciles the membership of a control-plane machine, and answers the discovery broadcasts of other machines.
 pub(crate) async fn run(machine: Arc<Machine>, running: watch::Receiver<Arc<Running>>) {
-    let own = || async { has_store(&machine).await.then(|| running.borrow().node.ip) };
+    let own_ip_if_member = || async { has_store(&machine).await.then(|| running.borrow().node.ip) };
     let config = || running.borrow().config.clone();
-    let answering = crate::host::retry::until_ok("answering discovery", || discovery::answer(&machine, config, own));
+    let answering =
+        crate::host::retry::until_ok("answering discovery", || discovery::answer(&machine, config, own_ip_if_member));
     tokio::join!(answering, reconcile_loop(&machine, running.clone()));
 }
 
@@ -135,7 +140,9 @@ async fn reconcile_loop(machine: &Machine, mut running: watch::Receiver<Arc<Runn
                 pause
             }
             Err(status) => {
-                if std::mem::replace(&mut last_error, status.message().to_owned()) != status.message() {
+                // An error that repeats is printed only once.
+                if last_error != status.message() {
+                    last_error = status.message().to_owned();
                     machine.console_warn(&format!("membership in the store: {last_error}"));
                 }
                 backoff.next_delay()
@@ -158,26 +165,30 @@ enum Next {
 }
 
 async fn step(machine: &Machine, running: &Running) -> Result<Next, Status> {
-    let changes = *machine.membership.changes.lock().await;
+    // This mutex holds a count of the membership changes that administrators have made.
+    let changes_before = *machine.membership.changes.lock().await;
     if data::QUEUE.with_paths(&machine.paths, data::is_removed).await {
         return Ok(Next::After(Duration::MAX));
     }
     let has_data = data::QUEUE.with_paths(&machine.paths, data::exists).await;
     let (record, mut views) = if has_data { observe(machine, running).await } else { (None, Vec::new()) };
     let mut endpoint_answers = false;
+    // Search for members if this machine has yet to join, or if a known peer has not answered.
     if !has_data || record.as_ref().is_some_and(|record| misses_peers(record, &views)) {
         let discovered = discover(machine, running, record.as_ref()).await;
         views.extend(peers::survey(&machine.paths, &discovered.hosts).await);
         endpoint_answers = discovered.endpoint_answers;
     }
     let lock = machine.membership.changes.lock().await;
-    // The lock counts the changes by administrators. After such a change, the views may be out of date.
-    if *lock != changes {
+    // If an administrator has made a change meanwhile, the views may be out of date. Otherwise, the lock is held for
+    // the rest of the step.
+    if *lock != changes_before {
         return Ok(Next::Soon);
     }
     if !has_data {
         return join(machine, running, &views, endpoint_answers).await;
     }
+    // The machine has got its data, but has not started the control plane yet.
     if matches!(*machine.membership.state.borrow(), MemberState::Waiting(_) | MemberState::Joining(_)) {
         start(machine, running).await?;
     }
@@ -200,6 +211,7 @@ async fn observe(machine: &Machine, running: &Running) -> (Option<Record>, Vec<V
     (record, views)
 }
 
+/// Returns true if a recorded peer has not answered as a member of this machine's cluster.
 fn misses_peers(record: &Record, views: &[View]) -> bool {
     record.peers.iter().any(|host| !views.iter().any(|view| view.host == *host && view.cluster == record.cluster))
 }
@@ -229,6 +241,7 @@ async fn discover(machine: &Machine, running: &Running, record: Option<&Record>)
     Discovered { hosts, endpoint_answers: named.is_some() }
 }
 
+/// Tries to join the cluster that discovery has found, and starts the control plane if that succeeds.
 async fn join(machine: &Machine, running: &Running, views: &[View], endpoint_answers: bool) -> Result<Next, Status> {
     if views.is_empty() && !endpoint_answers {
         publish(machine, waiting(running));
@@ -253,6 +266,8 @@ async fn add(machine: &Machine, running: &Running, views: &[View]) -> Result<(),
     let url = peers::url(running.node.ip);
     let plan::Entry { via, leftover } = plan::join(&running.node.hostname, &url, views)?;
     check_name(paths, &running.node.hostname, views).await?;
+    // `via` is the member to send the requests to. `leftover` is a member that this machine has added before and
+    // never started.
     if let Some(id) = leftover {
         peers::remove(paths, &via.host, id).await?;
     }
@@ -264,7 +279,8 @@ async fn add(machine: &Machine, running: &Running, views: &[View]) -> Result<(),
     data::QUEUE.with_paths(paths, move |paths| data::join(paths, &record, &urls)).await.map_err(internal)
 }
 
-/// Refuses the name of a worker, whose Node this machine's kubelet would take over.
+/// Fails if a worker already has this host name, because this machine's kubelet would take over that worker's Node. A
+/// Lease in `kube-system` records the name of each worker.
 async fn check_name(paths: &Paths, name: &str, views: &[View]) -> Result<(), Status> {
     let lease = crate::identity::join::lease_name(name);
     // The members' peer URLs are used, since the endpoint's view may have a name instead of an address as its host.
@@ -280,6 +296,7 @@ async fn check_name(paths: &Paths, name: &str, views: &[View]) -> Result<(), Sta
     Err(Status::unavailable("no API server is ready to check this machine's host name"))
 }
 
+/// Stores the record if it has changed, and takes the next step of a machine that already has data.
 async fn reconcile(machine: &Machine, running: &Running, record: &Record, views: &[View]) -> Result<Next, Status> {
     let paths = &machine.paths;
     let url = peers::url(running.node.ip);

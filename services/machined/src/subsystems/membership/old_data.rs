@@ -27,12 +27,14 @@ pub(crate) fn list(paths: &Paths) -> std::io::Result<Vec<StoreBackup>> {
     let describe = |directory: PathBuf| {
         let name = directory.extension()?.to_str()?.to_owned();
         let time = Timestamp::from_millisecond(name.split_once('-')?.1.parse().ok()?).ok()?;
+        // The directory must be named `store.NAME`. A database is recognized by its subdirectory `member`.
         let is_data = directory == path(paths, &name) && directory.join("member").exists();
         let place = Path::new(STORE_DATA).with_extension(&name).display().to_string();
         is_data.then(|| (time, StoreBackup { name, time: apimachinery::time::rfc3339(time), place }))
     };
     let mut found = Vec::new();
-    for entry in std::fs::read_dir(paths.at(STORE_DATA).with_file_name(""))? {
+    let parent = paths.at(STORE_DATA).with_file_name("");
+    for entry in std::fs::read_dir(parent)? {
         found.extend(describe(entry?.path()));
     }
     found.sort_by_key(|(time, _)| *time);

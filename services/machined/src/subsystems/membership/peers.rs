@@ -26,8 +26,8 @@ pub(crate) const PORT: u16 = 2380;
 /// longer than an election.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// If a connection is not accepted within this time, the member is assumed to be behind a firewall. The kernel repeats
-/// the SYN after a second.
+/// If a connection is not accepted within this time, the member is assumed to be behind a firewall, which `dial` then
+/// tries to open. The kernel repeats the SYN after a second, so the pending attempt can still succeed.
 const FIREWALL_SUSPECTED_AFTER: Duration = Duration::from_millis(200);
 
 // The values of the argument `linearizable` of `list`.
@@ -140,12 +140,13 @@ async fn list(channel: Channel, linearizable: bool) -> Result<Vec<StoreMember>, 
         peer_urls: m.peer_urls,
         client_urls: m.client_urls,
         learner: m.is_learner,
+        // The member list says nothing about health.
         healthy: false,
     };
     Ok(list.members.into_iter().map(member).collect())
 }
 
-/// Adds a learner through the member on the host `via`, and returns the learner's ID.
+/// Adds a learner (a member that does not vote yet) through the member on the host `via`. Returns the learner's ID.
 pub(super) async fn add(paths: &Paths, via: &str, url: String) -> Result<u64, Status> {
     let request = pb::MemberAddRequest { peer_urls: vec![url], is_learner: true };
     let added = change(paths, via, |mut client| async move { client.member_add(request).await }).await?;

@@ -1,5 +1,8 @@
 //! Decisions about the membership of the store (Corten's etcd). They are based on views, each of which is what one
 //! member reports about its cluster. This module does no I/O.
+//!
+//! A [`Record`] is what this machine remembers while the store is down: its cluster ID, its member ID, its peers and a
+//! past revision. As in etcd, a *learner* is a member that does not vote yet. A `url` is this machine's peer URL.
 
 use std::collections::BTreeSet;
 
@@ -78,6 +81,7 @@ fn best<'a>(record: &Record, views: &'a [View]) -> Option<&'a View> {
     of_cluster.max_by_key(|view| (view.has_quorum, view.revision))
 }
 
+/// Combines the views into one description of the cluster. A member is healthy if its own view has a quorum.
 pub(super) fn cluster(record: &Record, views: &[View]) -> Option<Cluster> {
     let view = best(record, views)?;
     let is_healthy = |id| {
@@ -89,12 +93,13 @@ pub(super) fn cluster(record: &Record, views: &[View]) -> Option<Cluster> {
     Some(Cluster { own: record.member, has_quorum: view.has_quorum, members: members.collect() })
 }
 
-/// Brings the record up to date. `host` is this machine's address.
+/// Returns the record with an updated list of peers. Without an `old` record, the first one is created from the view of
+/// this machine, whose address is `host`.
 pub(super) fn record(old: Option<&Record>, host: &str, views: &[View]) -> Option<Record> {
     let own = views.iter().find(|view| view.host == host);
-    let first =
+    let initial =
         own.map(|own| Record { cluster: own.cluster, member: own.member, revision: own.revision, peers: vec![] });
-    let mut record = old.cloned().or(first)?;
+    let mut record = old.cloned().or(initial)?;
     if let Some(view) = best(&record, views) {
         record.peers = view.members.iter().filter(|other| other.id != record.member).filter_map(peers::host).collect();
     }
@@ -120,13 +125,15 @@ pub(super) fn join<'a>(name: &str, url: &str, views: &'a [View]) -> Result<Entry
     let mut leftover = None;
     for member in &via.members {
         let taken = |what| MembershipError::Taken { id: member.id, name: member.name.clone(), what };
-        match (member.peer_urls.iter().any(|other| other == url), member.name.as_str()) {
+        let has_our_url = member.peer_urls.iter().any(|other| other == url);
+        match (has_our_url, member.name.as_str()) {
             (true, "") => leftover = Some(member.id),
             (true, _) => return Err(taken("address")),
             (false, other) if other == name => return Err(taken("host name")),
             (false, _) => {}
         }
     }
+    // Machines join one at a time, so another learner must be promoted or removed first.
     match via.members.iter().find(|member| member.learner && Some(member.id) != leftover) {
         Some(learner) => Err(MembershipError::Learner(learner.id)),
         None => Ok(Entry { via, leftover }),
@@ -144,14 +151,14 @@ pub(super) enum Step {
     Move(String),
     /// The member was removed.
     Decommission,
-    /// The cluster was restored on this host, so the local data is obsolete and the machine has to join again.
+    /// The cluster was restored on the named host, so the local data is obsolete and the machine has to join again.
     Rejoin(String),
 }
 
 pub(super) fn reconcile(record: &Record, url: &str, views: &[View]) -> Step {
     // A successor is a cluster that was restored from this cluster's snapshot. Only a restore makes the revision jump,
-    // so an empty or older cluster is never mistaken for a successor. Half the bump leaves a margin for a snapshot that
-    // is older than the record.
+    // so an empty or older cluster is never mistaken for a successor. The snapshot may be older than the record, which
+    // makes the jump smaller, so only half of `REVISION_BUMP` is required.
     let is_successor = |view: &&View| {
         view.cluster != record.cluster && view.has_quorum && view.revision - record.revision > REVISION_BUMP / 2
     };
@@ -160,14 +167,18 @@ pub(super) fn reconcile(record: &Record, url: &str, views: &[View]) -> Step {
     }
     let Some(view) = best(record, views).filter(|view| view.has_quorum) else { return Step::Wait };
     let Some(own) = view.members.iter().find(|member| member.id == record.member) else { return Step::Decommission };
-    // A member can give an answer that a quorum has confirmed only after applying everything that was committed.
+    // The member has caught up if it has started (it has a name) and its own view has a quorum. A view can have a
+    // quorum only after the member has applied everything that was committed.
     let has_caught_up =
         !own.name.is_empty() && views.iter().any(|other_view| other_view.member == own.id && other_view.has_quorum);
-    match (own.peer_urls == [url], own.learner) {
-        (false, _) => Step::Move(view.host.clone()),
-        (true, true) if has_caught_up => Step::Promote(view.host.clone()),
-        (true, true) => Step::Wait,
-        (true, false) => Step::Stay,
+    if own.peer_urls != [url] {
+        Step::Move(view.host.clone())
+    } else if !own.learner {
+        Step::Stay
+    } else if has_caught_up {
+        Step::Promote(view.host.clone())
+    } else {
+        Step::Wait
     }
 }
 
@@ -183,8 +194,9 @@ pub(super) fn removal(cluster: &Cluster, member: &StoreMember) -> Result<String,
     if !cluster.has_quorum {
         return Err(MembershipError::NoQuorum);
     }
-    let stays = quorum::voters(&cluster.members).find(|other| other.healthy && other.id != member.id);
-    let via = stays.and_then(peers::host).filter(|_| quorum::survives_removal_of(&cluster.members, member.id));
+    let remaining_voter = quorum::voters(&cluster.members).find(|other| other.healthy && other.id != member.id);
+    let via =
+        remaining_voter.and_then(peers::host).filter(|_| quorum::survives_removal_of(&cluster.members, member.id));
     via.ok_or_else(|| MembershipError::Needed(member.name.clone()))
 }
 
@@ -221,6 +233,10 @@ pub(super) fn restore(record: Option<&Record>, views: &[View]) -> Result<i64, Me
 mod tests {
     use super::*;
 
+    /// Values for the argument `has_quorum`.
+    const QUORUM: bool = true;
+    const NO_QUORUM: bool = false;
+
     fn url(id: u64) -> String {
         format!("https://10.0.0.{id}:2380")
     }
@@ -240,7 +256,7 @@ mod tests {
     }
 
     /// The record of member 2, which is this machine in the tests.
-    fn second() -> Record {
+    fn own_record() -> Record {
         Record { cluster: 7, member: 2, peers: Vec::new(), revision: 90 }
     }
 
@@ -263,41 +279,42 @@ mod tests {
 
     #[test]
     fn a_member_follows_only_a_quorum_or_a_restored_cluster() {
-        let first = || "10.0.0.1".to_owned();
-        let other = |revision, has_quorum| View { cluster: 8, revision, ..view(1, has_quorum, "v") };
+        let first_host = || "10.0.0.1".to_owned();
+        let other_cluster = |revision, has_quorum| View { cluster: 8, revision, ..view(1, has_quorum, "v") };
         for (views, expected) in [
             (vec![], Step::Wait),
-            (vec![view(1, true, "vvv")], Step::Stay),
+            (vec![view(1, QUORUM, "vvv")], Step::Stay),
             // A removal counts only if a quorum confirms it.
-            (vec![view(1, false, "v-v")], Step::Wait),
-            (vec![view(1, true, "v-v"), view(2, false, "vvv")], Step::Decommission),
+            (vec![view(1, NO_QUORUM, "v-v")], Step::Wait),
+            (vec![view(1, QUORUM, "v-v"), view(2, NO_QUORUM, "vvv")], Step::Decommission),
             // A learner is promoted only once it has started and has caught up.
-            (vec![view(1, true, "vl"), view(2, false, "vl")], Step::Wait),
-            (vec![view(2, true, "vu"), view(1, true, "vu")], Step::Wait),
-            (vec![view(2, true, "vl"), view(1, true, "vl")], Step::Promote(first())),
+            (vec![view(1, QUORUM, "vl"), view(2, NO_QUORUM, "vl")], Step::Wait),
+            (vec![view(2, QUORUM, "vu"), view(1, QUORUM, "vu")], Step::Wait),
+            (vec![view(2, QUORUM, "vl"), view(1, QUORUM, "vl")], Step::Promote(first_host())),
             // Another cluster is joined only if it has both a bumped revision and a quorum.
-            (vec![other(5000, true), view(2, false, "vvv")], Step::Wait),
-            (vec![other(REVISION_BUMP + 50, false), view(2, false, "vvv")], Step::Wait),
-            (vec![other(REVISION_BUMP + 50, true), view(2, true, "vvv")], Step::Rejoin(first())),
+            (vec![other_cluster(5000, QUORUM), view(2, NO_QUORUM, "vvv")], Step::Wait),
+            (vec![other_cluster(REVISION_BUMP + 50, NO_QUORUM), view(2, NO_QUORUM, "vvv")], Step::Wait),
+            (vec![other_cluster(REVISION_BUMP + 50, QUORUM), view(2, QUORUM, "vvv")], Step::Rejoin(first_host())),
         ] {
-            assert_eq!(reconcile(&second(), &url(2), &views), expected, "{views:?}");
+            assert_eq!(reconcile(&own_record(), &url(2), &views), expected, "{views:?}");
         }
-        assert_eq!(reconcile(&second(), &url(9), &[view(1, true, "vvv")]), Step::Move(first()));
+        // This machine's address has changed from 10.0.0.2 to 10.0.0.9.
+        assert_eq!(reconcile(&own_record(), &url(9), &[view(1, QUORUM, "vvv")]), Step::Move(first_host()));
     }
 
     #[test]
     fn the_record_begins_with_the_local_member_and_follows_the_peers() {
-        assert_eq!(record(None, "10.0.0.2", &[view(1, true, "vv")]), None);
-        let first = record(None, "10.0.0.2", &[view(2, false, "vv")]).unwrap();
+        assert_eq!(record(None, "10.0.0.2", &[view(1, QUORUM, "vv")]), None);
+        let first = record(None, "10.0.0.2", &[view(2, NO_QUORUM, "vv")]).unwrap();
         assert_eq!((first.member, first.peers.join(" ").as_str()), (2, "10.0.0.1"));
         assert_eq!(record(Some(&first), "10.0.0.2", &[]).as_ref(), Some(&first));
-        assert_eq!(record(Some(&first), "10.0.0.2", &[view(3, true, "-vv")]).unwrap().peers, ["10.0.0.3"]);
+        assert_eq!(record(Some(&first), "10.0.0.2", &[view(3, QUORUM, "-vv")]).unwrap().peers, ["10.0.0.3"]);
     }
 
     #[test]
     fn only_a_quorum_shows_that_a_member_was_removed() {
         for (has_quorum, kinds, expected) in [(true, "v-v", true), (false, "v-v", false), (true, "vvv", false)] {
-            let cluster = cluster(&second(), &[view(1, has_quorum, kinds)]).unwrap();
+            let cluster = cluster(&own_record(), &[view(1, has_quorum, kinds)]).unwrap();
             assert_eq!(is_removed(&cluster), expected, "{has_quorum} {kinds}");
         }
     }
@@ -305,7 +322,7 @@ mod tests {
     #[test]
     fn a_host_without_a_view_has_not_answered() {
         let hosts = BTreeSet::from(["10.0.0.1".into(), "10.0.0.3".into()]);
-        assert_eq!(unanswered(&hosts, &[view(1, false, "vvv"), view(2, false, "vvv")]), ["10.0.0.3"]);
+        assert_eq!(unanswered(&hosts, &[view(1, NO_QUORUM, "vvv"), view(2, NO_QUORUM, "vvv")]), ["10.0.0.3"]);
     }
 
     #[test]
@@ -315,27 +332,30 @@ mod tests {
             ("vvv", &[1, 2, 3][..], true),
             ("vvv", &[1, 3], true),
             ("vvv", &[1, 2], false),
+            // Two answers from the same member count once.
             ("vvv", &[1, 1], false),
             ("vvl", &[1, 2, 3], false),
             ("vvvvv", &[1, 2, 3], false),
             ("vvvvv", &[1, 3, 4], true),
         ] {
-            let views = Vec::from_iter(running.iter().map(|&member| view(member, false, kinds)));
-            assert_eq!(restore(Some(&second()), &views).is_err(), is_refused, "{kinds} {running:?}");
+            let views = Vec::from_iter(running.iter().map(|&member| view(member, NO_QUORUM, kinds)));
+            assert_eq!(restore(Some(&own_record()), &views).is_err(), is_refused, "{kinds} {running:?}");
         }
     }
 
     #[test]
     fn removals_and_restores_keep_one_working_cluster() {
-        let two_of_three = [view(1, true, "vvv"), view(2, true, "vvv")];
-        let cluster = cluster(&second(), &two_of_three).unwrap();
+        let two_of_three = [view(1, QUORUM, "vvv"), view(2, QUORUM, "vvv")];
+        let cluster = cluster(&own_record(), &two_of_three).unwrap();
         let remove = |text| removal(&cluster, find(&cluster, text)?);
+        // Member 3 is down, so it can be removed. Removing member 2 instead would lose the quorum.
         assert_eq!(remove("m3"), Ok("10.0.0.1".into()));
         assert_eq!(remove("2"), Err(MembershipError::Needed("m2".into())));
         assert_eq!(remove(""), Err(MembershipError::Unknown(String::new())));
-        assert_eq!(restore(Some(&second()), &two_of_three), Err(MembershipError::WouldSplit("10.0.0.1".into())));
-        assert_eq!(restore(Some(&second()), &[view(2, true, "-v")]), Ok(100));
-        assert_eq!(restore(None, &[view(1, false, "vvv")]), Ok(100));
-        assert_eq!(restore(Some(&second()), &[]), Ok(90));
+        assert_eq!(restore(Some(&own_record()), &two_of_three), Err(MembershipError::WouldSplit("10.0.0.1".into())));
+        // A permitted restore returns the highest revision, which is 100 in a view and 90 in the record.
+        assert_eq!(restore(Some(&own_record()), &[view(2, QUORUM, "-v")]), Ok(100));
+        assert_eq!(restore(None, &[view(1, NO_QUORUM, "vvv")]), Ok(100));
+        assert_eq!(restore(Some(&own_record()), &[]), Ok(90));
     }
 }

@@ -1,4 +1,4 @@
-//! Checks that no other machine runs the cluster, just before a bootstrap or a restore would found a new one.
+//! Checks that no other machine runs the cluster, just before a bootstrap or a restore would create a new cluster.
 //!
 //! The check delays every first boot, so it quickly gives up on a host that accepts no connection. But a busy machine
 //! must not be mistaken for an absent machine, or there would be two clusters. A busy machine is recognized by its
@@ -23,12 +23,12 @@ use crate::machine::{Machine, Paths};
 const DISCOVERY_WINDOW: Duration = Duration::from_millis(30);
 /// Time for a host to accept a connection. The kernel repeats a lost SYN or ARP request after a second.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1250);
-/// The time for a host that has accepted a connection to answer. It is shorter than the timeout of the machine API's
-/// client, whose error would look like that of an absent host.
+/// The time for a host that has accepted a connection to answer. It must expire before the timeout of the machine
+/// API's client, because a client timeout would make the host look absent.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Fails if an API server or a store presents a certificate of this cluster, if another machine is being bootstrapped,
-/// or if one of the cluster's machines is too busy to answer.
+/// Fails if an API server or a store (Corten's etcd) presents a certificate of this cluster, if another machine is
+/// being bootstrapped, or if one of the cluster's machines is too busy to answer.
 pub(super) async fn check_no_cluster(machine: &Machine, running: &Running) -> Result<(), MembershipError> {
     let paths = &machine.paths;
     let endpoint = &running.config.cluster.endpoint;
@@ -42,6 +42,7 @@ pub(super) async fn check_no_cluster(machine: &Machine, running: &Running) -> Re
         let known: BTreeSet<String> = known.iter().map(ToString::to_string).collect();
         let mut hosts = known.clone();
         hosts.insert(endpoint.host.clone());
+        // Do not probe this machine itself.
         hosts.retain(|host| !host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback() || ip == node.ip));
         let kind = |host: &String| if known.contains(host) { HostKind::Machine } else { HostKind::Endpoint };
         join_all(hosts.iter().map(|host| check_no_cluster_at(paths, host, kind(host), node.ip))).await
@@ -49,6 +50,7 @@ pub(super) async fn check_no_cluster(machine: &Machine, running: &Running) -> Re
     let api_servers = discovery::through_endpoint(paths, &running.config, ANSWER_TIMEOUT);
     match tokio::join!(ask(&endpoint.host, endpoint.port, api_servers), machines) {
         (Reply::Answer(_), _) => Err(MembershipError::Exists(endpoint.to_string())),
+        // The endpoint may be a load balancer without backends, so only the checks of the hosts decide.
         (Reply::Absent | Reply::Unresponsive, machines) => machines.into_iter().collect(),
     }
 }
@@ -74,6 +76,7 @@ pub(crate) async fn check_no_cluster_at(
     let version = async { Some(discovery::connect(paths, host).await.ok()?.version(VersionRequest {}).await) };
     match tokio::join!(ask_store(paths, &name), ask(&name, port, version)) {
         (Reply::Answer(()), _) => Err(MembershipError::Exists(host.to_owned())),
+        // No store answers yet, but a machine that reports a store address is being bootstrapped.
         (_, Reply::Answer(Ok(version))) => match version.get_ref().store_address.parse::<IpAddr>() {
             Ok(address) if address != own => Err(MembershipError::OtherFounder(address.to_string())),
             _ => Ok(()),
@@ -86,8 +89,8 @@ pub(crate) async fn check_no_cluster_at(
     }
 }
 
-/// Fails if a store (Corten's etcd) runs on one of these hosts. The hosts have not answered earlier requests in time,
-/// but may still have a quorum.
+/// Fails if a store runs on one of these hosts. Callers pass hosts that have not answered earlier requests in time,
+/// because those hosts may only be slow and still have a quorum.
 pub(super) async fn check_no_store(paths: &Paths, hosts: &[&str]) -> Result<(), MembershipError> {
     let checks = hosts.iter().map(|host| async move {
         match ask_store(paths, host).await {

@@ -25,20 +25,22 @@ pub(crate) async fn nodes(api: &Client, hosts: &[String]) -> Result<Vec<Value>, 
     serde_json::from_value(items).map_err(|error| client::Error::Response { request: path, reason: error.to_string() })
 }
 
-/// Lists the machines, for validating a new configuration. If the API server or the store's member at `own` does not
-/// answer, the list lacks the machines that only that source knows.
-pub(crate) async fn known(machine: &Machine, own: IpAddr) -> Vec<ClusterMachine> {
+/// Lists the machines, for validating a new configuration. If the API server or the store's member at `own_ip` does not
+/// answer, the list is built from the other source alone.
+pub(crate) async fn known(machine: &Machine, own_ip: IpAddr) -> Vec<ClusterMachine> {
     let nodes = tokio::time::timeout(REVIEW_TIMEOUT, async {
         let client = Client::from_kubeconfig(&machine.paths.at("/etc/kubernetes/machined.conf")).ok()?;
         nodes(&client, &[]).await.ok()
     });
-    let (nodes, members) = tokio::join!(nodes, peers::known(&machine.paths, own));
-    machines(&nodes.ok().flatten().unwrap_or_default(), &members, "")
+    let (nodes, members) = tokio::join!(nodes, peers::known(&machine.paths, own_ip));
+    // No machine needs to be marked as `answering` here.
+    let own_name = "";
+    machines(&nodes.ok().flatten().unwrap_or_default(), &members, own_name)
 }
 
-/// Lists a machine for each Node that has an address, and for each member that has no such Node. `own` is this
-/// machine's name.
-pub(crate) fn machines(nodes: &[Value], members: &[StoreMember], own: &str) -> Vec<ClusterMachine> {
+/// Lists a machine for each Node that has an address, and for each member that has no such Node. The machine named
+/// `own_name` is marked as `answering`, which tells an API client that the list comes from that machine.
+pub(crate) fn machines(nodes: &[Value], members: &[StoreMember], own_name: &str) -> Vec<ClusterMachine> {
     let machine = |node: &Value| {
         let name = node["metadata"]["name"].as_str()?;
         let addresses = node["status"]["addresses"].as_array()?;
@@ -48,15 +50,16 @@ pub(crate) fn machines(nodes: &[Value], members: &[StoreMember], own: &str) -> V
         Some(ClusterMachine {
             name: name.to_owned(),
             address: address.to_owned(),
-            answering: name == own,
+            answering: name == own_name,
             is_worker: labels.get(CONTROL_PLANE).is_none() && members.iter().all(|member| member.name != name),
             zone: labels["topology.kubernetes.io/zone"].as_str().unwrap_or_default().to_owned(),
         })
     };
     let mut all: Vec<ClusterMachine> = nodes.iter().filter_map(machine).collect();
     for (name, address) in members.iter().filter_map(|member| Some((member.name.clone(), peers::host(member)?))) {
+        // A member that has never started has no name.
         if !name.is_empty() && all.iter().all(|known| known.name != name && known.address != address) {
-            all.push(ClusterMachine { answering: name == own, name, address, ..ClusterMachine::default() });
+            all.push(ClusterMachine { answering: name == own_name, name, address, ..ClusterMachine::default() });
         }
     }
     all
@@ -69,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_are_reached_by_their_internal_addresses() {
+    fn nodes_prefer_internal_addresses_and_members_without_a_node_are_added() {
         let node = |name: &str, addresses: &[(&str, &str)]| {
             let addresses: Vec<Value> =
                 addresses.iter().map(|(kind, at)| json!({"type": kind, "address": at})).collect();

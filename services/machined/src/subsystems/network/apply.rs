@@ -47,6 +47,7 @@ pub(super) async fn apply(handle: &Handle, link: &str, step: &Step) -> Result<()
 /// what they advertised.
 fn slaac(link: &str, on: bool) -> Result<(), linux::Error> {
     sysctl::set(&ipv6_sysctl(link, "accept_ra"), if on { ACCEPT_RA } else { "0" })?;
+    // Restart IPv6 by disabling and enabling it, unless it is disabled on this link anyway.
     let disabled = ipv6_sysctl(link, "disable_ipv6");
     if sysctl::get(&disabled)? == "0" {
         sysctl::set(&disabled, "1")?;

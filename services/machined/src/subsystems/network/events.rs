@@ -11,8 +11,8 @@ use crate::machine::events::Kind;
 /// Records the links with their states and addresses whenever one of them changes.
 pub(crate) async fn run(machine: Arc<Machine>, mut status: watch::Receiver<Status>) {
     let mut last = String::new();
-    while let Ok(now) = status.wait_for(|status| status.links != last).await.map(|status| status.links.clone()) {
-        machine.events.record(Kind::Network, &now);
-        last = now;
+    while let Ok(current) = status.wait_for(|status| status.links != last).await.map(|status| status.links.clone()) {
+        machine.events.record(Kind::Network, &current);
+        last = current;
     }
 }

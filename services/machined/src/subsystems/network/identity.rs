@@ -27,7 +27,7 @@ impl Family {
 }
 
 /// Chooses the configured name, else the `stored` name, else a name from DHCP, else `fallback_name`. `stored` is the
-/// name that the machine has had in the cluster. It wins over DHCP because the Node and the certificates carry it.
+/// name that the machine has had in the cluster. That name wins over DHCP, since the Node and certificates use it.
 pub(super) fn hostname(desired: &Desired, stored: Option<&str>, plan: &Plan, fallback_name: &str) -> String {
     let leased = || plan.record.bindings.iter().find_map(|binding| usable_name(binding.lease.hostname.as_ref()?));
     let fixed = desired.network.hostname.clone().or_else(|| usable_name(stored?));
@@ -38,11 +38,12 @@ pub(super) fn hostname(desired: &Desired, stored: Option<&str>, plan: &Plan, fal
 /// other family is used instead only if the configuration provides no address of the primary family.
 pub(super) fn node(desired: &Desired, plan: &Plan, snapshot: &Snapshot, hostname: &str) -> Option<Node> {
     let primary = desired.families.first().copied().unwrap_or(Family::Ipv4);
-    let of = |family| node_ip(family, desired, plan, snapshot);
-    let ip = of(primary).or_else(|| of(primary.other()).filter(|_| !expects(desired, primary)))?;
+    let ip_of = |family| node_ip(family, desired, plan, snapshot);
+    let ip = ip_of(primary).or_else(|| ip_of(primary.other()).filter(|_| !expects(desired, primary)))?;
     let other = Family::of(ip).other();
-    let secondary_ip = of(other).filter(|_| desired.families.contains(&other));
+    let secondary_ip = ip_of(other).filter(|_| desired.families.contains(&other));
     let mut addresses: Vec<IpAddr> = plan.addresses.iter().map(IpNet::addr).collect();
+    // The plan has only static and leased addresses, so a configured or SLAAC node IP may have to be added.
     for own in secondary_ip.into_iter().chain([ip]) {
         if !addresses.contains(&own) {
             addresses.insert(0, own);
@@ -56,6 +57,7 @@ pub(super) fn node(desired: &Desired, plan: &Plan, snapshot: &Snapshot, hostname
 fn node_ip(family: Family, desired: &Desired, plan: &Plan, snapshot: &Snapshot) -> Option<IpAddr> {
     let slaac = plan.wanted.iter().filter(|wanted| wanted.settings.slaac);
     let links = slaac.filter_map(|wanted| snapshot.named(&wanted.name));
+    // SLAAC addresses count only if no link gets a static or leased IPv6 address, which might arrive later.
     let advertised = links
         .filter_map(|link| snapshot.global_addresses(link.index).map(|net| net.addr()).filter(IpAddr::is_ipv6).min())
         .filter(|_| !settings(desired).any(|settings| assigns(settings, Family::Ipv6)));
@@ -88,7 +90,7 @@ fn expects(desired: &Desired, family: Family) -> bool {
         || settings(desired).any(|settings| assigns(settings, family) || (family == Family::Ipv6 && settings.slaac))
 }
 
-/// Returns the first label of `name` if it is a valid host name.
+/// Returns the first label of `name` if it is a valid DNS label (at most 63 characters) other than `localhost`.
 fn usable_name(name: &str) -> Option<String> {
     let name = name.split('.').next()?.to_ascii_lowercase();
     let is_valid = !name.is_empty()
@@ -127,16 +129,22 @@ mod tests {
         let cases: [(&[Family], &str, &str, &str); 14] = [
             (&[Ipv4], both, "", "10.0.0.5"),
             (&[Ipv4], both, "192.0.2.1", "192.0.2.1"),
+            // No IPv4 address is configured, so the other family is used.
             (&[Ipv4], "addresses: ['fd00::5/64']", "", "fd00::5"),
+            // The machine waits for its DHCP lease.
             (&[Ipv4], "addresses: ['fd00::5/64'], dhcp: true", "", ""),
+            // The machine waits, because the kernel does not have this address yet.
             (&[Ipv4], "addresses: [10.0.0.6/24]", "", ""),
             (&[Ipv6], both, "", "fd00::5"),
             (&[Ipv6], "dhcp: true, slaac: true", "", "2001:db8::5"),
+            // The machine waits for its DHCPv6 lease instead of using SLAAC.
             (&[Ipv6], "dhcp: true, dhcpOptions: {ipv6: true}, slaac: true", "", ""),
+            // The machine waits for its first address, which is tentative.
             (&[Ipv6], "addresses: ['fd00::7/64', 'fd00::5/64', 10.0.0.5/24], slaac: true", "", ""),
             (&[Ipv4, Ipv6], both, "", "10.0.0.5 fd00::5"),
             (&[Ipv4, Ipv6], both, "fd00::9", "10.0.0.5 fd00::9"),
             (&[Ipv4, Ipv6], "addresses: [10.0.0.5/24], slaac: true", "", "10.0.0.5 2001:db8::5"),
+            // The machine does not wait for the secondary family.
             (&[Ipv4, Ipv6], "addresses: [10.0.0.5/24, 'fd00::7/64']", "", "10.0.0.5"),
             (&[Ipv6, Ipv4], both, "192.0.2.1 fd00::9", "fd00::9 192.0.2.1"),
         ];

@@ -47,7 +47,7 @@ const SECOND_FAMILY_TIMEOUT: Duration = Duration::from_secs(20);
 pub(crate) struct Desired {
     network: machine_config::network::Network,
     node_ips: Vec<IpAddr>,
-    /// The cluster's families, the primary one first.
+    /// The cluster's IP families, the primary one first.
     families: Vec<Family>,
 }
 
@@ -95,8 +95,8 @@ impl Drop for Network {
 }
 
 impl Network {
-    /// Applies as much of `desired` as it can, logs the rest and starts the DHCP clients. Takes over from an earlier
-    /// `Network`, even of another process. The fallback host name is derived from `machine_id`.
+    /// Applies as much of `desired` as possible, logs what cannot be applied, and starts the DHCP clients. Takes over
+    /// from an earlier `Network`, even of another process. The fallback host name is derived from `machine_id`.
     pub(crate) async fn bring_up(machine: &Machine, desired: Desired, machine_id: &str) -> Result<Self, Error> {
         let fallback_name = format!("corten-{}", machine_id.get(..8).unwrap_or("node"));
         let (task, status) = Task::start(machine, desired, fallback_name).await?;
@@ -122,7 +122,8 @@ impl Network {
         self.status.clone()
     }
 
-    /// Waits for an address of each family, then returns the machine's name and addresses.
+    /// Waits for an address of each IP family, then returns the machine's name and addresses. The wait for the second
+    /// family ends after [`SECOND_FAMILY_TIMEOUT`].
     pub(crate) async fn wait_for_address(&mut self) -> Node {
         let node = self.wait_for_primary_address().await;
         if !self.status.borrow().is_dual_stack {

@@ -11,6 +11,7 @@ use serde::Deserialize;
 use super::snapshot::Snapshot;
 use crate::machine::Paths;
 
+/// The file in which `device-manager` keeps a record for each NIC that it has moved into a pod.
 const RECORDS: &str = "/run/corten/devices/cards/cards.json";
 
 #[derive(Deserialize)]
@@ -19,7 +20,7 @@ struct Record {
     device: String,
 }
 
-/// Takes the NICs that are on their way to or from a pod out of the snapshot. Returns false if there is none.
+/// Takes the NICs that are on their way to or from a pod out of the snapshot. Returns true if it has removed any.
 pub(super) fn hide(snapshot: &mut Snapshot, paths: &Paths) -> bool {
     let Ok(json) = std::fs::read(paths.at(RECORDS)) else { return false };
     // Without `device-manager`, nothing would ever delete the records.
@@ -46,7 +47,8 @@ mod tests {
     fn a_nic_is_hidden_as_long_as_its_record_lasts() {
         let root = tempfile::tempdir().unwrap();
         let paths = Machine::new(root.path().to_owned()).paths;
-        // The first record hides eth0. `expected` is the first link that remains in the snapshot.
+        // The machine has eth0 and eth1, and the first row has a record for eth0. `expected` is the first link that
+        // remains in the snapshot. The arguments file shows that `device-manager` is enabled.
         for (records, expected) in [(r#"{"unit": {"device": "0000:03:00.0", "serial": 1}}"#, "eth1"), ("{}", "eth0")] {
             let entries = [Entry::public(RECORDS, records), Entry::public("/run/corten/args/device-manager", "")];
             files::write_all(&paths, &entries).unwrap();

@@ -1,4 +1,4 @@
-//! Items of the configuration that are not in effect.
+//! Items of the network configuration that are not in effect.
 
 use machine_config::network::Selector;
 

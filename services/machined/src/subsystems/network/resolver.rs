@@ -30,6 +30,7 @@ fn search_domains(network: &Network, offered: &[String]) -> Vec<String> {
     let mut kept: Vec<String> = Vec::new();
     for name in offered {
         let name = name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase();
+        // This is the length of the list with `name` added. Each earlier name is followed by a space.
         let bytes = kept.iter().map(|other| other.len() + 1).sum::<usize>() + name.len();
         let fits = kept.len() < MAX_OFFERED_DOMAINS && bytes <= MAX_OFFERED_BYTES;
         // `dns1123_label` returns a list of validation errors.

@@ -31,6 +31,7 @@ pub(crate) async fn review(
     Ok(plan.problems.iter().map(|problem| format!("warning: machine.network.interfaces: {problem}")).collect())
 }
 
+/// Fails if none of the configured NICs exists, or if no usable link would get an address.
 fn check(interfaces: &[Interface], plan: &Plan, snapshot: &Snapshot) -> Result<(), Error> {
     // A bond or a bridge does not count as a NIC, even if it exists already.
     let mut nics = plan.wanted.iter().filter(|link| link.create.is_none() && link.name != "lo");
@@ -38,7 +39,7 @@ fn check(interfaces: &[Interface], plan: &Plan, snapshot: &Snapshot) -> Result<(
         return Err(Error::Unreachable(list(&plan.problems)));
     }
     let present = plan.wanted.iter().filter(|link| !plan.problems.contains(&Problem::NoLink(link.name.clone())));
-    // The plan lacks the VLANs of links that are yet to be created.
+    // The VLANs are taken from the configuration, because the plan lacks those on links that are yet to be created.
     let vlans = interfaces.iter().flat_map(|interface| &interface.vlans).map(|vlan| &vlan.settings);
     let mut settings = present.map(|link| &link.settings).chain(vlans);
     let has_address = settings.any(|link| link.dhcp.ipv4 || link.dhcp.ipv6 || link.slaac || !link.addresses.is_empty());
@@ -54,7 +55,7 @@ mod tests {
     fn some_nic_must_get_an_address() {
         let mut snapshot = machine(2);
         snapshot.links.push(netlink::Link { index: 9, name: "br0".into(), ..netlink::Link::default() });
-        // `eht0`, `eht1` and `ibg` are deliberate typos.
+        // The machine has two NICs and the bridge `br0`. `eht0`, `eht1` and `ibg` are deliberate typos.
         for (interfaces, is_ok) in [
             ("{interface: eth0, dhcp: true}, {interface: eht1, dhcp: true}", true),
             ("{interface: br1, bridge: {interfaces: [eth0]}, vlans: [{vlanId: 7, dhcp: true}]}", true),

@@ -13,7 +13,7 @@ use crate::host::glob;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct DesiredLink {
     pub(super) name: String,
-    /// Present for a link that we create.
+    /// The bond, bridge or VLAN to create. `None` for a link that machined does not create, such as a NIC.
     pub(super) create: Option<VirtualLink>,
     pub(super) master: Option<String>,
     pub(super) members: Vec<String>,
@@ -32,10 +32,10 @@ pub(super) fn select(interfaces: &[Interface], snapshot: &Snapshot) -> (Vec<Desi
     }
     // Bonds and bridges choose first, so that a broad selector on an interface gets only the remaining NICs.
     let only_one = false;
-    let members: Vec<Vec<String>> =
+    let members_by_interface: Vec<Vec<String>> =
         interfaces.iter().map(|i| members(i).flat_map(|member| nics.take(member, only_one)).collect()).collect();
     let mut wanted = Vec::new();
-    for (interface, members) in interfaces.iter().zip(members) {
+    for (interface, members) in interfaces.iter().zip(members_by_interface) {
         // Static addresses can be given to only one NIC.
         let is_static = !interface.settings.addresses.is_empty()
             || interface.vlans.iter().any(|vlan| !vlan.settings.addresses.is_empty());
@@ -43,6 +43,7 @@ pub(super) fn select(interfaces: &[Interface], snapshot: &Snapshot) -> (Vec<Desi
             let (create, primary) = interface.master.as_ref().map(creation).unzip();
             let own = plain(&name, &interface.settings);
             wanted.push(DesiredLink { create, primary: primary.flatten(), members: members.clone(), ..own });
+            // A VLAN needs its parent's interface index, so it is left out until the parent exists.
             let Some(parent) = snapshot.named(&name) else { continue };
             wanted.extend(interface.vlans.iter().map(|vlan| DesiredLink {
                 create: Some(VirtualLink::Vlan { parent: parent.index, id: vlan.id }),
@@ -77,6 +78,7 @@ fn creation(master: &Master) -> (VirtualLink, Option<String>) {
     }
 }
 
+/// Makes `member` a member of `master`, and lists it if necessary. A member without an MTU inherits that of `master`.
 fn join(wanted: &mut Vec<DesiredLink>, member: &str, master: &DesiredLink) {
     if wanted.iter().all(|link| link.name != member) {
         wanted.push(plain(member, &Settings::default()));
@@ -105,6 +107,8 @@ impl<'a> NicPool<'a> {
         Self { free, problems: Vec::new() }
     }
 
+    /// Returns the names of the links that `device` stands for, and removes them from the pool. With `only_one`, a
+    /// selector gets only its first match, and further matches are reported as a problem.
     fn take(&mut self, device: &Device, only_one: bool) -> Vec<String> {
         let selector = match device {
             Device::Named(name) => return vec![name.clone()],

@@ -23,7 +23,7 @@ pub(crate) struct Snapshot {
 /// The hardware behind an Ethernet link.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Nic {
-    /// The permanent MAC address. The link's own changes when it joins a bond.
+    /// The permanent MAC address. The link's current address may differ, because joining a bond changes it.
     pub(crate) hardware_address: String,
     pub(crate) driver: String,
     pub(crate) bus_path: String,
@@ -32,7 +32,7 @@ pub(crate) struct Nic {
     pub(super) has_virtual_functions: bool,
 }
 
-/// The value of `accept_ra` that takes effect although forwarding is on.
+/// The value of `accept_ra` with which the kernel accepts router advertisements even if forwarding is on.
 pub(super) const ACCEPT_RA: &str = "2";
 
 impl Snapshot {
@@ -62,6 +62,7 @@ impl Snapshot {
         self.links.iter().find(|link| link.index == index)
     }
 
+    /// Returns true if a link has an address. The argument is the interface index and the address.
     pub(super) fn has_address(&self, address: (u32, ipnet::IpNet)) -> bool {
         self.addresses.iter().any(|entry| (entry.interface, entry.address) == address)
     }
@@ -74,7 +75,8 @@ impl Snapshot {
 }
 
 impl Nic {
-    /// Recognizes a NIC by its device in sysfs. A machine in a container has only the veth `eth0`, which counts too.
+    /// Recognizes a NIC by its device in sysfs. The link `eth0` counts as a NIC even without a device, because a
+    /// machine in a container has only that veth.
     pub(super) fn read(link: &Link, paths: &Paths) -> Option<Self> {
         let device = fs::canonicalize(sysfs(link, paths).join("device")).ok();
         // An Ethernet address has 6 bytes.

@@ -1,4 +1,5 @@
-//! The task that owns the network: it observes, plans and applies whenever something has changed.
+//! The task that configures the machine's network. Whenever the configuration, a DHCP lease or a link changes, the task
+//! reads the kernel's state, plans the steps that lead to the desired state, and applies those steps.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -20,8 +21,8 @@ use crate::host::files::{self, Entry};
 use crate::identity::credentials::Node;
 use crate::machine::{Machine, Paths};
 
-/// The limit on consecutive plans. It exceeds what the most complex change needs: replacing a bond that carries a VLAN,
-/// which is itself in a bridge.
+/// The limit on consecutive plans. The most complex change, replacing a bond that carries a VLAN that is in a bridge,
+/// needs fewer.
 const MAX_ROUNDS: usize = 10;
 
 /// The time for which link events are ignored after the kernel has rejected a step, because that step can cause such
@@ -53,6 +54,7 @@ pub(super) struct Task {
     handle: Handle,
     monitor: LinkMonitor,
     clients: Clients,
+    /// What machined has configured so far, including the DHCP leases. It survives a restart of machined.
     record: Record,
     /// The names of the links that the last plan wanted.
     names: Vec<String>,
@@ -127,6 +129,7 @@ impl Task {
     /// Schedules a new plan after an event of the kernel, unless it is about one of the pods' many links.
     async fn note_change(&mut self, link: Option<Link>) {
         self.is_stale = match link {
+            // A link that the last plan did not want matters only if it is a NIC.
             Some(link) if !self.is_stale && !self.names.contains(&link.name) => {
                 NETWORK.with_paths(&self.paths, move |paths| Nic::read(&link, paths).is_some()).await
             }
@@ -139,6 +142,7 @@ impl Task {
         self.names.contains(&link.name) || snapshot.nics.contains_key(&link.index)
     }
 
+    /// Brings the kernel to the desired state and logs new problems. After a failure, the next plan is delayed.
     async fn converge(&mut self) {
         let outcome = self.rounds().await;
         self.is_stale |= outcome.is_err();
@@ -164,6 +168,7 @@ impl Task {
             self.remember(&plan.record);
             let mut refused = Vec::new();
             for (link, step) in &plan.steps {
+                // A step that succeeds but is still planned in the last round is reported as refused, to end the loop.
                 let reason = match apply::apply(&self.handle, link, step).await {
                     Ok(()) if round < MAX_ROUNDS => {
                         tracing::info!("{link}: {step:?}");
@@ -183,6 +188,7 @@ impl Task {
         }
     }
 
+    /// Replaces the record, and stores it if it has changed.
     fn remember(&mut self, record: &Record) {
         if self.record != *record {
             self.record = record.clone();
@@ -228,6 +234,7 @@ impl Task {
         });
     }
 
+    /// Summarizes the addresses, gateways and DNS servers. `offered` are the DNS servers from DHCP.
     fn summarize(&self, snapshot: &Snapshot, node: Option<&Node>, offered: &[IpAddr]) -> NetworkSummary {
         let links = snapshot.links.iter().filter(|link| self.is_relevant(link, snapshot));
         let defaults = snapshot.routes.iter().filter(|route| route.destination.prefix_len() == 0);

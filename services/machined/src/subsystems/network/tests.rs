@@ -20,7 +20,7 @@ use crate::identity::credentials::Node;
 use crate::identity::discovery;
 use crate::machine::{Machine, Paths};
 
-/// A machine in the namespaces of the current thread, and a switch with dnsmasq in another.
+/// A machine in the network namespace of the current thread, and a switch with dnsmasq in a second namespace.
 struct Lab {
     paths: Paths,
     machine: Handle,
@@ -56,6 +56,7 @@ fn in_lab_with(flags: String, test: impl AsyncFnOnce(&Lab) + Send + 'static) {
     thread.join().unwrap();
 }
 
+/// Moves this thread to new network and UTS namespaces, and returns a netlink handle that stays bound to them.
 fn new_namespaces() -> Handle {
     unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWUTS).unwrap();
     linux::sysctl::set("net.ipv6.conf.default.accept_dad", "0").unwrap();
@@ -107,8 +108,10 @@ impl Lab {
         self.switch.move_to_namespace(index(name).await, namespace.as_fd()).await.unwrap();
     }
 
+    /// Starts the network subsystem. `interfaces` lists the configured interfaces, as YAML maps separated by commas.
     async fn start(&self, interfaces: &str) -> Network {
-        Network::bring_up(&Machine::new(self.paths.at("/")), desired(interfaces), "0123456789").await.unwrap()
+        let machine_id = "0123456789";
+        Network::bring_up(&Machine::new(self.paths.at("/")), desired(interfaces), machine_id).await.unwrap()
     }
 
     async fn snapshot(&self) -> Snapshot {
@@ -116,7 +119,7 @@ impl Lab {
     }
 
     /// Describes a link by its MTU, its master (`in NAME`), its addresses, and its routes through gateways (`to
-    /// DESTINATION at METRIC`).
+    /// DESTINATION at METRIC`). The metric 1024 is the default for IPv6 routes and for routes from DHCP.
     async fn describe(&self, name: &str) -> String {
         let snapshot = self.snapshot().await;
         let Some(link) = snapshot.named(name) else { return "absent".to_owned() };
@@ -164,10 +167,11 @@ fn a_restarted_network_removes_only_its_own_settings() {
 
 #[test]
 #[ignore = "needs root, ip and dnsmasq"]
-fn a_refused_item_stops_no_other() {
+fn a_setting_that_fails_does_not_prevent_the_others() {
     in_lab(async |lab| {
         lab.plug("eth0", "0000:03:00.0").await;
         let mut network = lab.start("{interface: eth0}").await;
+        // There is no link eth9, and the gateway 192.0.2.1 is in no local subnet.
         let wrong = "{interface: eth9}, {interface: eth0, addresses: [10.7.0.5/24], routes: [\
                      {network: 10.8.0.0/16, gateway: 192.0.2.1}, {network: 10.9.0.0/16, gateway: 10.7.0.1}]}";
         let error = network.reconfigure(desired(wrong)).await.unwrap_err().to_string();
@@ -188,6 +192,7 @@ fn a_late_nic_joins_a_bridge_whose_lease_survives_a_restart() {
         };
         lab.plug("ens3", "0000:03:00.0").await;
         let mut network = lab.start(&bridge(100)).await;
+        // Only this second NIC matches the bridge's `busPath`.
         lab.plug("ens4", "0000:04:00.0").await;
         assert_eq!(network.wait_for_address().await.ip.to_string(), "10.7.0.50");
         assert_eq!(lab.describe("ens3").await, "mtu 1500");
@@ -197,7 +202,7 @@ fn a_late_nic_joins_a_bridge_whose_lease_survives_a_restart() {
         assert_eq!(network.status().borrow().time_servers, [std::net::IpAddr::from([10, 7, 0, 1])]);
         network.take_down().await;
 
-        // No server can answer now.
+        // No DHCP server can answer now, so the address after the restart must come from the saved lease.
         lab.switch.set_down(lab.lan).await.unwrap();
         let mut network = lab.start(&bridge(200)).await;
         assert_eq!(lab.describe("br0").await, "mtu 1500, 10.7.0.50/24, to 0.0.0.0/0 at 200");
@@ -216,6 +221,7 @@ fn a_dual_stack_machine_waits_for_both_families_and_finds_its_peers_over_ipv6() 
         both.families = vec![Family::Ipv4, Family::Ipv6];
         network.reconfigure(both).await.unwrap();
         let node = network.wait_for_address().await;
+        // Use the IPv6 address as the node's address for discovery.
         let node = Node { ip: node.secondary_ip.unwrap(), ..node };
         assert!(node.ip.to_string().starts_with("fd00:a::"), "{node:?}");
 
@@ -305,7 +311,8 @@ fn addresses_in_use_are_declined() {
 }
 
 /// dnsmasq never refuses its own offer, nor grants less than two minutes. So dnsmasq is moved to another port, and the
-/// test acts as the server. It refuses three times, once by granting a lease of 0 seconds.
+/// test acts as the server. The test refuses three requests, one of them by granting a lease of 0 seconds, and then
+/// grants a lease of 600 seconds.
 #[test]
 #[ignore = "needs root, ip and dnsmasq"]
 #[expect(clippy::disallowed_methods, reason = "a test may block")]

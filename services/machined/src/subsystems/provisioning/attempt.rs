@@ -23,8 +23,8 @@ use super::server::{Server, UNREACHABLE};
 pub(super) trait Environment {
     fn now(&self) -> Timestamp;
 
-    /// Writes the status, and the inventory of `server`, unless both are unchanged. It always reads the Machine and its
-    /// Node first, and fails if the Machine has changed or the Node has appeared or disappeared.
+    /// Writes the status, and the inventory of `server`, unless both are unchanged. Even then, this reads the Machine
+    /// and its Node first, and fails if the Machine has changed or the Node has appeared or disappeared.
     async fn record(
         &self,
         context: &MachineContext,
@@ -91,6 +91,7 @@ impl<E: Environment> Attempt<'_, E> {
         if !self.context.machine.spec.accepted {
             return self.record(self.context.not_accepted_status(environment.now())).await;
         }
+        // A server that has just been installed still answers until it reboots, and is treated as not found.
         if let Some(server) = self.server.clone()
             && !self.context.awaits_reboot_of(&server)
         {

@@ -3,7 +3,7 @@
 //! - `netboot-clients` looks at all Machines. It writes the file that tells the `netboot` service which MAC addresses
 //!   to answer, revokes join tokens that are no longer needed, and tells the other two controllers which servers to
 //!   poll.
-//! - `provisioning` makes an [`attempt`] for each Machine that is not finished.
+//! - `provisioning` makes an [`attempt`] to install and configure the server of each Machine that still needs it.
 //! - `discovery` creates a Machine for each unknown server that has booted from the network.
 //!
 //! `provisioning` and `discovery` have separate workers, so that a flood of unknown servers cannot delay the
@@ -47,6 +47,7 @@ const DISK_WRITE_BACKOFF: Backoff = Backoff::new(Duration::from_secs(15), Durati
 /// The longest wait for a new Machine to appear in the cache.
 const CACHE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The state that the three controllers share while this machine is the elected leader.
 struct Leader<'a> {
     environment: &'a Arc<RealEnvironment>,
     clients_file: &'a Path,
@@ -98,6 +99,7 @@ pub(super) async fn run(
         creating: tokio::sync::Mutex::default(),
         fatal_errors,
     };
+    // `netboot-clients` has the single key `All`, which is queued here for the first reconciliation.
     let queue = WorkQueue::new();
     queue.add(All);
     let clients_controller = Controller::with_queue("netboot-clients", queue.clone())
@@ -162,6 +164,7 @@ impl Leader<'_> {
             return Ok(Action::AwaitChange);
         }
         self.update_pollers(&snapshot, is_discovering);
+        // Only these Machines may keep their join tokens. All other tokens are revoked whenever this set changes.
         let token_holders = snapshot.token_holders();
         let are_tokens_current = self.token_holders.lock().as_ref() == Some(&token_holders);
         if !are_tokens_current {
@@ -200,6 +203,7 @@ impl Leader<'_> {
         let unfinished = snapshot.contexts.iter().filter(|context| context.needs_attempt(now));
         self.unfinished_machines.set_targets(unfinished.map(|context| PollTarget {
             key: context.machine.metadata.uid.clone(),
+            // A change of `trigger` starts the next attempt at once, without a backoff.
             trigger: context.external_inputs(),
             input: context.clone(),
         }));

@@ -55,17 +55,20 @@ pub(super) fn choose(machine: &MachineView, selector: &DiskSelector, server: &Se
     let descriptions: Vec<String> =
         disks.iter().map(|disk| format!("{} ({})", identifier(disk), disk.contents)).collect();
     let list = descriptions.join(", ");
-    // An install-only server accepts no configuration in this boot. It is therefore installed again, because the
-    // installation ends with a reboot.
+    // `awaits_node` means that this server was installed before, so its disk need not be written again. The exception
+    // is a server in install-only mode, which accepts no configuration until it reboots. Installing it again causes
+    // that reboot.
     let was_installed_earlier = status.awaits_node && pending_request.is_none() && !server.is_install_only;
     match disks[..] {
         [] => Err(reason("NoDisk", format!("{field} matches no disk that is large enough"))),
+        // Corten is on the disk, and the server has either booted from it or was installed on it earlier.
         [disk] if has_only_system(disk) && (disk.is_system_disk() || was_installed_earlier) => {
             Ok(Target::Installed { device: Some(disk.device.clone()) })
         }
         [disk] if has_no_data(disk) || may_erase => {
             Ok(Target::Install { device: disk.device.clone(), erases: !has_no_data(disk) })
         }
+        // The first disk could be used, but the choice is ambiguous.
         [disk, ..] if has_no_data(disk) || may_erase => Err(reason("SeveralDisks", format!("{field} matches {list}"))),
         _ => Err(reason("DiskHasData", format!("only a new spec.erase frees a disk with data: {list}"))),
     }

@@ -1,5 +1,8 @@
-//! The real [`Environment`] of provisioning. It writes the status of Machines and manages their join tokens through the
-//! API server, and calls the machine API of servers that are in maintenance mode.
+//! Performs the I/O of provisioning, which installs Corten on blank servers. Tests replace this implementation of
+//! [`Environment`] with a simulation.
+//!
+//! It writes the status of Machines and manages their join tokens through the API server, and calls the machine API of
+//! servers that are in maintenance mode.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -32,8 +35,8 @@ pub(super) const CONFIGURE_FAILED: &str = "ConfigureFailed";
 /// The description of a Machine's join token consists of this text and the Machine's name.
 const TOKEN_DESCRIPTION_PREFIX: &str = "provisioning of the Machine ";
 const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The most tries to write a status. Conflicts are common, because the other controllers react to each recorded step
-/// with a write of their own.
+/// The maximum number of attempts to write a status. Conflicts are common, because the other controllers react to
+/// each recorded step with a write of their own.
 const MAX_WRITE_ATTEMPTS: usize = 5;
 
 pub(super) struct RealEnvironment {
@@ -82,6 +85,7 @@ impl RealEnvironment {
         let existing = tokens::list(&self.api).await?.into_iter().find(|token| token.description == description);
         let token = match existing {
             Some(existing) => {
+                // Deleting the token and creating it again with the same value resets its expiry.
                 self.delete_token(&existing).await?;
                 existing.token
             }
@@ -97,7 +101,8 @@ impl RealEnvironment {
         tokens::delete(&self.api, id).await
     }
 
-    /// Makes one try at [`Environment::record`]. Returns false if the context is out of date.
+    /// Makes one attempt to write the status, and the inventory of `server`. Returns false if `context` is out of date,
+    /// because the Machine has changed or been deleted, or its Node has appeared or disappeared.
     async fn write_status(
         &self,
         context: &MachineContext,
@@ -138,6 +143,7 @@ impl RealEnvironment {
     }
 
     fn worker_config(&self, context: &MachineContext) -> Result<WorkerConfig, Reason> {
+        // The new worker's configuration is derived from this machine's own configuration.
         let own_config = config::kept(&self.paths).map_err(|error| reason(INVALID_CONFIG, error.to_string()))?;
         WorkerConfig::new(own_config.tree(), context)
     }

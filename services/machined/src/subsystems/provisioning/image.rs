@@ -96,6 +96,7 @@ fn add_maintenance_argument(mut file: Vec<u8>) -> Result<(Vec<u8>, bool), pe::Er
     // The first occurrence of the section's name is in the section table, which precedes the contents of all sections.
     let name_offset =
         file.windows(CMDLINE.len()).position(|bytes| bytes == CMDLINE.as_bytes()).ok_or(pe::Error::NotAProgram)?;
+    // This renames `.cmdline` to `_cmdline`.
     file[name_offset] = b'_';
     Ok((Program::parse(&file)?.with_section(CMDLINE, new.as_bytes())?, was_signed))
 }

@@ -1,6 +1,6 @@
-//! The types in which provisioning caches Machines, MachinePools and Nodes, and the [`Reason`] that it records on a
-//! Machine. [`MachineView`] and [`Pool`] are computed from the types of [`metal_api`], and keep only what provisioning
-//! reads.
+//! The cached forms of Machines, MachinePools and Nodes for provisioning, which installs servers that boot from the
+//! network. [`MachineView`] and [`Pool`] are computed from the types of [`metal_api`], and keep only the fields that
+//! provisioning reads. This file also has the [`Reason`] that provisioning records on a Machine.
 
 use std::net::Ipv4Addr;
 
@@ -68,7 +68,8 @@ impl MachineView {
             && self.others_saw_node == *others_saw_node
     }
 
-    /// Returns `spec.erase`, unless that value has been used up.
+    /// Returns `spec.erase`, the request to erase the server and install it again. Each value is valid only once, so
+    /// the result is `None` if the status lists the value as used.
     pub(super) fn pending_erase_request(&self) -> Option<&String> {
         self.status.pending_erase_request(&self.spec)
     }
@@ -90,12 +91,15 @@ impl MachineView {
     /// The request is marked as used just before the disk is written, so the next network boot gets the regular image.
     /// Only the regular image accepts a configuration.
     pub(super) fn boots_regular_image(&self) -> bool {
+        // `awaits_node` means that the server is installed and may have received its configuration.
         let may_hold_configuration = self.has_had_node() || self.status.awaits_node;
         if may_hold_configuration {
-            !self.spec.accepted || self.pending_erase_request().is_none()
+            let is_to_be_erased = self.spec.accepted && self.pending_erase_request().is_some();
+            !is_to_be_erased
         } else {
-            // `spec.erase` is ignored here. A Machine that was deleted and created again has lost its list of used
-            // requests, and an old request must not keep the server from starting its installed system.
+            // A new server gets the regular image once its Machine is accepted. `spec.erase` is ignored here: a Machine
+            // that was deleted and created again has lost its list of used requests, and an old request must not keep
+            // the server from starting its installed system.
             self.spec.accepted
         }
     }

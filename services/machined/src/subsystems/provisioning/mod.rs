@@ -50,10 +50,11 @@ const ELECTION: ElectionConfig = ElectionConfig {
 };
 
 pub(super) async fn run(machine: Arc<Machine>, running: watch::Receiver<Arc<Running>>, mut updates: Subscription) {
-    // The only setting that matters here. It is `None` if network boot is disabled, and a change restarts `serve`.
+    // `discovery` tells whether unknown servers get a Machine object, and is `None` if network boot is disabled. It is
+    // the only setting that matters here, and a change restarts `serve`.
     let discovery = |config: &Config| config.cluster.netboot.as_ref().map(|netboot| netboot.discovery);
-    // If machined was killed while it was the leader, its clients file still exists. Dropping a `ClientsFile` removes
-    // it.
+    // If machined was killed while it was the leader, the file that tells `netboot` which servers to answer still
+    // exists. Dropping a `ClientsFile` removes that file.
     drop(ClientsFile::of(&machine));
     loop {
         let wanted = discovery(&updates.begin());
@@ -66,7 +67,8 @@ pub(super) async fn run(machine: Arc<Machine>, running: watch::Receiver<Arc<Runn
 }
 
 /// Takes part in the election, and retries after errors. `discovery` tells whether unknown servers get a Machine, and
-/// is `None` if network boot is disabled.
+/// is `None` if network boot is disabled. `problems` holds `None` until the configuration has been applied, and then
+/// the current problems, so sending an empty list reports success.
 async fn serve(
     machine: &Arc<Machine>,
     running: &watch::Receiver<Arc<Running>>,

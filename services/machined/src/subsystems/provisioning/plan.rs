@@ -1,7 +1,9 @@
 //! The decisions of provisioning about one Machine: whether its server still needs work, where to look for it, and
 //! which status to record. This module performs no I/O.
 //!
-//! An *erase request* is a value of `spec.erase`. Each value can be used only once, and is then listed in the status.
+//! An *erase request* is a value of `spec.erase`, which permits erasing the server's disk. Each value can be used only
+//! once, and is then listed in the status. An *attempt* is one try to find, install or configure the server. To *probe*
+//! a server is to query it while it runs in maintenance mode.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::Ipv4Addr;
@@ -76,6 +78,7 @@ impl MachineContext {
             && status.fingerprint.as_ref() == Some(&server.fingerprint)
     }
 
+    /// Returns true if the server still needs work, or if the status of a finished Machine is outdated.
     pub(super) fn needs_attempt(&self, now: Timestamp) -> bool {
         if self.machine.spec.paused {
             // An erase request for a server that is in use must be rejected even while the Machine is paused. Otherwise
@@ -115,6 +118,7 @@ impl MachineContext {
         let server_macs = server.map(Server::macs).unwrap_or_default();
         for mac in spec.macs.iter().chain(&server_macs) {
             let owners = self.mac_owners.get(mac).into_iter().flatten();
+            // `min` makes the message name the same Machine each time.
             if let Some(other) = owners.filter(|owner| **owner != metadata.name).min() {
                 return Err(reason("MACClash", format!("the Machine {other} has {mac} too")));
             }
@@ -143,6 +147,7 @@ impl MachineContext {
     pub(super) fn finished_status(&self, now: Timestamp) -> ProvisioningStatus {
         let machine = &self.machine;
         let pending_request = machine.pending_erase_request();
+        // A rejected request is no longer pending afterwards, so the recorded reason keeps the rejection visible.
         let explanation = match &machine.spec.erase {
             Some(_) if pending_request.is_some() || machine.status.reason == ERASE_REFUSED => reason(
                 ERASE_REFUSED,
@@ -178,6 +183,7 @@ impl MachineContext {
     /// describes what was found instead at the last address.
     pub(super) fn not_found_status(&self, probe_error: Option<Reason>, now: Timestamp) -> ProvisioningStatus {
         let old = &self.machine.status;
+        // A missing or invalid time counts as long ago.
         let step_age = old.since.parse().map_or(Duration::MAX, |since| now.duration_since(since).unsigned_abs());
         // The server may still be writing to its disk, and cannot be probed until it has finished.
         if old.step == ProvisioningStep::Installing && step_age < WRITE_TIMEOUT {
@@ -190,6 +196,7 @@ impl MachineContext {
         if !self.is_configured() {
             return self.status_at(ProvisioningStep::Booting, with_probe_error("NotFound", self.boot_progress()), now);
         }
+        // The server has been configured. It fails once the join has timed out, and then stays failed.
         if old.reason == NOT_JOINED || (old.step == ProvisioningStep::Joining && step_age >= JOIN_TIMEOUT) {
             return self.status_at(
                 ProvisioningStep::Failed,
@@ -227,6 +234,7 @@ impl MachineContext {
             Target::Installed { .. } => (ProvisioningStep::Joining, reason("Joining", "it gets its configuration")),
         };
         let mut status = self.status_at(step, explanation, now);
+        // Each write restarts the step's timeout, even if the step stays the same.
         status.since = rfc3339(now);
         status.awaits_node = step == ProvisioningStep::Joining;
         if let Some(request) = self.machine.pending_erase_request() {

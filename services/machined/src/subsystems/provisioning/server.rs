@@ -1,8 +1,8 @@
 //! A client for the machine API of a server in maintenance mode, which is the state of a server that has booted but has
 //! no configuration.
 //!
-//! Nobody has authenticated such a server, so the size of everything that it reports is limited. It has a new
-//! self-signed certificate in each boot. The client pins the certificate after the first request, so later requests
+//! Nobody has authenticated such a server, so the size of everything that it reports is limited. The server has a
+//! new self-signed certificate in each boot. The client pins the certificate after the first request, so later requests
 //! fail if the server has rebooted.
 
 use std::net::Ipv4Addr;
@@ -162,7 +162,7 @@ impl Server {
 
     fn config_request(&self, config: &str) -> ApplyConfigRequest {
         // Only a machine that has booted from its disk can be upgraded, so a server that has booted from the network
-        // must reboot. An empty list of disks leaves the choice to the server.
+        // must reboot. If the server has reported no disks, it decides by itself (`Auto`).
         let must_reboot = !self.disks.is_empty() && !self.disks.iter().any(Disk::is_system_disk);
         let mode = if must_reboot { ApplyMode::Reboot } else { ApplyMode::Auto };
         ApplyConfigRequest { config: config.into(), mode: mode.into(), ..ApplyConfigRequest::default() }
@@ -188,6 +188,7 @@ pub(super) async fn call<T>(
     let outcome = tokio::time::timeout(timeout, work).await.map_err(|_| reason(UNREACHABLE, "it does not answer"))?;
     outcome.map_err(|error| match error.downcast_ref::<Status>() {
         Some(status) => {
+            // A status that the server has sent has no source error. The listed codes also point to a lost connection.
             let is_transport_error = std::error::Error::source(status).is_some()
                 || matches!(status.code(), Code::Aborted | Code::Cancelled | Code::Unavailable | Code::Unknown);
             reason(if is_transport_error { UNREACHABLE } else { rejection_reason }, status.message())

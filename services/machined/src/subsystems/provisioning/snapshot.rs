@@ -1,5 +1,5 @@
-//! A snapshot of all Machines and Nodes, and the decisions that need all of them: which servers the `netboot` service
-//! answers, and which unknown servers get a Machine. This module performs no I/O.
+//! A snapshot of all Machines and Nodes, and the decisions that need the whole snapshot: which servers the `netboot`
+//! service answers, and which unknown servers get a Machine (*discovery*). This module performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::Ipv4Addr;
@@ -20,7 +20,7 @@ pub(super) const MAX_WAITING: usize = 100;
 const DISCOVERED_PREFIX: &str = "m-";
 
 pub(super) struct Snapshot {
-    /// One for each Machine.
+    /// Each Machine, with the objects that relate to it.
     pub(super) contexts: Vec<MachineContext>,
     pub(super) unknown_clients: Vec<UnknownClient>,
     /// The MAC addresses of all Machines and Nodes.
@@ -30,7 +30,7 @@ pub(super) struct Snapshot {
 /// A NIC that has tried to boot from the network, and that belongs to no Machine or Node.
 pub(super) struct UnknownClient {
     pub(super) mac: String,
-    /// The address that it last requested by DHCP.
+    /// The address that the NIC last requested by DHCP.
     pub(super) address: Ipv4Addr,
     /// The time of its last request, in seconds since 1970.
     pub(super) last_seen: u64,
@@ -91,7 +91,7 @@ impl Snapshot {
     /// disk.
     ///
     /// The maintenance image is never signed. If the regular image is signed (`is_signed`), all accepted Machines get
-    /// it, even if they are to be erased, because firmware with Secure Boot would refuse the maintenance image.
+    /// the regular image, even those to be erased, because Secure Boot would refuse the maintenance image.
     pub(super) fn macs_for_regular_image(&self, is_signed: bool) -> impl Iterator<Item = &String> {
         self.contexts
             .iter()

@@ -28,6 +28,7 @@ pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> CheckResult
             return Err(refuse(format!("machine.network.interfaces: another host has the address {ip}")));
         }
     }
+    // A new virtual IP is compared only with the gateways, and is not probed.
     let before = proposal.old.as_ref().and_then(|old| old.cluster.virtual_ip);
     match new.cluster.virtual_ip.filter(|shared| Some(*shared) != before && is_gateway(shared.address.into())) {
         Some(shared) => Err(refuse(format!("cluster.virtualIP.address: {} is the machine's gateway", shared.address))),

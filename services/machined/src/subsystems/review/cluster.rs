@@ -16,9 +16,10 @@ const TWO_MEMBERS: &str = "warning: if one of only two members changes its addre
 
 pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> CheckResult {
     let new = &proposal.new.config;
-    let own = machine.network.borrow().node_address.parse::<IpAddr>();
+    let own_ip = machine.network.borrow().node_address.parse::<IpAddr>();
+    // Only a control-plane machine that is already a member, and has an address, is checked.
     let old = proposal.old.as_ref().filter(|old| proposal.is_member && old.role != Role::Worker);
-    let (Some(old), Ok(own)) = (old, own) else { return Ok(Vec::new()) };
+    let (Some(old), Ok(own_ip)) = (old, own_ip) else { return Ok(Vec::new()) };
     let virtual_ip = |config: &Config| config.cluster.virtual_ip.map(|shared| shared.address.to_string());
     let new_virtual_ip = if virtual_ip(new) == virtual_ip(old) { None } else { virtual_ip(new) };
     let new_name =
@@ -26,19 +27,22 @@ pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> CheckResult
     // The address is compared with the list of machines instead of being probed. A probe would also reach the
     // control-plane machines that were patched earlier and already hold the virtual IP.
     let known =
-        if new_virtual_ip.is_some() || new_name.is_some() { roster::known(machine, own).await } else { Vec::new() };
+        if new_virtual_ip.is_some() || new_name.is_some() { roster::known(machine, own_ip).await } else { Vec::new() };
     if let Some(other) = known.iter().find(|other| Some(&other.address) == new_virtual_ip.as_ref()) {
         return Err(refuse(format!(
             "cluster.virtualIP.address: {} is the own address of {}",
             other.address, other.name
         )));
     }
-    if let Some(other) = known.iter().find(|other| Some(&other.name) == new_name && other.address != own.to_string()) {
+    if let Some(other) = known.iter().find(|other| Some(&other.name) == new_name && other.address != own_ip.to_string())
+    {
         return Err(refuse(format!("machine.network.hostname: {} is the machine at {}", other.name, other.address)));
     }
     let mut notes = Vec::new();
-    let new_ip = fixed_node_ip(new, own);
-    let moves = new_ip != Some(own) && new_ip != fixed_node_ip(old, own);
+    let new_ip = fixed_node_ip(new, own_ip);
+    // The machine moves if its configured address changes to something other than the address that it has now.
+    let moves = new_ip != Some(own_ip) && new_ip != fixed_node_ip(old, own_ip);
+    // The membership record lists the other members of the store, so one peer means two members.
     if moves && data::QUEUE.with_paths(&machine.paths, data::record).await.is_some_and(|record| record.peers.len() == 1)
     {
         notes.push(TWO_MEMBERS.to_owned());

@@ -24,17 +24,21 @@ pub(crate) async fn nics(machine: &Machine, proposal: &Proposal) -> CheckResult 
     let adds_layer = new.settings.layers.iter().any(|layer| old.is_none_or(|old| !old.settings.layers.contains(layer)));
     let mut modules = new.settings.kernel.modules.iter();
     let adds_module = modules.any(|module| old.is_none_or(|old| !old.settings.kernel.modules.contains(module)));
-    network::review(machine, &new.network.interfaces, adds_layer || adds_module).await.map_err(refuse)
+    let may_gain_nics = adds_layer || adds_module;
+    network::review(machine, &new.network.interfaces, may_gain_nics).await.map_err(refuse)
 }
 
-/// Checks that the kernel arguments can be used under Secure Boot, and that a TPM exists if one is asked for.
+/// Checks that the kernel arguments can be used under Secure Boot, and that a TPM exists if the machine's
+/// first configuration asks for one.
 pub(crate) async fn firmware(machine: &Arc<Machine>, proposal: &Proposal) -> CheckResult {
     let new = &proposal.new.config.machine;
     let args = &new.settings.kernel.args;
-    let (job_machine, config, is_first) = (machine.clone(), proposal.new.config.clone(), proposal.old_tree.is_null());
+    let job_machine = machine.clone();
+    let config = proposal.new.config.clone();
+    let is_first_config = proposal.old_tree.is_null();
     let check = move || {
         disks::check_addon(&job_machine, &config.machine.settings.kernel.args)?;
-        if is_first {
+        if is_first_config {
             disks::encryption::check_tpm(&job_machine.paths, config.machine.encryption.as_ref())?;
         }
         Ok::<_, disks::Error>(())
@@ -63,6 +67,8 @@ pub(crate) async fn volumes(machine: &Arc<Machine>, proposal: &Proposal) -> Chec
     }
 }
 
+/// Checks the device settings. SR-IOV changes are also checked if they would take effect without a reboot, on a machine
+/// that has joined its cluster.
 pub(crate) async fn devices(machine: &Machine, proposal: &Proposal) -> CheckResult {
     let new = &proposal.new.config;
     let mut notes = devices::review(machine, proposal.old.as_deref(), new).await.map_err(refuse)?;

@@ -24,9 +24,11 @@ pub(crate) fn unchanged(proposal: &Proposal) -> CheckResult {
         let reason = "counts only when the disk is formatted: reset the machine to change it";
         return Err(refuse(format!("{ENCRYPTION_PATH} {reason}")));
     }
+    // The remaining fields may change until the machine has data that makes it a member of a cluster.
     if !proposal.is_member {
         return Ok(Vec::new());
     }
+    // `Effect::Never` selects the changes that can never take effect on a member.
     match plan::fields(&proposal.changes, Effect::Never) {
         Some(fields) if fields == "cluster.network.podSubnets" => Err(refuse(format!(
             "{fields} cannot change in this way on a member of a cluster: subnets can only be appended"
@@ -38,7 +40,7 @@ pub(crate) fn unchanged(proposal: &Proposal) -> CheckResult {
     }
 }
 
-/// Returns true if the `old` configuration knows neither the machine CA nor the cluster CA of the `new` one.
+/// Returns true if the `old` configuration trusts neither the machine CA nor the cluster CA of the `new` configuration.
 fn is_foreign(old: &Value, new: &Value) -> bool {
     ["machine", "cluster"].into_iter().all(|section| {
         let mut known = items(&old[section], &["acceptedCAs"]).iter().chain([&old[section]["ca"]]);
@@ -53,8 +55,9 @@ mod tests {
 
     #[test]
     fn only_a_member_is_tied_to_its_cluster() {
-        // This is the configuration of another cluster, with its own CAs. An empty `expected` means success.
+        // Each call of `document` generates new CAs, so this is the configuration of another cluster.
         let other = crate::tests::document().0;
+        // `expected` is a part of the error message, or empty if the patch is accepted.
         for (patch, is_member, expected) in [
             ("machine: {token: null}", true, ""),
             (&other, false, ""),
@@ -63,7 +66,8 @@ mod tests {
             ("cluster: {network: {podSubnets: [10.8.0.0/16, 10.244.0.0/16]}}", true, "subnets can only be appended"),
             ("machine: {systemDiskEncryption: {tpm: true}}", false, "when the disk is formatted"),
         ] {
-            assert_result(unchanged(&Proposal { is_member, ..patched("{}", patch) }), expected);
+            let no_earlier_patch = "{}";
+            assert_result(unchanged(&Proposal { is_member, ..patched(no_earlier_patch, patch) }), expected);
         }
     }
 }

@@ -14,18 +14,20 @@ fn is_dynamic(link: &Settings, ip: IpAddr) -> bool {
     if ip.is_ipv4() { link.dhcp.ipv4 } else { link.dhcp.ipv6 || link.slaac }
 }
 
-/// Checks `machine.kubelet.nodeIP`. `own` lists the machine's present addresses, with their prefix lengths.
-pub(crate) fn node_ips(own: &[String], proposal: &Proposal) -> CheckResult {
+/// Checks `machine.kubelet.nodeIP`. `current_addresses` lists the machine's addresses, with their prefix lengths.
+pub(crate) fn node_ips(current_addresses: &[String], proposal: &Proposal) -> CheckResult {
     let old = proposal.old.as_ref().map(|old| &old.machine);
     let new = &proposal.new.config.machine;
     for &ip in &new.kubelet.node_ips {
-        let has_address = own.iter().any(|net| net.parse().is_ok_and(|net: IpNet| net.addr() == ip));
-        // With unchanged interfaces, the present addresses decide. Otherwise, DHCP or SLAAC might provide the address.
+        let has_address = current_addresses.iter().any(|net| net.parse().is_ok_and(|net: IpNet| net.addr() == ip));
+        // With unchanged interfaces, the machine keeps its current addresses. Otherwise, DHCP or SLAAC might provide
+        // the address. A machine without configured interfaces uses DHCP.
         let may_get_address = if old.is_some_and(|old| old.network.interfaces == new.network.interfaces) {
             has_address
         } else {
             new.network.interfaces.is_empty() || new.network.links().any(|link| is_dynamic(link, ip))
         };
+        // An existing mistake is tolerated, so that it does not block unrelated changes.
         let was_already_missing = !has_address && old.is_some_and(|old| old.kubelet.node_ips.contains(&ip));
         if !may_get_address && !was_already_missing && new.network.static_addresses().all(|fixed| fixed != ip) {
             return Err(refuse(format!("machine.kubelet.nodeIP: the machine would not have the address {ip}")));
@@ -34,6 +36,7 @@ pub(crate) fn node_ips(own: &[String], proposal: &Proposal) -> CheckResult {
     Ok(Vec::new())
 }
 
+/// Rejects an unreachable gateway, unless the old configuration already had the same mistake.
 pub(crate) fn gateways(proposal: &Proposal) -> CheckResult {
     let before = proposal.old.as_ref().map(|old| unreachable_routes(&old.machine.network)).unwrap_or_default();
     match unreachable_routes(&proposal.new.config.machine.network).iter().find(|route| !before.contains(route)) {
@@ -56,6 +59,8 @@ fn next_hop(route: &Route) -> Option<IpAddr> {
     route.gateway.filter(|ip| !ip.is_unspecified())
 }
 
+/// Returns true if the gateway `ip` may be a direct neighbour on the link. That is so if the link's subnets are not
+/// known in advance, or if `ip` is link-local, in a subnet of the link, or covered by a route without a gateway.
 fn may_reach(link: &Settings, ip: IpAddr) -> bool {
     let on_link = link.routes.iter().filter(|route| next_hop(route).is_none()).map(|route| &route.network);
     is_dynamic(link, ip)
@@ -70,6 +75,7 @@ mod tests {
 
     const FIXED: &str = "addresses: [10.0.0.5/24]";
 
+    /// Builds a configuration patch from the YAML fields of eth0 and of the kubelet.
     fn machine(link: &str, kubelet: &str) -> String {
         format!("machine: {{network: {{interfaces: [{{interface: eth0, {link}}}]}}, kubelet: {{{kubelet}}}}}")
     }
@@ -96,6 +102,7 @@ mod tests {
     #[test]
     fn a_gateway_is_on_its_link() {
         let unreachable = "{network: 0.0.0.0/0, gateway: 10.9.0.1}";
+        // Each row has the settings of eth0, its routes, and a part of the error, which is empty for success.
         for (link, routes, expected) in [
             (FIXED, "{network: 0.0.0.0/0, gateway: 10.0.0.1}", ""),
             (FIXED, unreachable, "the gateway 10.9.0.1"),

@@ -62,9 +62,11 @@ fn text(value: &Value) -> String {
 /// ports.
 fn listeners(config: &Config) -> Vec<Listener> {
     let fixed = |owner, port| Listener { owner, address: None, port };
-    let own = &config.machine.kubelet;
-    let kubelet =
-        |name: &str, field: &str| flag(&own.extra_args, name).or_else(|| own.extra_config.get(field).map(text));
+    let settings = &config.machine.kubelet;
+    // A command-line flag of the kubelet overrides the field in its configuration file.
+    let kubelet = |name: &str, field: &str| {
+        flag(&settings.extra_args, name).or_else(|| settings.extra_config.get(field).map(text))
+    };
     let health = kubelet("healthz-bind-address", "healthzBindAddress");
     let mut all = vec![
         fixed("the machine API", machine_api::PORT),
@@ -89,6 +91,7 @@ fn listeners(config: &Config) -> Vec<Listener> {
     if let Some(proxy) = &config.cluster.proxy {
         for (name, default) in [("healthz", 10256), ("metrics", 10249)] {
             let field = proxy.config.as_ref().and_then(|file| file.get(format!("{name}BindAddress"))).map(text);
+            // For kube-proxy, the configuration file takes precedence over the flag.
             let given = field.or_else(|| flag(&proxy.extra_args, &format!("{name}-bind-address")));
             all.push(Listener::at("cluster.proxy", given, default));
         }
@@ -110,7 +113,7 @@ fn listeners(config: &Config) -> Vec<Listener> {
         let default = vec![crate::subsystems::services::args::STORE_METRICS.to_owned()];
         let urls =
             own.store_args.get("listen-metrics-urls").unwrap_or(&default).iter().flat_map(|list| list.split(','));
-        // `host:port` follows the second slash of a URL.
+        // `host:port` follows the second slash of a URL. There is no default port, and port 0 never clashes.
         all.extend(urls.map(|url| Listener::at("cluster.etcd", url.split('/').nth(2).map(str::to_owned), 0)));
     }
     all
@@ -126,14 +129,17 @@ fn evaluate(proposal: &Proposal, bind: impl Fn(IpAddr, u16) -> Option<ErrorKind>
     let new = &proposal.new.config;
     let before = proposal.old.as_deref().map(listeners).unwrap_or_default();
     let after = listeners(new);
-    // Binding port 0 fails only if the machine does not have the address.
-    let lacks = |ip: &IpAddr| new.machine.network.static_addresses().all(|own| own != *ip) && bind(*ip, 0).is_some();
+    // An address is missing if the new configuration does not assign it and the machine does not have it now. Binding
+    // port 0 tests the latter.
+    let is_missing =
+        |ip: &IpAddr| new.machine.network.static_addresses().all(|own| own != *ip) && bind(*ip, 0).is_some();
     // Listeners are counted, so that a duplicate of an existing listener also counts as new.
     let count = |all: &[Listener], listener: &Listener| all.iter().filter(|other| *other == listener).count();
     for listener in after.iter().filter(|listener| count(&after, listener) > count(&before, listener)) {
         let Listener { owner, address, port } = *listener;
+        // Only a port that no service has used so far can be tested by binding it, since the services hold the others.
         let is_new_port = proposal.old.is_some() && before.iter().all(|old| old.port != port);
-        let reason = if let Some(ip) = address.filter(lacks) {
+        let reason = if let Some(ip) = address.filter(is_missing) {
             format!("cannot listen at {ip}, which is no address of this machine")
         } else if owner == API_SERVER && (address.is_some() || port != API_PORT) {
             format!("bind-address and secure-port must keep port {API_PORT} on all addresses, where nodes look for it")
@@ -157,13 +163,15 @@ mod tests {
     use crate::subsystems::review::{assert_result, patched};
 
     #[test]
-    fn every_service_can_bind_its_socket() {
+    fn new_listeners_that_could_not_bind_are_refused() {
         // This fake machine has only loopback addresses, and another program uses port 9100.
         let bind = |ip: IpAddr, port| match port {
             9100 => Some(ErrorKind::AddrInUse),
             _ => (!ip.is_loopback() && !ip.is_unspecified()).then_some(ErrorKind::AddrNotAvailable),
         };
         let clash = "machine: {kubelet: {extraConfig: {port: 6443}}}";
+        // `expected` is a part of the error message, or empty if the patch is accepted. The first argument of `patched`
+        // is a patch that the old configuration already has.
         for (patch, expected) in [
             ("cluster: {scheduler: {extraArgs: {bind-address: 0.0.0.0, secure-port: 0}}}", ""),
             ("cluster: {apiServer: {extraArgs: {bind-address: '::'}}}", ""),

@@ -1,8 +1,8 @@
 //! The review: the checks that a valid configuration must pass before a machine accepts it. Validation looks only at
 //! the text, while these checks compare the proposed configuration with the machine and its cluster.
 //!
-//! Checks change nothing, so a dry run includes all of them. A check rejects only what the proposal makes worse.
-//! Otherwise, a machine with two problems could not have just one of them repaired.
+//! Checks change nothing, so a dry run includes all of them. A check rejects only what the proposal makes worse,
+//! so that existing problems can be repaired one at a time.
 
 pub(super) mod addresses;
 pub(super) mod cluster;
@@ -34,20 +34,23 @@ pub(super) struct Check {
     /// True if `--force` overrides the check. The administrator may know better, for example that a NIC is about to be
     /// plugged in.
     can_force: bool,
-    /// True if the mistake would make the machine API unreachable, through which any other mistake can be repaired.
+    /// True if the check detects a mistake that would make the machine API unreachable. Any other mistake can be
+    /// repaired later through that API.
     locks_out: bool,
 }
 
+/// Creates a check that `--force` cannot override.
 pub(super) const fn strict(run: Run) -> Check {
     Check { run, can_force: false, locks_out: false }
 }
 
+/// Creates a check that `--force` turns into a warning.
 pub(super) const fn forcible(run: Run) -> Check {
     Check { can_force: true, ..strict(run) }
 }
 
 impl Check {
-    /// Applies the check to [`unattended`] configurations too.
+    /// Marks a check that keeps the machine API reachable. Only such checks run in [`unattended`].
     pub(super) const fn prevents_lockout(self) -> Self {
         Self { locks_out: true, ..self }
     }

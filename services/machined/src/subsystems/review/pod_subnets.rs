@@ -13,6 +13,7 @@ pub(crate) fn check(machine: &Machine, proposal: &Proposal) -> CheckResult {
 }
 
 fn evaluate(proposal: &Proposal, own: &[IpNet]) -> CheckResult {
+    // Only a machine that is already a member of a cluster has subnets that must be kept.
     let old = match &proposal.old {
         Some(old) if proposal.is_member => &old.cluster.pod_subnets,
         _ => return Ok(Vec::new()),
@@ -38,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_subnet_is_added_unless_the_machine_is_in_it_and_is_not_removed() {
+    fn subnets_cannot_be_removed_or_overlap_the_machines_networks() {
         let patch = |more: &str| format!("cluster: {{network: {{podSubnets: [10.244.0.0/16, {more}]}}}}");
         // `before` and `after` are the subnets in addition to 10.244.0.0/16. An empty `expected` means success.
         for (before, after, expected) in [

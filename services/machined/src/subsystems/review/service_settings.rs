@@ -107,13 +107,13 @@ pub(crate) async fn check(paths: &Paths, proposal: &Proposal) -> CheckResult {
     Ok(Vec::new())
 }
 
-/// Runs a service's check, with copies of its files in the directory `scratch`. `own` lists the credential files that
-/// machined will write, and which therefore need not exist yet.
+/// Runs a service's check, with copies of its files in the directory `scratch`. `generated` lists the credential files
+/// that machined will write, and which therefore need not exist yet.
 async fn run_check(
     paths: &Paths,
     Subject { service, section, check_flag }: Subject,
     inputs: &[Entry],
-    own: &[String],
+    generated: &[String],
     scratch: &Path,
 ) -> Result<(), Status> {
     let [arguments, named @ ..] = inputs else { return Ok(()) };
@@ -126,7 +126,7 @@ async fn run_check(
             .map_err(|error| failed(&error))?;
         arguments = arguments.replace(&file.path, &copy);
     }
-    let is_missing = |path: &str| !own.iter().any(|known| known == path) && !paths.at(path).exists();
+    let is_missing = |path: &str| !generated.iter().any(|known| known == path) && !paths.at(path).exists();
     if let Some((flag, path)) = credential_files(&arguments).find(|(_, path)| is_missing(path)) {
         let reason = format!("{flag}: the machine has no file {path}");
         return Err(Status::invalid_argument(format!("{section}: {service} would not start: {reason}")));
@@ -168,6 +168,8 @@ fn credential_files(arguments: &str) -> impl Iterator<Item = (&str, &str)> {
 /// that machined renders.
 fn in_terms_of_fields(message: &str, service: &str) -> String {
     let first = message.lines().next().unwrap_or_default();
+    // The message consists of parts that are separated by ": ". Drop the line number, the word "error" and the
+    // service's name, and replace each file's path by the field from which the file was rendered.
     let is_noise = |part: &str| {
         let is_line = part.strip_prefix("line ").is_some_and(|number| number.parse::<u32>().is_ok());
         is_line || ["error", service].contains(&part)
@@ -180,7 +182,7 @@ fn in_terms_of_fields(message: &str, service: &str) -> String {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn a_certificate_is_not_ours_for_being_in_our_directory() {
+    fn a_file_from_an_extra_flag_does_not_count_as_generated_even_in_the_pki_directory() {
         let mut config = crate::tests::configuration();
         let machine_config::Role::ControlPlane(role) = &mut config.role else { panic!("a worker") };
         role.api_server.extra_args.insert("client-ca-file".into(), vec!["/etc/kubernetes/pki/users.crt".into()]);

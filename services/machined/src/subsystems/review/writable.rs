@@ -35,6 +35,7 @@ fn outputs(config: &Config) -> Vec<Output<'_>> {
 pub(crate) async fn check(paths: &Paths, proposal: &Proposal) -> CheckResult {
     let before = proposal.old.as_deref().map(outputs).unwrap_or_default();
     for output in &outputs(&proposal.new.config) {
+        // Only paths that the proposal adds or changes are checked.
         if before.contains(output) {
             continue;
         }
@@ -54,7 +55,9 @@ pub(crate) async fn check(paths: &Paths, proposal: &Proposal) -> CheckResult {
 /// nearest existing ancestor is tested. This call blocks the thread.
 fn probe(path: &Path, is_directory: bool) -> io::Result<()> {
     match path.ancestors().find(|ancestor| ancestor.exists()) {
+        // The service will create files in the directory `found`.
         Some(found) if found != path || is_directory => tempfile::tempfile_in(found).map(drop),
+        // In the remaining cases, the path exists and must be a writable file.
         _ if path.is_dir() => Err(io::ErrorKind::IsADirectory.into()),
         _ => Ok(nix::unistd::access(path, nix::unistd::AccessFlags::W_OK)?),
     }

@@ -45,7 +45,7 @@ const NAMESPACES: &str = "/run/netns";
 const SECOND_PASS_DELAY: Duration = Duration::from_mins(1);
 /// Delay after a container change, which lets shims exit on their own.
 const SHIM_EXIT_DELAY: Duration = Duration::from_secs(20);
-/// Minimum age of a socket file: it exists briefly before it is listed in [`BOUND`].
+/// A younger socket file is never removed, because a new socket exists briefly before it is listed in [`BOUND`].
 const MIN_SOCKET_AGE: Duration = Duration::from_secs(1);
 /// The attempts to collect leases while the runtime starts. With the backoff, this allows about two minutes.
 const LEASE_ATTEMPTS: u32 = 60;
@@ -60,6 +60,7 @@ pub(crate) async fn run(machine: Arc<Machine>) {
     tokio::join!(starts, tasks);
 }
 
+/// Runs a collection shortly after bundles have been created or deleted.
 async fn watch_tasks(machine: &Machine, bundles: &Path) -> std::io::Result<()> {
     loop {
         daemon::fs::wait_until_exists(bundles).await?;
@@ -73,6 +74,7 @@ async fn watch_tasks(machine: &Machine, bundles: &Path) -> std::io::Result<()> {
     }
 }
 
+/// Runs two passes for each start of the runtime, which is recognized by a new modification time of its socket.
 async fn watch_restarts(machine: &Machine, socket: &Path) -> std::io::Result<()> {
     let dir = socket.parent().unwrap_or(socket);
     let mut seen = None;
@@ -108,6 +110,7 @@ fn listening_since(socket: &Path) -> Option<FileTime> {
     Some((found.mtime(), found.mtime_nsec()))
 }
 
+/// Runs the first pass after a runtime start. Mounted network namespaces are left for the second pass.
 async fn collect_garbage(machine: &Machine, socket: &Path, started: FileTime) {
     run_blocking(machine, move |paths| collect_namespaces(paths, started, None)).await;
     // The runtime listens before it is ready and sends no readiness event.
@@ -135,13 +138,15 @@ fn collect_tasks(paths: &Paths) {
     collect_runc_states(paths);
 }
 
-/// Deletes the leases of previous runtimes. The last deletion is synchronous, which triggers containerd's GC.
+/// Deletes the leases of runtimes from before `started`, in Unix seconds. The last deletion is synchronous, which
+/// triggers containerd's GC.
 async fn collect_leases(runtime: &mut LeasesClient<Channel>, started: i64) -> Result<(), Status> {
     let listed = runtime.list(in_namespace(ListRequest::default())).await?.into_inner().leases;
     let leases: Vec<Lease> = listed
         .into_iter()
         .map(|lease| Lease {
             id: lease.id,
+            // A lease of unknown age counts as new, and is kept.
             created: lease.created_at.map_or(i64::MAX, |time| time.seconds),
             labels: lease.labels.into_keys().collect(),
         })
@@ -163,8 +168,8 @@ fn collect_namespaces(paths: &Paths, started: FileTime, in_use: Option<&BTreeSet
     }
 }
 
-/// Removes the namespace files that predate the runtime's start and have nothing mounted on them. If `in_use` gives the
-/// inodes of the namespaces that contain a process, the other old namespaces are removed too.
+/// Removes the namespace files that predate the runtime's start and have nothing mounted on them. If `in_use` is given,
+/// old mounted namespaces are removed too, unless their inode is in that set, which means that they contain a process.
 fn remove_namespaces(dir: &Path, started: FileTime, in_use: Option<&BTreeSet<u64>>) -> std::io::Result<()> {
     let directory_device = std::fs::metadata(dir)?.dev();
     for entry in std::fs::read_dir(dir)? {
@@ -196,7 +201,9 @@ fn namespaces_in_use() -> BTreeSet<u64> {
     entries.filter_map(|entry| Some(std::fs::metadata(entry.path().join("ns/net")).ok()?.ino())).collect()
 }
 
+/// Kills the shims that have neither a bundle nor a child process.
 fn collect_shims(paths: &Paths) {
+    // Processes are listed before bundles, or a shim that starts in between would look orphaned.
     let processes = processes();
     let dir = paths.at(BUNDLES).join(cri_api::NAMESPACE);
     let bundles: BTreeSet<String> = match std::fs::read_dir(&dir) {
@@ -304,12 +311,14 @@ mod tests {
             let names = fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
             names.collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>().join(" ")
         };
+        // Two files without a mount, from before and after a runtime start at second 100.
         for (name, second) in [("cni-old", 90), ("cni-new", 110)] {
             let file = File::create(dir.join(name)).unwrap();
             file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(second)).unwrap();
         }
         assert_eq!(left((100, 0), None), "cni-new");
         assert!(nix::unistd::geteuid().is_root(), "this test needs root");
+        // `cni-made` is a real, mounted namespace. A start at `i64::MAX` makes every file count as old.
         linux::netns::create(&dir.join("cni-made")).unwrap();
         let inode = fs::metadata(dir.join("cni-made")).unwrap().ino();
         assert_eq!(left((100, 0), Some(&BTreeSet::new())), "cni-made cni-new", "it is newer");

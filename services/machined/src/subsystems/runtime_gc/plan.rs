@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-/// Label of expiring leases, which containerd's own calls and image imports use.
+/// The label of a lease that expires. containerd's own calls and image imports create such leases.
 const EXPIRES: &str = "containerd.io/gc.expire";
 /// A shim's process name, truncated as in /proc/PID/comm.
 const SHIM: &str = "containerd-shim";
@@ -24,7 +24,8 @@ pub(super) struct Process {
     pub(super) has_children: bool,
 }
 
-/// Selects expiring leases that predate the runtime. A lease without expiry has an owner that will release it.
+/// Selects the expiring leases that were created before containerd last started. A lease without expiry has an owner
+/// that will release it.
 pub(super) fn orphaned_leases(leases: &[Lease], runtime_started: i64) -> Vec<&str> {
     let dead = |lease: &&Lease| lease.created < runtime_started && lease.labels.iter().any(|label| label == EXPIRES);
     leases.iter().filter(dead).map(|lease| lease.id.as_str()).collect()
@@ -47,8 +48,9 @@ pub(super) fn orphaned_shims<'a>(
     processes.iter().filter(lost).collect()
 }
 
-/// Selects the socket files that are missing from `bound`, the text of /proc/net/unix, whose eighth field is the path.
-/// Callers must list the files before reading `bound`, or a new socket could look orphaned.
+/// Selects the socket files to which no socket is bound. `bound` is the text of /proc/net/unix, in which the eighth
+/// field of a line is a socket's path. Callers must list the files before reading `bound`, or a new socket could look
+/// orphaned.
 ///
 /// The text is parsed by hand, because the `procfs` crate rejects the whole table if a socket's name has a line break.
 pub(super) fn orphaned_sockets<'a>(files: &'a [String], bound: &str) -> Vec<&'a str> {
@@ -102,6 +104,8 @@ mod tests {
         };
         let shim =
             |id: &str| format!("/usr/bin/containerd-shim-runc-v2 -namespace k8s.io -id {id} -address /run/c.sock");
+        // Only process 1 is orphaned. The others, in order, have a bundle, have children, are in another namespace,
+        // have no ID, and are no shim.
         let processes = [
             process(1, SHIM, &shim("lost"), false),
             process(2, SHIM, &shim("known"), false),

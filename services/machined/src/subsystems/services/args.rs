@@ -1,5 +1,5 @@
-//! Renders the command lines and configuration files of the other services. This module does no I/O. The service
-//! `store` is Corten's etcd.
+//! Renders the command lines and configuration files of all services other than machined. This module does no I/O.
+//! The service `store` is Corten's etcd.
 
 use apimachinery::config_file::without_nulls;
 use init_api::Target;
@@ -11,10 +11,10 @@ use crate::host::files::Entry;
 use crate::identity::credentials::{FRONT_PROXY_CLIENT, GATEWAY_PROXY_FILE, Node};
 use crate::subsystems::services::{bgp, containerd, dashboard, local_storage, telemetry};
 
-/// Flags whose values in `extraArgs` add to ours.
+/// Flags whose values in `extraArgs` are added to the values that machined sets, instead of replacing them.
 const ADDITIVE_FLAGS: [&str; 3] = ["disable-admission-plugins", "enable-admission-plugins", "register-with-taints"];
 pub(crate) const STORE_DATA: &str = "/var/lib/store";
-/// Makes a store without data join the members that it lists.
+/// A store that has no data yet joins the members that this file lists.
 pub(crate) const STORE_JOIN_FILE: &str = "/var/lib/store/join";
 /// The address at which telemetry scrapes the store's metrics.
 pub(crate) const STORE_METRICS: &str = "http://127.0.0.1:2381";
@@ -209,7 +209,7 @@ fn device_manager(config: &Config, node: &Node) -> Vec<String> {
     ]
 }
 
-/// Applies `extraArgs`. Except for [`ADDITIVE_FLAGS`], they replace our flags of the same name.
+/// Applies `extraArgs`. Except for [`ADDITIVE_FLAGS`], they replace the flags of the same name in `args`.
 fn with_extra(mut args: Vec<String>, extra: &ExtraArgs) -> Vec<String> {
     for (name, values) in extra {
         let flag = format!("--{name}");
@@ -219,6 +219,7 @@ fn with_extra(mut args: Vec<String>, extra: &ExtraArgs) -> Vec<String> {
     args
 }
 
+/// Builds the arguments of the store. As with etcd, clients connect to port 2379 and other members to port 2380.
 fn store(node: &Node) -> Vec<String> {
     let at = |port| format!("https://{}", std::net::SocketAddr::new(node.ip, port));
     vec![
@@ -377,6 +378,7 @@ fn kube_scheduler(settings: &Scheduler) -> Vec<String> {
 fn metal_controller_manager(config: &Config, node: &Node) -> Vec<String> {
     let node_name = format!("--node-name={}", node.hostname);
     if matches!(config.role, Role::Worker) {
+        // On a worker, the service only announces the addresses of load balancers.
         let kubeconfig = "--kubeconfig=/etc/kubernetes/announcer.conf".to_owned();
         return vec![kubeconfig, node_name, "--announce-only".to_owned()];
     }
@@ -422,7 +424,8 @@ fn kubelet_configuration(config: &Config, node: &Node, cgroup_v2: bool) -> Strin
         },
         "authorization": {"mode": "Webhook", "webhook": {"cacheAuthorizedTTL": "4s", "cacheUnauthorizedTTL": "4s"}},
         "cgroupDriver": "cgroupfs",
-        // One address is enough, since every pod has the primary family. musl would send each query to both.
+        // One address is enough, since every pod has the cluster's primary IP family. If a dual-stack cluster listed
+        // both addresses, musl's resolver would send each query to both.
         "clusterDNS": [config.cluster.dns_service_ips()[0]],
         "clusterDomain": config.cluster.dns_domain,
         "containerRuntimeEndpoint": "unix:///run/containerd/containerd.sock",

@@ -15,7 +15,7 @@ use crate::identity::certificates::{authorities, evaluate_authorities, evaluate_
 use crate::machine::Machine;
 
 const TYPE: &str = "CertificatesExpiring";
-/// Every machine has this identity, which may write the status of its own Node.
+/// The kubelet's kubeconfig. Every machine has one, and it permits writing the status of the machine's own Node.
 pub(super) const KUBECONFIG: &str = "/etc/kubernetes/kubelet.conf";
 
 /// Keeps the condition up to date, writing only when it changes.
@@ -25,7 +25,7 @@ pub(crate) async fn run(machine: Arc<Machine>, mut running: watch::Receiver<Arc<
     tokio::time::sleep(FIRST_CHECK).await;
     loop {
         let current = running.borrow_and_update().clone();
-        // This counts the steps of the clock. A step can change whether a certificate is about to expire.
+        // `steps` counts how often the clock has jumped. A jump can change whether a certificate is about to expire.
         let steps = time.borrow().steps;
         let reported = report(&machine, &current).await;
         let is_reported = reported.inspect_err(|error| tracing::info!("cannot report {TYPE} yet: {error}")).is_ok();
@@ -51,7 +51,8 @@ async fn report(machine: &Machine, running: &Running) -> Result<(), client::Erro
     Ok(())
 }
 
-/// Builds the condition from the verdicts on certificates and on CAs; `None` if the Node already has it.
+/// Builds the condition, or returns `None` if the Node already has it. `verdicts` holds the status and message for the
+/// leaf certificates, followed by those for the CAs.
 fn plan(node: &Value, verdicts: [(Status, String); 2], now: &str) -> Option<Value> {
     let (status, reason, message) = match verdicts {
         [(Status::Ok, message), (Status::Ok, _)] => ("False", "CertificatesValid", message),
@@ -78,6 +79,7 @@ mod tests {
     fn only_changes_are_written() {
         let old = json!({"type": TYPE, "status": "False", "message": "a", "lastTransitionTime": "then"});
         let node = json!({"status": {"conditions": [old]}});
+        // Columns: the status and the message for the leaf certificates, the status of the CAs, and `expected`.
         // `expected` has the new condition's status, reason, message and transition time, or is null for no write.
         for (leaves, message, authorities, expected) in [
             (Status::Ok, "a", Status::Ok, Value::Null),

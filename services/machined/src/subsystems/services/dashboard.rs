@@ -22,7 +22,7 @@ struct Provider {
     ca_file: Option<String>,
 }
 
-pub(super) fn args(config: &Config, own: &ControlPlane, pki: &str, bind_address: &str) -> Vec<String> {
+pub(super) fn args(config: &Config, control_plane: &ControlPlane, pki: &str, bind_address: &str) -> Vec<String> {
     let mut args = vec![
         format!("--bind-address={bind_address}"),
         format!("--api-server={LOCAL_API}"),
@@ -45,7 +45,7 @@ pub(super) fn args(config: &Config, own: &ControlPlane, pki: &str, bind_address:
     args.extend(client.scopes.iter().map(|scope| format!("--oidc-scope={scope}")));
     // If there is no such provider, the dashboard rejects its incomplete flags when the configuration is checked, so
     // the configuration is refused.
-    if let Some(Provider { discovery_url, ca, ca_file }) = provider(&own.api_server, &client.id) {
+    if let Some(Provider { discovery_url, ca, ca_file }) = provider(&control_plane.api_server, &client.id) {
         args.push(format!("--oidc-discovery-url={discovery_url}"));
         if ca.is_some() {
             args.push(format!("--oidc-ca={OIDC_CA}"));
@@ -57,12 +57,13 @@ pub(super) fn args(config: &Config, own: &ControlPlane, pki: &str, bind_address:
 }
 
 pub(super) fn files(config: &Config) -> Vec<Entry> {
-    let (Some(dashboard), Role::ControlPlane(own)) = (&config.cluster.dashboard, &config.role) else {
+    let (Some(dashboard), Role::ControlPlane(control_plane)) = (&config.cluster.dashboard, &config.role) else {
         return Vec::new();
     };
     // All control-plane machines need the same session key. Deriving it from the service account key avoids a further
-    // secret.
-    let secret = format!("dashboard sessions {}", own.service_account_key.split_whitespace().collect::<String>());
+    // secret. Whitespace is removed, so that the layout of the PEM text does not matter, and `fingerprint` hashes it.
+    let secret =
+        format!("dashboard sessions {}", control_plane.service_account_key.split_whitespace().collect::<String>());
     let mut files = vec![Entry::secret(SESSION_KEY, pki::fingerprint(secret.as_bytes()))];
     if let Some((chain, key)) = &dashboard.certificate {
         files.push(Entry::secret(CERTIFICATE, format!("{chain}\n{key}")));
@@ -71,7 +72,7 @@ pub(super) fn files(config: &Config) -> Vec<Entry> {
         if let Some(secret) = &client.secret {
             files.push(Entry::secret(OIDC_SECRET, secret));
         }
-        if let Some(Provider { ca: Some(ca), .. }) = provider(&own.api_server, &client.id) {
+        if let Some(Provider { ca: Some(ca), .. }) = provider(&control_plane.api_server, &client.id) {
             files.push(Entry::public(OIDC_CA, ca));
         }
     }
@@ -104,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_provider_is_the_one_that_knows_the_client() {
+    fn the_provider_is_selected_by_the_client_id() {
         let flags = [("oidc-issuer-url", "https://a/"), ("oidc-client-id", "a")];
         let extra_args = flags.map(|(name, value)| (name.to_owned(), vec![value.to_owned()])).into();
         let with_flags = ApiServer { extra_args, ..ApiServer::default() };
@@ -113,6 +114,7 @@ mod tests {
             {"issuer": {"url": "https://c", "discoveryURL": "https://inside/c", "audiences": ["c"]}},
         ]);
         let with_file = ApiServer { authentication_config: Some(json!({"jwt": jwt})), ..ApiServer::default() };
+        // Columns: the API server's settings, the client ID, and the expected discovery URL.
         for (server, client, want) in [
             (&with_flags, "a", Some("https://a/.well-known/openid-configuration")),
             (&with_flags, "b", None),

@@ -60,6 +60,7 @@ pub(super) fn file(config: &Config) -> Option<Entry> {
 /// ignored here, since the kubelet itself rejects them.
 fn keep_free(kubelet: &Kubelet) -> (u8, u64) {
     let mut fields = without_nulls(json!(kubelet.extra_config));
+    // As in the kubelet, flags override the fields of the configuration file.
     let flags = kubelet.extra_args.iter().filter(|(name, _)| name.starts_with("eviction"));
     let flags = flags.flat_map(|(name, values)| values.iter().map(move |value| format!("--{name}={value}")));
     if let Ok(line) = CommandLine::new(KUBELET, std::iter::once("kubelet".to_owned()).chain(flags)) {
@@ -91,15 +92,18 @@ mod tests {
     }
 
     #[test]
-    fn what_the_kubelet_keeps_free_is_not_offered() {
+    fn the_space_to_keep_free_follows_the_eviction_thresholds() {
         // `expected` is the space to keep free, in percent and in bytes. Fractions of a percent are rounded up.
         for (kubelet, expected) in [
             ("", (15, 0)),
+            // Setting any hard threshold disables the defaults.
             ("extraConfig: {evictionHard: {memory.available: 1Gi}}", (0, 0)),
             ("extraConfig: {evictionHard: {nodefs.available: 1Ki}, mergeDefaultEvictionSettings: true}", (15, 1024)),
+            // 100% means no threshold.
             ("extraConfig: {evictionHard: {nodefs.available: 2.5%, imagefs.available: 100%}}", (3, 0)),
             ("extraArgs: {eviction-soft: nodefs.available<20%}", (20, 0)),
             (
+                // The flag replaces the whole field.
                 "extraArgs: {eviction-hard: nodefs.available<1k}, extraConfig: {evictionHard: {imagefs.available: 9%}}",
                 (0, 1000),
             ),

@@ -35,6 +35,7 @@ pub(crate) async fn run(machine: Arc<Machine>, mut running: watch::Receiver<Arc<
     let mut backoff = RETRY;
     loop {
         let current = running.borrow_and_update().clone();
+        // `annotate` returns only if it cannot start, and is then retried after a delay.
         let work = async {
             if let Err(error) = annotate(&machine, &current.node.hostname).await {
                 tracing::warn!("cannot report the MAC addresses: {error}");

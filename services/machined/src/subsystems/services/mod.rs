@@ -61,6 +61,7 @@ impl Running {
         [plan::restart_triggers(&self.credentials), settings(machine, &self.config, &self.node)].concat()
     }
 
+    /// Lists all files of the services: the credentials and the settings.
     fn files(&self, machine: &Machine) -> Vec<Entry> {
         [self.credentials.clone(), settings(machine, &self.config, &self.node)].concat()
     }
@@ -121,11 +122,14 @@ pub(crate) async fn run(
         Addresses { status: network.status(), previous_addresses: running.borrow().node.addresses.clone() };
     let mut task = Task { machine, network, config, running, is_network_settled: true };
     let mut time = task.machine.time.subscribe();
+    // The number of times that the clock had been stepped when the loop last looked.
     let mut clock_steps = 0;
     let mut renewal = Backoff::new(FIRST_CHECK, CHECK_INTERVAL);
     let mut pause = FIRST_CHECK;
     loop {
         let node = task.running.borrow().node.clone();
+        // `is_changed` is true if the address or the configuration has changed. It is false after a step of the clock
+        // or a timeout, which only cause a check of the certificates.
         let is_changed = tokio::select! {
             Ok(ip) = addresses.renumbered(&node) => {
                 task.machine.console_warn(&format!("the machine's address has changed to {ip}"));
@@ -153,6 +157,7 @@ pub(crate) async fn run(
         let mut backoff = Backoff::default();
         while let Err(error) = task.converge(&wanted).await {
             task.machine.console_warn(&format!("applying the configuration: {error}"));
+            // Retry after the delay, unless a newer configuration arrives first.
             if tokio::time::timeout(backoff.next_delay(), superseded(&task.config)).await.is_ok() {
                 break;
             }
@@ -172,6 +177,7 @@ impl Addresses {
     async fn renumbered(&mut self, running: &Node) -> Result<IpAddr, watch::error::RecvError> {
         loop {
             if let Some(now) = &self.status.borrow_and_update().node {
+                // Nothing has been renumbered while the machine still has all of its node IPs.
                 if running.ips().all(|ip| now.addresses.contains(&ip)) {
                     self.previous_addresses.clone_from(&now.addresses);
                 } else if let Some(ip) = plan::replacement_ip(running, &self.previous_addresses, now) {
@@ -193,11 +199,13 @@ struct Task {
 }
 
 impl Task {
+    /// Applies `wanted` to the network, the certificates, the files and the services, in this order. Returns `Ok`
+    /// early if a newer configuration arrives during the wait for an address or for certificates.
     async fn converge(&mut self, wanted: &Arc<Config>) -> Result<(), Failure> {
         let old = self.running.borrow().clone();
         let desired = Desired::from_config(wanted);
-        let is_moving = !self.is_network_settled || desired != Desired::from_config(&old.config);
-        if is_moving {
+        let changes_network = !self.is_network_settled || desired != Desired::from_config(&old.config);
+        if changes_network {
             self.is_network_settled = false;
             match self.network.reconfigure(desired).await {
                 // As at boot, a link that is missing must not hold up everything else.
@@ -206,7 +214,7 @@ impl Task {
             }
         }
         let prepare = async {
-            let node = if is_moving { self.network.wait_for_address().await } else { old.node.clone() };
+            let node = if changes_network { self.network.wait_for_address().await } else { old.node.clone() };
             // A name from DHCP may change with the network, but the Node keeps its name until the next boot.
             let node = Node { hostname: old.node.hostname.clone(), ..node };
             let are_certificates_current =
@@ -254,6 +262,7 @@ async fn superseded(config: &watch::Receiver<Arc<Config>>) {
     let _ = config.clone().changed().await;
 }
 
+/// Returns the files with the machine's credentials. A control plane signs its own, and a worker requests them.
 async fn issue(machine: &Machine, config: &Config, node: &Node) -> Result<Vec<Entry>, pki::Error> {
     match &config.role {
         Role::ControlPlane(keys) => credentials::own_files(config, keys, node, &own_fingerprint(&machine.paths)),
@@ -261,6 +270,7 @@ async fn issue(machine: &Machine, config: &Config, node: &Node) -> Result<Vec<En
     }
 }
 
+/// Renders the services' argument and configuration files.
 fn settings(machine: &Machine, config: &Config, node: &Node) -> Vec<Entry> {
     args::files(config, node, machine.paths.at(CGROUP_V2).exists())
 }
@@ -272,8 +282,8 @@ async fn replace(machine: &Machine, old: &[Entry], new: &[Entry], restarts: &[&s
     for path in plan::obsolete(old, new) {
         let path = machine.paths.at(path);
         files::remove(&path)?;
-        // For containerd, even an empty directory of a registry hides the mirror for all registries. `remove_dir`
-        // leaves a directory alone that still has files.
+        // Remove the directory too if it is now empty. As long as a registry has its own directory, even an empty one,
+        // containerd does not use the default mirror for that registry.
         let _ = path.parent().map(std::fs::remove_dir);
     }
     let Reply::Services(services) = machine.init.call(Request::ServiceList).await? else {
@@ -285,6 +295,7 @@ async fn replace(machine: &Machine, old: &[Entry], new: &[Entry], restarts: &[&s
             machine.init.call(Request::ServiceRestart(service.name)).await?;
         }
     }
+    // A service is switched on by its new files, so start those that were off before the files were written.
     for spec in were_off.into_iter().filter(|spec| !machine.is_switched_off(spec)) {
         tracing::info!("switching on {}", spec.name);
         machine.init.call(Request::ServiceStart(spec.name.to_owned())).await?;

@@ -15,7 +15,7 @@ use crate::identity::kubeconfig;
 /// leaf certificate or its key to the certificate's names, since services reload the rest. CAs and signing keys are
 /// kept whole.
 pub(super) fn restart_triggers(credentials: &[Entry]) -> Vec<Entry> {
-    let part = |entry: &Entry| {
+    let trigger = |entry: &Entry| {
         if entry.path.ends_with(".conf") {
             return Some(kubeconfig::server(&entry.content));
         }
@@ -24,16 +24,17 @@ pub(super) fn restart_triggers(credentials: &[Entry]) -> Vec<Entry> {
         Some(format!("{:?} {:?}", BTreeSet::from_iter(leaf.dns_names), BTreeSet::from_iter(leaf.ips)))
     };
     let reduce =
-        |entry: &Entry| part(entry).map_or_else(|| entry.clone(), |content| Entry { content, ..entry.clone() });
+        |entry: &Entry| trigger(entry).map_or_else(|| entry.clone(), |content| Entry { content, ..entry.clone() });
     credentials.iter().map(reduce).collect()
 }
 
-/// Returns the new address that replaces a lost node IP. The `previous_addresses` do not qualify: they are on other
-/// networks, to which the node must not move just because a DHCP server is down.
+/// Returns the new address that replaces a lost node IP of the same family. `running` is the node as the services know
+/// it, and `now` is its current state. The `previous_addresses`, which the machine already had, do not qualify: they
+/// are on other networks, to which the node must not move just because a DHCP server is down.
 pub(super) fn replacement_ip(running: &Node, previous_addresses: &[IpAddr], now: &Node) -> Option<IpAddr> {
-    let is_lost =
-        |like: &IpAddr| running.ips().any(|ip| ip.is_ipv4() == like.is_ipv4() && !now.addresses.contains(&ip));
-    now.ips().find(|ip| is_lost(ip) && !previous_addresses.contains(ip))
+    let has_lost_family_of =
+        |new: &IpAddr| running.ips().any(|ip| ip.is_ipv4() == new.is_ipv4() && !now.addresses.contains(&ip));
+    now.ips().find(|ip| has_lost_family_of(ip) && !previous_addresses.contains(ip))
 }
 
 /// Lists the paths that only `old` has.
@@ -68,7 +69,7 @@ mod tests {
     use crate::tests::{document, keys, node};
 
     #[test]
-    fn only_a_new_address_succeeds_a_lost_one() {
+    fn only_a_new_address_replaces_a_lost_node_ip() {
         // The first address of a list is the node IP, and the first IPv6 address is the secondary node IP.
         let with = |list: &str| {
             let addresses: Vec<IpAddr> = list.split(' ').map(|ip| ip.parse().unwrap()).collect();
@@ -80,10 +81,13 @@ mod tests {
             }
         };
         let running = with("10.0.0.5 192.0.2.5 fd00::5");
+        // Columns: the machine's current addresses, and the expected replacement.
         for (now, expected) in [
             ("10.0.0.6 192.0.2.5 fd00::5", Some("10.0.0.6")),
             ("10.0.0.5 fd00::6", Some("fd00::6")),
+            // The node IP is lost, but 192.0.2.5 is not new.
             ("192.0.2.5 fd00::5", None),
+            // 10.0.0.6 is new, but the old node IP is still there.
             ("10.0.0.6 10.0.0.5", None),
         ] {
             let found = replacement_ip(&running, &running.addresses, &with(now)).map(|ip| ip.to_string());
@@ -103,6 +107,7 @@ mod tests {
         };
         let old = render("{}", &node());
         let other = base.tree()["cluster"]["ca"]["crt"].to_string();
+        // Replaces `LIST` in a patch with a list of one CA. Any valid CA will do.
         let accepting = |patch: &str| patch.replace("LIST", &format!("[{{crt: {other}}}]"));
         // Each row has a patch and the services that it restarts. A service that is switched off is not restarted.
         let table: &[(&str, &[&str])] = &[
@@ -147,9 +152,11 @@ mod tests {
         for (patch, expected) in table {
             assert_eq!(restarts(&old, &render(patch, &node())), *expected, "{patch}");
         }
+        // The node gets another IP address.
         let ip = "192.0.2.7".parse().unwrap();
         let moved = render("{}", &Node { ip, addresses: vec![ip], ..node() });
         assert_eq!(restarts(&old, &moved), ["store", "kube-apiserver", "kubelet", "telemetry"]);
+        // A file is no longer needed.
         let fewer = render("cluster: {apiServer: {admissionControl: null}}", &node());
         assert_eq!(obsolete(&old, &fewer), ["/etc/kubernetes/admission.yaml"]);
         assert_eq!(restarts(&old, &fewer), ["kube-apiserver"]);

@@ -23,6 +23,8 @@ use crate::machine::Machine;
 /// The annotation that requests a shutdown. Its value is the ID of the boot to end, so it has no effect on later boots.
 const ANNOTATION: &str = "metal.corten.dev/shutdown";
 
+/// Watches the Node while this machine is a worker in a cluster that has Machines enabled. The watch restarts after an
+/// error, and whenever `running` changes.
 pub(crate) async fn run(machine: Arc<Machine>, mut running: watch::Receiver<Arc<Running>>) {
     let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
     loop {
@@ -42,10 +44,11 @@ pub(crate) async fn run(machine: Arc<Machine>, mut running: watch::Receiver<Arc<
 
 /// Waits until the Node asks for the end of this boot, and then shuts the machine down.
 async fn follow(machine: &Machine, name: &str) -> Outcome {
-    // The boot ID in the Node's status is that of the previous boot until the kubelet has reported.
+    // Read the boot ID from the kernel. The Node's status has the previous boot's ID until the kubelet has reported.
     let boot_id = std::fs::read_to_string(machine.paths.at("/proc/sys/kernel/random/boot_id"))?;
     let is_requested = |node: &NodeMetadata| node.metadata.annotation(ANNOTATION) == Some(boot_id.trim());
     let api = Client::from_kubeconfig(&machine.paths.at(KUBECONFIG))?;
+    // Nodes have no namespace, hence the empty string in each `wait_for`.
     let nodes = NodeMetadata::informer(&api.with_watch_proxy(), name);
     if !machine.owns_kernel {
         // A test machine that is simulated in namespaces has the host's boot ID at every boot. An existing annotation
@@ -62,5 +65,6 @@ async fn follow(machine: &Machine, name: &str) -> Outcome {
     nodes.wait_for("", name, |node| node.is_some_and(is_requested)).await;
     machine.console_info(&format!("the Node has the annotation {ANNOTATION}; shutting down"));
     machine.init.call(Request::Shutdown).await?;
+    // Never return, or the caller would request the shutdown again.
     std::future::pending().await
 }

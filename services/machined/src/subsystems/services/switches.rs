@@ -1,9 +1,11 @@
 //! Switches off the services that the configuration no longer enables, and removes what they leave behind.
 //!
 //! A service keeps its nftables rules and addresses when it stops, so that a restart interrupts no traffic. This module
-//! removes them. The service's argument file is removed last, so the file shows that a cleanup is still due, even if
-//! machined dies halfway. Without that file nothing is touched, since a third-party replacement may use the same table
-//! names and addresses.
+//! removes them.
+//!
+//! A service counts as switched on while its argument file exists. The file is removed last, so that the cleanup is
+//! repeated if machined dies halfway. A service without the file is not cleaned up, since a third-party replacement may
+//! use the same table names and addresses.
 
 use daemon::Outcome;
 use init_api::Request;
@@ -25,8 +27,8 @@ pub(super) async fn turn_off(machine: &Machine, config: &Config) -> Outcome {
     for spec in SERVICES.iter().filter(|spec| !args::is_enabled(spec, config) && !machine.is_switched_off(spec)) {
         tracing::info!("switching off {}", spec.name);
         if spec.switch == Some(Switch::Bgp) {
-            // The speaker withdraws its routes when it stops only if its settings file is gone. Otherwise it assumes a
-            // restart, and leaves the routes with the routers.
+            // Remove the settings file first, so that the BGP speaker withdraws its routes as it stops. If the file
+            // exists, the speaker assumes a restart, and leaves the routes with the routers.
             files::remove(&machine.paths.at(bgp_api::SETTINGS_FILE))?;
         }
         machine.init.stop(spec.name).await?;

@@ -17,8 +17,8 @@ use crate::machine::Machine;
 
 const FILE: &str = "/etc/kubernetes/telemetry.json";
 
-/// Builds the arguments. The service uses the kubelet's identity, which the API server confines to this node. It also
-/// uses the kubelet's serving certificate, which the API server can verify when it connects.
+/// Builds the arguments. The service uses the kubelet's identity, which the API server confines to this node. The
+/// service also uses the kubelet's serving certificate, so that the API server can verify it when connecting.
 pub(super) fn args(config: &Config, node: &Node, pki: &str, bind_address: &str) -> Vec<String> {
     let mut args = vec![
         "--kubeconfig=/etc/kubernetes/kubelet.conf".to_owned(),
@@ -87,12 +87,13 @@ mod tests {
     use super::*;
     use crate::tests::{document, node};
 
+    /// Returns the test configuration of a control-plane machine, with a YAML patch applied.
     fn config(patch: &str) -> Config {
         Document::read("c", &document().0).unwrap().patch("p", patch).unwrap().check().unwrap()
     }
 
     #[test]
-    fn the_file_has_both_sections_and_keeps_parts_off() {
+    fn the_file_combines_machine_and_cluster_settings_and_is_absent_if_disabled() {
         let patch = "machine: {logging: {destinations: [{endpoint: 'udp://a:1'}]}}\n\
                      cluster: {telemetry: {history: {disabled: true}}}";
         let settings: Settings = serde_json::from_str(&file(&config(patch)).unwrap().content).unwrap();

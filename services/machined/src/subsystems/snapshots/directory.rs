@@ -42,6 +42,7 @@ pub(super) async fn put(directory: &Path, name: &str, snapshot: Snapshot) -> io:
 
 /// Reads a snapshot. Symlinks and FIFOs are rejected, since a pod with access to the directory may have left them.
 pub(super) async fn get(path: &Path) -> io::Result<Chunks> {
+    // Without `O_NONBLOCK`, opening a FIFO would wait for a writer.
     let flags = OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK;
     let file = OpenOptions::new().read(true).custom_flags(flags.bits()).open(path).await?;
     if !file.metadata().await?.is_file() {
@@ -83,6 +84,7 @@ mod tests {
     async fn only_a_complete_snapshot_leaves_a_file() {
         let root = tempfile::tempdir().unwrap();
         let directory = root.path().join("new");
+        // Builds a snapshot that announces 4 bytes, and delivers "ab" followed by the chunk `last`.
         let snapshot = |last| Snapshot { bytes: 4, chunks: Box::pin(tokio_stream::iter([Ok("ab".into()), last])) };
         assert!(list(&directory).await.unwrap().is_empty());
         assert!(put(&directory, "broken", snapshot(Err(tonic::Status::aborted("")))).await.is_err());

@@ -1,8 +1,9 @@
 //! Takes scheduled snapshots of the store (Corten's etcd). The destinations are a directory on each control-plane
 //! machine, and an S3 bucket that all share. Only the store's leader writes to the bucket.
 //!
-//! The only state is the destination itself: a snapshot is due if the destination has none from the current period of
-//! the schedule. This rule copes with restarts, missed times and changes of the leader.
+//! The only state is the destination itself. A *period* lasts from one scheduled time to the next, and a snapshot is
+//! due if the destination has none from the current period. This rule copes with restarts, missed times and changes of
+//! the leader.
 
 mod bucket;
 mod directory;
@@ -47,8 +48,8 @@ const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(
 const GRACE_PERIOD: Duration = Duration::from_secs(300);
 const STORE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time that a snapshot in progress gets to finish when the settings change. An S3 server may complete an abandoned
-/// upload after the next job has listed the bucket. That snapshot would be neither counted nor reported for a whole
-/// period.
+/// upload after the next job has listed the bucket. The late snapshot would be neither counted nor reported for a
+/// whole period.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Debug, thiserror::Error)]
@@ -65,14 +66,15 @@ enum Error {
 
 /// Runs one job per destination. The jobs are restarted when `cluster.snapshots` or the cluster's identity changes.
 pub(crate) async fn run(machine: Arc<Machine>, mut running: watch::Receiver<Arc<Running>>) {
-    let of = |running: &Running| {
+    // Extracts the settings that the jobs depend on. Returns `None` on a worker, or if snapshots are not configured.
+    let settings_of = |running: &Running| {
         let cluster = &running.config.cluster;
         let role = &running.config.role;
         Some((running.config.cluster_identity(), cluster.snapshots.clone().filter(|_| *role != Role::Worker)?))
     };
     loop {
         let current = running.borrow_and_update().clone();
-        let wanted = of(&current);
+        let wanted = settings_of(&current);
         machine.reports.snapshots.send_replace(BTreeMap::new());
         let writing = &RwLock::new(());
         let working = async {
@@ -85,8 +87,9 @@ pub(crate) async fn run(machine: Arc<Machine>, mut running: watch::Receiver<Arc<
             }
             std::future::pending().await
         };
+        // Ends when the settings have changed and the snapshots in progress have been saved or have timed out.
         let changed = async {
-            running.wait_for(|new| of(new) != wanted).await.map(drop).ok()?;
+            running.wait_for(|new| settings_of(new) != wanted).await.map(drop).ok()?;
             Some(tokio::time::timeout(FINISH_TIMEOUT, writing.write()).await)
         };
         tokio::select! {
@@ -108,11 +111,12 @@ struct Job<'a> {
 
 impl Job<'_> {
     async fn run(self) {
+        // This is the status that the job reports: the time of its newest snapshot, and its current failure.
         let mut backup = Backup::default();
         self.publish(&backup);
         loop {
             let mut backoff = RETRY;
-            let mut since = Instant::now();
+            let mut grace_start = Instant::now();
             let finished_period = loop {
                 let period = plan::period(&self.settings.schedule, Timestamp::now());
                 let outcome = self.reconcile(&period, &mut backup.newest).await;
@@ -120,11 +124,12 @@ impl Job<'_> {
                 match outcome {
                     Ok(()) => break period,
                     // Nothing is overdue on a machine that waits for its cluster.
-                    Err(Error::Store(_) | Error::Api) if !has_store => since = Instant::now(),
-                    Err(Error::Store(_) | Error::NotUploaded | Error::Api) if since.elapsed() < GRACE_PERIOD => {}
+                    Err(Error::Store(_) | Error::Api) if !has_store => grace_start = Instant::now(),
+                    Err(Error::Store(_) | Error::NotUploaded | Error::Api) if grace_start.elapsed() < GRACE_PERIOD => {}
                     Err(error) => {
                         let failure = error.to_string();
-                        if backup.failure.replace(failure.clone()).as_ref() != Some(&failure) {
+                        let previous = backup.failure.replace(failure.clone());
+                        if previous.as_ref() != Some(&failure) {
                             self.machine.console_warn(&format!("snapshots in {}: {failure}", self.destination));
                         }
                     }
@@ -146,13 +151,15 @@ impl Job<'_> {
     }
 
     /// Ensures that the destination has a snapshot from `period`, and deletes the snapshots beyond the retention count.
+    /// Sets `newest` to the time of the newest snapshot.
     async fn reconcile(&self, period: &Range<Timestamp>, newest: &mut Option<Timestamp>) -> Result<(), Error> {
         let paths = &self.machine.paths;
         let destination = self.destination;
         let names = destination.list(paths, self.cluster).await.map_err(Error::Destination)?;
         let founded = tokio::time::timeout(STORE_TIMEOUT, founded(paths)).await.ok().flatten().ok_or(Error::Api)?;
-        let own = plan::since(plan::own(self.cluster, &names), founded, period);
-        let plan = plan::plan(&own, period, self.settings.retention);
+        // Find the times of this cluster's snapshots. Older ones belong to an earlier cluster with the same name.
+        let times = plan::since(plan::own(self.cluster, &names), founded, period);
+        let plan = plan::plan(&times, period, self.settings.retention);
         *newest = plan.newest;
         if !plan.is_due && plan.expired.is_empty() {
             return Ok(());
@@ -167,10 +174,11 @@ impl Job<'_> {
             let time = Timestamp::from_second(Timestamp::now().as_second()).unwrap_or_default().max(period.start);
             let name = plan::name(self.cluster, time);
             let snapshot = with_timeout(take(channel, self.running.config.cluster_identity())).await?;
+            // Snapshots must not take the disk space that the store needs.
             if let Destination::Directory(path) = destination
                 && path.starts_with(ON_STORE_DISK)
             {
-                let past = own.iter().filter(|old| **old < time);
+                let past = times.iter().filter(|old| **old < time);
                 let old: Vec<String> = past.map(|old| plan::name(self.cluster, *old)).collect();
                 quota::enforce(&paths.at(path), &old, snapshot.bytes)
                     .await

@@ -19,6 +19,7 @@ pub(super) fn own(cluster: &str, names: &[String]) -> Vec<Timestamp> {
     let time = |file: &String| {
         let text = file.strip_suffix(".snapshot")?.rsplit_once('-')?.1;
         let time = Offset::UTC.to_timestamp(text.strip_suffix('Z')?.parse::<DateTime>().ok()?).ok()?;
+        // Formatting the name again rejects other clusters and other spellings of the time.
         (name(cluster, time) == *file).then_some(time)
     };
     let mut times: Vec<Timestamp> = names.iter().filter_map(time).collect();
@@ -27,9 +28,10 @@ pub(super) fn own(cluster: &str, names: &[String]) -> Vec<Timestamp> {
 }
 
 /// Leaves out the snapshots from before this cluster was founded, which belong to an earlier cluster of the same name.
-/// If `founded` is in the future, it came from a wrong clock, and nothing is left out.
+/// If `founded` is after the current `period`, it came from a wrong clock, and nothing is left out.
 pub(super) fn since(mut times: Vec<Timestamp>, founded: Timestamp, period: &Range<Timestamp>) -> Vec<Timestamp> {
-    times.retain(|time| *time >= founded || founded >= period.end);
+    let is_founded_in_future = founded >= period.end;
+    times.retain(|time| is_founded_in_future || *time >= founded);
     times
 }
 
@@ -45,7 +47,7 @@ pub(super) struct Plan {
     /// The newest snapshot that is not from the future.
     pub(super) newest: Option<Timestamp>,
     pub(super) is_due: bool,
-    /// The snapshots to delete, once the one that is due exists.
+    /// The snapshots to delete, once the due snapshot has been taken.
     pub(super) expired: Vec<Timestamp>,
 }
 
@@ -69,6 +71,7 @@ mod tests {
 
     #[test]
     fn only_the_clusters_own_names_are_recognized() {
+        // Only the first two belong to the cluster `a-b`. They are from 100 and 5 seconds after the epoch.
         let names = [
             "a-b-19700101T000140Z.snapshot",
             "a-b-19700101T000005Z.snapshot",
@@ -83,6 +86,7 @@ mod tests {
 
     #[test]
     fn periods_do_not_depend_on_the_time_of_asking() {
+        // Times are in seconds since the epoch.
         for (schedule, now, expected) in [
             ("@every 10s", 100, 100..110),
             ("@every 10s", 109, 100..110),
@@ -115,8 +119,9 @@ mod tests {
     }
 
     #[test]
-    fn the_snapshots_of_a_lost_cluster_are_not_its_successors() {
-        // `expected` is the number of snapshots that count. The last founding time is in the future, and is ignored.
+    fn snapshots_from_before_the_cluster_was_founded_do_not_count() {
+        // There are snapshots from 80, 90 and 100, and the current period is 100..110. Each pair is a founding time and
+        // the number of snapshots that count. The last founding time is in the future, and is ignored.
         for (founded, expected) in [(0, 3), (90, 2), (105, 0), (5000, 3)] {
             let left = since([80, 90, 100].map(at).into(), at(founded), &(at(100)..at(110)));
             assert_eq!(left.len(), expected, "{founded}");

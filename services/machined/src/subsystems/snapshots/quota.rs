@@ -8,8 +8,8 @@ use disk_layout::format_size;
 
 /// Snapshots may take a tenth of the disk. Beyond that, old snapshots are deleted to make room for a new one.
 const DISK_SHARE_DIVISOR: u64 = 10;
-/// The space that must remain free after a snapshot, or a fifth of the disk if that is less. The store's own size must
-/// be free in addition, for a compaction.
+/// The space that must remain free after a snapshot. On a small disk, a fifth of the disk is enough. Room for a
+/// compaction of the store is required in addition.
 const HEADROOM_BYTES: u64 = 1 << 30;
 
 /// Frees space for a new snapshot of `bytes` by deleting as many of the `old` ones as needed. `old` lists their names,
@@ -37,15 +37,15 @@ pub(super) async fn enforce(directory: &Path, old: &[String], bytes: u64) -> io:
 /// Returns how many of the oldest snapshots to delete, or `None` if no number would do. The newest is always kept. All
 /// arguments are sizes in bytes.
 fn surplus(total: u64, available: u64, old: &[u64], new: u64) -> Option<usize> {
-    let most = old.len().saturating_sub(1);
-    (0..=most).find(|&count| {
+    let max_deletable = old.len().saturating_sub(1);
+    (0..=max_deletable).find(|&count| {
         let freed: u64 = old[..count].iter().sum();
         let kept: u64 = old[count..].iter().sum();
         // `new` counts twice: once for the snapshot, and once for a compaction of the store, which has about that size.
         let leaves_room = available + freed >= 2 * new + HEADROOM_BYTES.min(total / 5);
         let is_within_share = kept + new <= total / DISK_SHARE_DIVISOR;
         // The share may be exceeded if nothing more can be deleted.
-        leaves_room && (is_within_share || count == most)
+        leaves_room && (is_within_share || count == max_deletable)
     })
 }
 
@@ -54,15 +54,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn old_snapshots_give_way_but_the_newest_and_the_headroom_stay() {
+    fn old_snapshots_are_deleted_to_keep_the_headroom_but_the_newest_is_kept() {
         // The disk has 1000 bytes, so the headroom is 200 and the share is 100. Each row has the available space, the
         // sizes of the old snapshots, the size of the new snapshot, and the number to delete.
         let table: &[(u64, &[u64], u64, Option<usize>)] = &[
+            // The new snapshot needs 2 * 10 + 200 bytes, which just fits. One byte less is not enough.
             (220, &[], 10, Some(0)),
             (219, &[], 10, None),
+            // Three snapshots of 30 bytes are within the share, but four are not.
             (900, &[30, 30], 30, Some(0)),
             (900, &[30, 30, 30], 30, Some(1)),
+            // The newest old snapshot is kept even though the share is exceeded.
             (700, &[150, 150], 150, Some(1)),
+            // Deleting two snapshots frees just enough. With one byte less, the newest would have to go too.
             (200, &[10, 10, 10], 10, Some(2)),
             (199, &[10, 10, 10], 10, None),
         ];
@@ -72,7 +76,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nothing_is_deleted_in_vain() {
+    async fn nothing_is_deleted_if_the_new_snapshot_cannot_fit() {
         let directory = tempfile::tempdir().unwrap();
         let old = ["a", "b"].map(str::to_owned);
         old.iter().for_each(|name| std::fs::write(directory.path().join(name), "x").unwrap());

@@ -32,7 +32,9 @@ pub(crate) async fn take(channel: Channel, cluster: ClusterIdentity) -> Result<S
     let bytes = first.remaining_bytes + first.blob.len() as u64;
     let chunks = tokio_stream::once(Ok(first)).chain(rest).map(|chunk| chunk.map(|chunk| chunk.blob));
     let label = Label::new(Purpose::Snapshot, cluster, Timestamp::now());
-    Ok(prepend(entry(&label.prepend_to(""))?, Snapshot { bytes, chunks: Box::pin(chunks) }))
+    // Prepending the label to an empty document yields only the label's text.
+    let label_text = label.prepend_to("");
+    Ok(prepend(entry(&label_text)?, Snapshot { bytes, chunks: Box::pin(chunks) }))
 }
 
 /// Encodes the label as an entry of a tar archive.
@@ -59,6 +61,7 @@ fn prepend(entry: Bytes, snapshot: Snapshot) -> Snapshot {
     let mut trailer = Vec::new();
     let rest = snapshot.chunks.map(move |chunk| {
         let mut chunk = chunk?;
+        // Move the bytes beyond the end of the archive from the chunk to `trailer`.
         trailer.extend_from_slice(&chunk.split_off(archive_left.min(chunk.len())));
         archive_left -= chunk.len();
         old.update(&chunk);
@@ -78,10 +81,11 @@ fn prepend(entry: Bytes, snapshot: Snapshot) -> Snapshot {
 mod tests {
     use super::*;
 
-    fn signed(archive: &str) -> Vec<u8> {
+    fn with_digest(archive: &str) -> Vec<u8> {
         [archive.as_bytes(), &Sha256::digest(archive)[..]].concat()
     }
 
+    /// Streams `file` through `prepend` in chunks of `size` bytes, and returns the output.
     async fn labelled(file: &[u8], size: usize) -> Result<Vec<u8>, Status> {
         let chunks: Vec<_> = file.chunks(size).map(Bytes::copy_from_slice).map(Ok).collect();
         let snapshot = Snapshot { bytes: file.len() as u64, chunks: Box::pin(tokio_stream::iter(chunks)) };
@@ -90,10 +94,11 @@ mod tests {
 
     #[tokio::test]
     async fn only_an_intact_snapshot_gets_a_new_digest() {
-        let mut file = signed("archive");
+        let mut file = with_digest("archive");
         for size in 1..=file.len() {
-            assert_eq!(labelled(&file, size).await.unwrap(), signed("label archive"), "chunks of {size}");
+            assert_eq!(labelled(&file, size).await.unwrap(), with_digest("label archive"), "chunks of {size}");
         }
+        // Corrupt the archive, so that it no longer matches its digest.
         file[0] ^= 1;
         assert!(labelled(&file, 8).await.is_err());
     }

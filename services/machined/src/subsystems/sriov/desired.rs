@@ -37,17 +37,21 @@ impl Job {
 }
 
 impl DesiredFunction {
+    /// Combines the entry's settings for the function `number` with the entry's defaults.
     fn of(entry: &SriovCard, number: u16) -> Self {
         let own = entry.functions.get(&number).unwrap_or(&entry.defaults);
-        let all = &entry.defaults;
-        // Some PFs refuse a spoof check while the function has no address.
+        let defaults = &entry.defaults;
+        // The MAC address comes first, because some PFs refuse the spoof check while the function has no address.
         let settings = [
             own.mac.map(FunctionSetting::Mac),
-            own.vlan.or(all.vlan).map(FunctionSetting::Vlan),
-            own.trust.or(all.trust).map(FunctionSetting::Trust),
-            own.spoof_check.or(all.spoof_check).map(FunctionSetting::SpoofCheck),
+            own.vlan.or(defaults.vlan).map(FunctionSetting::Vlan),
+            own.trust.or(defaults.trust).map(FunctionSetting::Trust),
+            own.spoof_check.or(defaults.spoof_check).map(FunctionSetting::SpoofCheck),
         ];
-        Self { settings: settings.into_iter().flatten().collect(), driver: own.driver.clone().or(all.driver.clone()) }
+        Self {
+            settings: settings.into_iter().flatten().collect(),
+            driver: own.driver.clone().or(defaults.driver.clone()),
+        }
     }
 
     /// Lists the settings of `earlier` that are no longer mentioned.
@@ -72,7 +76,7 @@ pub(super) fn jobs(entries: &[SriovCard], devices: &[Device], record: &Record) -
     for device in devices.iter().filter(|device| device.sriov.is_some()) {
         let problem = |entry, reason| Problem { entry: Some(entry), pf: Some(device.address.clone()), reason };
         let mut chosen = None;
-        let known_problems = problems.len();
+        let earlier_problems = problems.len();
         for (index, entry) in entries.iter().enumerate() {
             match (entry.selector.matches(device), chosen) {
                 (Ok(false), _) => continue,
@@ -82,7 +86,8 @@ pub(super) fn jobs(entries: &[SriovCard], devices: &[Device], record: &Record) -
             }
             is_used[index] = true;
         }
-        if problems.len() == known_problems && (chosen.is_some() || record.contains_key(&device.address)) {
+        let has_problem = problems.len() > earlier_problems;
+        if !has_problem && (chosen.is_some() || record.contains_key(&device.address)) {
             let entry = chosen.map(|index| &entries[index]);
             let functions =
                 entry.into_iter().flat_map(|entry| (0..entry.count).map(move |n| DesiredFunction::of(entry, n)));

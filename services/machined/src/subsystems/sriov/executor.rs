@@ -20,10 +20,11 @@ pub(super) fn is_disruptive(pf: &PhysicalFunction, step: &Step) -> bool {
 
 /// Returns true if a pod or the machine is using what a step changes.
 pub(super) fn is_held(pf: &PhysicalFunction, step: &Step, holders: &Holders) -> bool {
-    let mut functions =
-        (0..).zip(&pf.functions).filter(|(number, _)| function_number(step).is_none_or(|n| n == *number));
-    functions.any(|(_, function)| holders.of(function).is_some())
-        || (function_number(step).is_none() && holders.of_pf(pf).is_some())
+    match function_number(step) {
+        Some(number) => pf.functions.get(usize::from(number)).is_some_and(|function| holders.of(function).is_some()),
+        // A step on the PF affects the PF itself and all of its functions.
+        None => pf.functions.iter().any(|function| holders.of(function).is_some()) || holders.of_pf(pf).is_some(),
+    }
 }
 
 /// Drops the steps that depend on a `step` that was not performed: the steps of the same function, or all steps if
@@ -31,6 +32,7 @@ pub(super) fn is_held(pf: &PhysicalFunction, step: &Step, holders: &Holders) -> 
 pub(super) fn skip(step: &Step, rest: &mut VecDeque<Step>) {
     let Some(number) = function_number(step) else { return rest.clear() };
     let awaits_driver = |later: &Step| matches!(*later, Step::Override(n, _) | Step::Bind(n, _) if n == number);
+    // The function is misconfigured if a setting was not applied and a driver was still to be bound.
     let is_misconfigured = matches!(step, Step::Set(..)) && rest.iter().any(awaits_driver);
     rest.retain(|later| function_number(later) != Some(number));
     // Block all drivers for this function. Otherwise, a driver that is loaded for the other functions would bind to

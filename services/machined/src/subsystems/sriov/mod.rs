@@ -63,6 +63,7 @@ pub(crate) async fn review(machine: &Machine, old: &Config, new: &Config) -> Res
     let handle = Handle::new()?;
     let record = read_record(&machine.paths);
     let holders = holders(machine).await;
+    // A job is the desired state of one PF. The jobs are only planned here, to learn what would block them.
     let (jobs, mut problems) = desired::jobs(entries, &scan(&machine.paths).await, &record);
     for job in jobs {
         let pf = PhysicalFunction::read(&handle, &machine.paths, &job.address).await?;

@@ -1,4 +1,4 @@
-//! Reads the state of an SR-IOV physical function, such as a NIC, and of its virtual functions.
+//! Reads the state of an SR-IOV physical function (PF), such as a NIC, and of its virtual functions.
 //!
 //! The files are described in the kernel's `Documentation/ABI/testing/sysfs-bus-pci`.
 
@@ -15,6 +15,7 @@ pub(super) const BUS: &str = "/sys/bus/pci";
 /// A physical function of a PCI device.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct PhysicalFunction {
+    /// The PCI address.
     pub(super) address: String,
     pub(super) has_driver: bool,
     pub(super) is_network: bool,
@@ -28,6 +29,7 @@ pub(super) struct PhysicalFunction {
     pub(super) functions: Vec<Function>,
 }
 
+/// A virtual function.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Function {
     pub(super) address: String,
@@ -36,7 +38,7 @@ pub(super) struct Function {
     pub(super) settings: Vec<FunctionSetting>,
     /// True if its interface is in another network namespace.
     pub(super) is_away: bool,
-    /// True if its interface has an address, or carries a bond, a bridge or a VLAN of the machine.
+    /// True if its interface has an IP address, or carries a bond, a bridge or a VLAN of the machine.
     pub(super) is_used_by_machine: bool,
     pub(super) has_iommu: bool,
 }
@@ -57,7 +59,7 @@ impl PhysicalFunction {
     }
 
     /// Reads everything except the functions' settings. A PF that has disappeared looks like a PF without a driver.
-    /// `addressed` has the indexes of the interfaces with an address.
+    /// `addressed` has the indexes of the interfaces with a global IP address.
     pub(super) fn from_sysfs(paths: &Paths, address: &str, addressed: &[u32]) -> Self {
         let directory = directory(paths, address);
         let indexed = |interface: PathBuf| Some((index(&interface)?, interface));
@@ -66,6 +68,7 @@ impl PhysicalFunction {
         let link = entries(&directory.join("net")).filter_map(indexed).min();
         let flags = link.as_ref().and_then(|(_, interface)| text(&interface.join("flags")));
         let flags = flags.and_then(|flags| i32::from_str_radix(flags.strip_prefix("0x")?, 16).ok());
+        // The symbolic links `virtfn0`, `virtfn1` and so on point to the PCI addresses of the virtual functions.
         let addresses = (0..).map_while(|number: u32| link_name(&directory.join(format!("virtfn{number}"))));
         Self {
             address: address.to_owned(),
@@ -124,6 +127,7 @@ fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path())
 }
 
+/// Returns the last component of the target of a symbolic link.
 fn link_name(link: &Path) -> Option<String> {
     Some(fs::read_link(link).ok()?.file_name()?.to_string_lossy().into_owned())
 }

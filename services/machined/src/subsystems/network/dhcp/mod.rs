@@ -20,7 +20,7 @@ pub(crate) type Millis = u64;
 
 /// Upper bound for lease times in seconds, including infinite ones.
 const YEAR: u32 = 365 * 24 * 3600;
-/// Lower bound for the time until a renewal, in seconds. A shorter lease is kept for twice as long.
+/// Lower bound for the time until a renewal, in seconds. A lease is kept for at least twice this time.
 const MIN_RENEWAL: u32 = 2;
 /// The least wait after declining an address (RFC 2131, 3.1).
 const DECLINE_DELAY: Millis = 10_000;
@@ -30,6 +30,7 @@ const NO_DELAY: Millis = 0;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Port {
     pub(crate) name: String,
+    /// The interface index.
     pub(crate) interface: u32,
     pub(crate) mac: [u8; 6],
     pub(crate) version: Version,
@@ -65,6 +66,7 @@ pub(crate) struct Lease {
 pub(crate) struct Binding {
     pub(crate) port: Port,
     pub(crate) lease: Lease,
+    /// The time at which the lease was acquired or last renewed.
     pub(crate) since: Millis,
 }
 
@@ -105,7 +107,7 @@ pub(crate) enum Outgoing {
     Confirm {
         address: IpAddr,
     },
-    /// A request that renews with `server`, or rebinds with any if that is `None`.
+    /// A request that renews with `server`, or rebinds with any server if `server` is `None`.
     Extend {
         address: IpAddr,
         server: Option<Vec<u8>>,
@@ -186,7 +188,7 @@ pub(crate) struct Client {
     failures: u32,
 }
 
-/// Transmissions of a request for an offered or earlier address before the client stops waiting for an answer.
+/// How many times the client sends a request for an offered or remembered address before it stops waiting for a reply.
 const REQUEST_TRIES: u32 = 4;
 
 impl Client {
@@ -314,7 +316,8 @@ impl Client {
         }
         let (server, phase_end) = if now < rebind { (Some(lease.server.clone()), rebind) } else { (None, end) };
         let send = Outgoing::Extend { address: lease.address.addr(), server };
-        self.deadline = (now + ((phase_end - now) / 2).max(60_000)).min(phase_end);
+        let delay = ((phase_end - now) / 2).max(seconds(60));
+        self.deadline = (now + delay).min(phase_end);
         self.state = State::Extending { lease, since };
         vec![Action::Send(send)]
     }
@@ -328,7 +331,8 @@ impl Client {
     /// Looks for a server again: at once after the first failure, which is usual on a new network, and then after 1 to
     /// 64 seconds.
     fn start_over(&mut self, least_delay: Millis, now: Millis) -> Vec<Action> {
-        let delay = self.failures.checked_sub(1).map_or(0, |repeats| 1000 << repeats.min(6)).max(least_delay);
+        let backoff: Millis = if self.failures == 0 { 0 } else { 1000 << (self.failures - 1).min(6) };
+        let delay = backoff.max(least_delay);
         self.failures = self.failures.saturating_add(1);
         if delay == 0 {
             return self.discover(0, now);
@@ -339,7 +343,7 @@ impl Client {
     }
 }
 
-/// Doubles from 1 to 16 seconds. The RFC starts at 4, but the boot is waiting.
+/// Returns a delay that doubles from 1 to 16 seconds. The RFC starts at 4 seconds, but that would slow down the boot.
 fn retransmit_delay(tries: u32) -> Millis {
     1000 << tries.min(4)
 }

@@ -20,7 +20,7 @@ const INTERVAL: Duration = Duration::from_millis(40);
 const ETHER_TYPE_IPV6: u16 = 0x86dd;
 
 /// Returns true if another host answers for the address. If the check itself fails, the address counts as free, so that
-/// the machine is not left without one.
+/// the machine still gets an address.
 pub(super) async fn is_in_use(port: &Port, address: IpAddr) -> bool {
     match find_owner(port, address).await {
         Ok(Some(owner)) => {
@@ -57,6 +57,7 @@ async fn find_owner(port: &Port, address: IpAddr) -> io::Result<Option<Mac>> {
 
 /// Waits until another host claims `address`, and returns that host's MAC address.
 async fn next_claim(socket: &UdpSocket, address: IpAddr, own_macs: &[Mac]) -> io::Result<Mac> {
+    // This is enough for an ARP packet or a neighbour advertisement.
     let mut frame = [0; 128];
     loop {
         let length = socket.recv(&mut frame).await?;

@@ -16,7 +16,8 @@ use super::{
     Action, Binding, Change, Client, Event, Identity, Incoming, Millis, Outgoing, Port, Version, probe, v4, v6,
 };
 
-/// Runs a client until `changes` closes.
+/// Runs a client until `changes` closes, and restarts it after I/O errors. `port` names the interface and the IP
+/// version, and `held` is a lease to resume.
 pub(super) async fn run(port: Port, mut held: Option<Binding>, changes: UnboundedSender<Change>) {
     let mut backoff = crate::host::retry::RETRY;
     while let Err(error) = serve(&port, &mut held, &changes).await {
@@ -62,11 +63,13 @@ async fn serve(port: &Port, held: &mut Option<Binding>, changes: &UnboundedSende
                     Change::Lost(port.clone())
                 }
             };
+            // The lease has changed, so the exchange is over.
             exchange.last = None;
             if changes.send(change).is_err() {
                 return Ok(());
             }
         }
+        // A probe for an address conflict has produced more actions. Run them before waiting.
         if !actions.is_empty() {
             continue;
         }
@@ -110,17 +113,21 @@ fn open(port: &Port) -> io::Result<UdpSocket> {
 /// A message and its retransmissions, which share a transaction ID.
 struct Exchange {
     identity: Identity,
+    /// The message that was sent last.
     last: Option<Outgoing>,
+    /// The time at which the transaction began.
     since: Millis,
 }
 
 impl Exchange {
     /// Sends a message. An error, such as a link-local address that is not usable yet, is treated like packet loss.
     async fn send(&mut self, socket: &UdpSocket, port: &Port, message: Outgoing, now: Millis) {
-        // DHCPv4 accepts an offer within the transaction that asked for it.
+        // In DHCPv4, the request that accepts an offer (`Select`) keeps the transaction ID of the Discover.
         let continues = port.version == Version::V4 && matches!(message, Outgoing::Select { .. });
-        if self.last.as_ref() != Some(&message) && !continues {
-            (self.identity.xid, self.since) = (rand::random(), now);
+        let is_retransmission = self.last.as_ref() == Some(&message);
+        if !is_retransmission && !continues {
+            self.identity.xid = rand::random();
+            self.since = now;
         }
         let (packet, to) = match port.version {
             Version::V4 => (v4::encode(&message, self.identity), v4::destination(&message)),

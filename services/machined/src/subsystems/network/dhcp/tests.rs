@@ -2,6 +2,8 @@
 
 use super::{Action, Client, Event, Incoming, Lease, Outgoing};
 
+/// Returns a lease of 1000 s.
+/// From `t1` the client renews it with its server, and from `t2` with any server (rebinding).
 fn lease(address: &str) -> Lease {
     Lease {
         address: address.parse().unwrap(),
@@ -43,6 +45,7 @@ fn request_retries_are_bounded() {
     assert_eq!(client.step(Event::Received(Incoming::Offer(lease("10.0.2.15/24"))), 5), vec![select.clone()]);
     // A second server's offer changes nothing.
     assert_eq!(client.step(Event::Received(Incoming::Offer(lease("10.0.9.9/24"))), 6), []);
+    // The request is repeated three times, and then the client starts over.
     for _ in 0..3 {
         assert_eq!(client.step(Event::Timer, client.deadline()), vec![select.clone()]);
     }
@@ -58,6 +61,7 @@ fn lease_renews_then_rebinds_then_expires() {
     assert_eq!(client.step(Event::Timer, client.deadline()), vec![renew.clone()]);
     // The retransmission is due halfway between t1 (500 s) and t2 (875 s).
     assert_eq!(client.deadline(), 20 + 687_500);
+    // No server answers. Collect the actions until the client starts over.
     let mut seen = Vec::new();
     while seen.last() != Some(&Action::Send(Outgoing::Discover)) {
         let now = client.deadline();
@@ -67,6 +71,7 @@ fn lease_renews_then_rebinds_then_expires() {
     // The last two actions are the removal of the address and the new discovery.
     let lost = seen.len() - 2;
     assert_eq!(seen[lost], Action::Deconfigure(Box::new(lease("10.0.2.15/24"))));
+    // Before those two, the client first sends only renewals, and then only rebinding requests.
     let first_rebind = seen.iter().position(|a| *a == rebind).unwrap();
     assert!(
         seen[..first_rebind].iter().all(|a| *a == renew) && seen[first_rebind..lost].iter().all(|a| *a == rebind),
@@ -78,6 +83,7 @@ fn lease_renews_then_rebinds_then_expires() {
 
 #[test]
 fn renewal_keeps_or_changes_address() {
+    // In the first renewal, the server confirms the address.
     let mut client = bound();
     let at = client.deadline();
     client.step(Event::Timer, at);
@@ -86,6 +92,7 @@ fn renewal_keeps_or_changes_address() {
         [Action::Configure(Box::new(lease("10.0.2.15/24")))]
     );
     assert_eq!(client.deadline(), at + 5 + 500_000);
+    // In the second renewal, the server assigns another address, which is probed for conflicts before use.
     let at = client.deadline();
     client.step(Event::Timer, at);
     let new = lease("10.0.2.99/24");
@@ -94,6 +101,7 @@ fn renewal_keeps_or_changes_address() {
         [Action::Deconfigure(Box::new(lease("10.0.2.15/24"))), Action::Probe(new.address.addr())]
     );
     assert_eq!(client.step(Event::Probed { is_in_use: false }, at + 9), [Action::Configure(Box::new(new.clone()))]);
+    // The server rejects the third renewal.
     let at = client.deadline();
     client.step(Event::Timer, at);
     assert_eq!(
@@ -109,12 +117,14 @@ fn a_resumed_lease_stays_unless_it_has_expired_or_a_server_objects() {
         let confirm = [Action::Send(Outgoing::Confirm { address: held.address.addr() })];
         let lost = [Action::Deconfigure(Box::new(held.clone())), Action::Send(Outgoing::Discover)];
         // The lease was acquired at time 0. It is still valid at 100 s, and has expired at 1000 s.
+        // `resume` returns the client (`.0`) and its first actions (`.1`).
         let resumed = || Client::resume(held.clone(), 0, 100_000);
         assert_eq!(resumed().1, confirm);
         assert_eq!(Client::resume(held.clone(), 0, 1_000_000).1, lost);
         assert_eq!(resumed().0.step(Event::Received(Incoming::Nak), 100_001), lost);
         let renewed = resumed().0.step(Event::Received(Incoming::Ack(held.clone())), 100_001);
         assert_eq!(renewed, [Action::Configure(Box::new(held.clone()))]);
+        // If no server answers, the client asks three more times, and then keeps the lease.
         let mut unanswered = resumed().0;
         for _ in 0..3 {
             assert_eq!(unanswered.step(Event::Timer, unanswered.deadline()), confirm);
@@ -133,6 +143,7 @@ fn answered(client: &mut Client, answer: Incoming, now: u64) -> Vec<Action> {
 #[test]
 fn rejections_back_off() {
     let (mut client, discover) = Client::start(0);
+    // After the first rejection, the client starts over at once. After each further rejection, it waits first.
     assert_eq!(answered(&mut client, Incoming::Nak, 0), discover);
     let mut now = 0;
     for seconds in [1, 2, 4, 8, 16, 32, 64, 64] {
@@ -151,12 +162,13 @@ fn an_address_in_use_is_declined() {
     assert_eq!(answered(&mut client, Incoming::Ack(lease("10.0.2.15/24")), 0), [Action::Probe(address)]);
     let decline = Action::Send(Outgoing::Decline { address, server: vec![10, 0, 2, 2] });
     assert_eq!(client.step(Event::Probed { is_in_use: true }, 0), [decline]);
+    // RFC 2131 demands a wait of ten seconds after declining an address.
     assert_eq!(client.deadline(), 10_000);
     assert_eq!(client.step(Event::Timer, 10_000), discover);
 }
 
 #[test]
-fn no_timers_make_the_client_spin() {
+fn very_short_lease_times_are_raised() {
     // `expected` is the corrected (t1, t2, lifetime). A renewal is never due in less than 2 s.
     for (t1, t2, lifetime, expected) in [(0, 0, 1, (2, 4, 4)), (1, 1, 800, (400, 700, 800)), (1, 2, 3, (2, 2, 4))] {
         assert_eq!(super::timers(Some(t1), Some(t2), lifetime), expected);

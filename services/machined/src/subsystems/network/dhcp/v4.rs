@@ -18,8 +18,8 @@ const MAX_REPLY_BYTES: u16 = 1280;
 const OPTIONS: usize = 240;
 /// The smallest MTU that is accepted from a server. Every IPv4 host must be able to receive packets of this size.
 const MIN_MTU: u16 = 576;
-/// The byte ranges of the header fields `file` and `sname`. Each comes with the bit of option 52 (option overload)
-/// which says that the field holds further options.
+/// The byte ranges of the header fields `file` and `sname`. Each is paired with a bit of option 52 (option overload).
+/// If that bit is set, the field holds further options.
 const OVERLOADED: [(u8, Range<usize>); 2] = [(1, 108..236), (2, 44..108)];
 
 pub(super) fn destination(message: &Outgoing) -> SocketAddr {
@@ -42,6 +42,7 @@ fn ipv4(address: IpAddr) -> Option<Ipv4Addr> {
 }
 
 pub(super) fn encode(message: &Outgoing, identity: Identity) -> Option<Vec<u8>> {
+    // The four addresses are the header fields ciaddr, yiaddr, siaddr and giaddr.
     let mut packet = Message::new_with_id(
         identity.xid,
         Ipv4Addr::UNSPECIFIED,
@@ -112,6 +113,7 @@ pub(super) fn decode(packet: &[u8], identity: Identity) -> Option<Incoming> {
     let has_zero_lifetime = message.opts().get(OptionCode::AddressLeaseTime) == Some(&DhcpOption::AddressLeaseTime(0));
     match message.opts().msg_type()? {
         MessageType::Offer => lease(&message).map(Incoming::Offer),
+        // A lease of zero seconds has expired already, so it counts as a refusal.
         MessageType::Ack if has_zero_lifetime => Some(Incoming::Nak),
         MessageType::Ack => lease(&message).map(Incoming::Ack),
         MessageType::Nak => Some(Incoming::Nak),
@@ -123,6 +125,7 @@ pub(super) fn decode(packet: &[u8], identity: Identity) -> Option<Incoming> {
 /// that it cannot decode, and would miss the options in overloaded fields.
 fn options(packet: &[u8]) -> impl Iterator<Item = DhcpOption> {
     let overload = parts(&packet[OPTIONS..]).find(|part| part[0] == u8::from(OptionCode::OptionOverload));
+    // The option's value follows its code and length bytes.
     let bits = overload.and_then(|part| part.get(2).copied()).unwrap_or(0);
     let further = OVERLOADED.into_iter().filter(|(bit, _)| bits & bit != 0).map(|(_, field)| &packet[field]);
     let mut by_code = BTreeMap::<u8, Vec<u8>>::new();
@@ -135,8 +138,12 @@ fn options(packet: &[u8]) -> impl Iterator<Item = DhcpOption> {
 /// Splits a field into options. In each, byte 0 is the code, byte 1 is the length, and the rest is the value.
 fn parts(mut field: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
-        field = &field[field.iter().position(|code| *code != u8::from(OptionCode::Pad))?..];
-        let length = field.get(1).filter(|_| field[0] != u8::from(OptionCode::End))?;
+        let start = field.iter().position(|code| *code != u8::from(OptionCode::Pad))?;
+        field = &field[start..];
+        if field[0] == u8::from(OptionCode::End) {
+            return None;
+        }
+        let length = field.get(1)?;
         field.split_off(..2 + usize::from(*length))
     })
 }
@@ -153,6 +160,7 @@ fn lease(message: &Message) -> Option<Lease> {
     };
     let mask = match options.get(OptionCode::SubnetMask) {
         Some(DhcpOption::SubnetMask(mask)) => *mask,
+        // Assume a /24 if the server sends no mask.
         _ => Ipv4Addr::new(255, 255, 255, 0),
     };
     let address = Ipv4Net::with_netmask(message.yiaddr(), mask).ok().filter(|_| !message.yiaddr().is_unspecified())?;
@@ -205,21 +213,21 @@ fn routes(message: &Message) -> Vec<(Ipv4Net, Ipv4Addr)> {
 mod tests {
     use super::*;
 
-    const WHO: Identity = Identity { mac: [2, 0, 0, 0, 0, 1], xid: 7 };
+    const CLIENT: Identity = Identity { mac: [2, 0, 0, 0, 0, 1], xid: 7 };
 
     #[test]
-    fn messages_are_as_long_as_those_of_bootp() {
-        assert_eq!(encode(&Outgoing::Discover, WHO).unwrap().len(), 300);
+    fn messages_are_padded_to_the_minimum_length() {
+        assert_eq!(encode(&Outgoing::Discover, CLIENT).unwrap().len(), 300);
     }
 
     fn reply(kind: MessageType, extra: Vec<DhcpOption>) -> Message {
         let mut message = Message::new_with_id(
-            WHO.xid,
+            CLIENT.xid,
             Ipv4Addr::UNSPECIFIED,
             "10.0.2.15".parse().unwrap(),
             Ipv4Addr::UNSPECIFIED,
             Ipv4Addr::UNSPECIFIED,
-            &WHO.mac,
+            &CLIENT.mac,
         );
         message.set_opcode(Opcode::BootReply);
         for option in [
@@ -246,7 +254,7 @@ mod tests {
         )
         .to_vec()
         .unwrap();
-        let Some(Incoming::Offer(lease)) = decode(&bytes, WHO) else { panic!("no offer") };
+        let Some(Incoming::Offer(lease)) = decode(&bytes, CLIENT) else { panic!("no offer") };
         assert_eq!(lease.address.to_string(), "10.0.2.15/16");
         // The defaults are a half and seven eighths of the lifetime.
         assert_eq!((lease.t1, lease.t2, lease.lifetime), (43200, 75600, 86400));
@@ -255,7 +263,7 @@ mod tests {
 
     #[test]
     fn search_domains_are_requested_and_the_list_replaces_the_domain_name() {
-        let request = Message::from_bytes(&encode(&Outgoing::Discover, WHO).unwrap()).unwrap();
+        let request = Message::from_bytes(&encode(&Outgoing::Discover, CLIENT).unwrap()).unwrap();
         let asked = request.opts().get(OptionCode::ParameterRequestList);
         let Some(DhcpOption::ParameterRequestList(asked)) = asked else { panic!("no request list") };
         assert!(asked.contains(&OptionCode::DomainName) && asked.contains(&OptionCode::DomainSearch));
@@ -265,7 +273,7 @@ mod tests {
             [(vec![], ""), (vec![name.clone()], "a.example,b.example"), (vec![name, list], "c.example.")]
         {
             let bytes = reply(MessageType::Ack, options).to_vec().unwrap();
-            let Some(Incoming::Ack(lease)) = decode(&bytes, WHO) else { panic!("no lease") };
+            let Some(Incoming::Ack(lease)) = decode(&bytes, CLIENT) else { panic!("no lease") };
             assert_eq!(lease.search_domains.join(","), expected);
         }
     }
@@ -273,23 +281,23 @@ mod tests {
     #[test]
     fn foreign_and_malformed_packets_are_dropped() {
         let bytes = reply(MessageType::Offer, vec![]).to_vec().unwrap();
-        assert_eq!(decode(&bytes, Identity { xid: 8, ..WHO }), None);
-        assert_eq!(decode(&bytes, Identity { mac: [9; 6], ..WHO }), None);
-        assert_eq!(decode(&bytes[..100], WHO), None);
-        assert_eq!(decode(&reply(MessageType::Nak, vec![]).to_vec().unwrap(), WHO), Some(Incoming::Nak));
+        assert_eq!(decode(&bytes, Identity { xid: 8, ..CLIENT }), None);
+        assert_eq!(decode(&bytes, Identity { mac: [9; 6], ..CLIENT }), None);
+        assert_eq!(decode(&bytes[..100], CLIENT), None);
+        assert_eq!(decode(&reply(MessageType::Nak, vec![]).to_vec().unwrap(), CLIENT), Some(Incoming::Nak));
     }
 
     #[test]
     fn requests_conform_to_rfc() {
         let select = Outgoing::Select { address: "10.0.2.15".parse().unwrap(), server: vec![10, 0, 2, 2] };
-        let packet = Message::from_bytes(&encode(&select, WHO).unwrap()).unwrap();
+        let packet = Message::from_bytes(&encode(&select, CLIENT).unwrap()).unwrap();
         assert!(packet.ciaddr().is_unspecified() && packet.flags().broadcast());
         assert!(
             packet.opts().get(OptionCode::RequestedIpAddress).is_some()
                 && packet.opts().get(OptionCode::ServerIdentifier).is_some()
         );
         let extend = Outgoing::Extend { address: "10.0.2.15".parse().unwrap(), server: None };
-        let packet = Message::from_bytes(&encode(&extend, WHO).unwrap()).unwrap();
+        let packet = Message::from_bytes(&encode(&extend, CLIENT).unwrap()).unwrap();
         assert_eq!(packet.ciaddr().to_string(), "10.0.2.15");
         assert!(
             packet.opts().get(OptionCode::RequestedIpAddress).is_none()
@@ -300,7 +308,7 @@ mod tests {
     #[test]
     fn a_host_name_may_end_with_a_nul() {
         let bytes = reply(MessageType::Ack, vec![DhcpOption::Hostname("n1\0".to_owned())]).to_vec().unwrap();
-        let Some(Incoming::Ack(lease)) = decode(&bytes, WHO) else { panic!("no lease") };
+        let Some(Incoming::Ack(lease)) = decode(&bytes, CLIENT) else { panic!("no lease") };
         assert_eq!(lease.hostname.unwrap(), "n1");
     }
 
@@ -317,6 +325,6 @@ mod tests {
             DhcpOption::OptionOverload(3),
         ];
         let seed = reply(MessageType::Ack, options).to_vec().unwrap();
-        fuzzing::check(5000, &[seed], |packet| decode(packet, WHO).is_some());
+        fuzzing::check(5000, &[seed], |packet| decode(packet, CLIENT).is_some());
     }
 }

@@ -56,6 +56,7 @@ pub(super) fn decode(packet: &[u8], identity: Identity) -> Option<Incoming> {
     let message = Message::from_bytes(packet).ok()?;
     let mut client = None;
     let mut server = None;
+    // The identity association (IA_NA) is the option that holds this client's address.
     let mut association = None;
     let mut settings = Lease::default();
     for option in message.opts().iter() {
@@ -129,7 +130,7 @@ mod tests {
     use super::*;
     use crate::subsystems::network::fixtures::dhcpv6_reply;
 
-    const WHO: Identity = Identity { mac: [2, 0, 0, 0, 0, 1], xid: 0x0102_0304 };
+    const CLIENT: Identity = Identity { mac: [2, 0, 0, 0, 0, 1], xid: 0x0102_0304 };
 
     #[test]
     fn messages_name_the_server_and_address_that_the_rfc_requires() {
@@ -142,8 +143,10 @@ mod tests {
             (Outgoing::Extend { address, server: None }, MessageType::Rebind, false),
             (Outgoing::Confirm { address }, MessageType::Rebind, false),
         ] {
-            let packet = Message::from_bytes(&encode(&message, WHO, 1500).unwrap()).unwrap();
+            let packet = Message::from_bytes(&encode(&message, CLIENT, 1500).unwrap()).unwrap();
             let has = |option: DhcpOption| packet.opts().iter().any(|other| *other == option);
+            // The transaction ID is the last three bytes of `CLIENT.xid`. The client ID is the DUID, and 1500 ms are
+            // 150 hundredths of a second.
             assert_eq!((packet.msg_type(), packet.xid()), (kind, [2, 3, 4]));
             assert!(has(DhcpOption::ClientId(vec![0, 3, 0, 1, 2, 0, 0, 0, 0, 1])) && has(DhcpOption::ElapsedTime(150)));
             let asked = vec![OptionCode::DomainNameServers, OptionCode::DomainSearchList, OptionCode::NtpServer];
@@ -156,23 +159,26 @@ mod tests {
 
     #[test]
     fn replies_offer_grant_or_withdraw_an_address() {
-        let answer = |message, lifetime| dhcpv6_reply(&encode(&message, WHO, 0).unwrap(), lifetime).unwrap();
+        // The fake server grants fd00:6::50 for `lifetime` seconds, with one DNS server and one search domain.
+        let answer = |message, lifetime| dhcpv6_reply(&encode(&message, CLIENT, 0).unwrap(), lifetime).unwrap();
         let advertise = answer(Outgoing::Discover, 800);
-        let Some(Incoming::Offer(lease)) = decode(&advertise, WHO) else { panic!("no offer") };
+        let Some(Incoming::Offer(lease)) = decode(&advertise, CLIENT) else { panic!("no offer") };
         assert_eq!(lease.address.to_string(), "fd00:6::50/128");
+        // The server sets no timers, so T1 and T2 default to a half and seven eighths of the lifetime.
         assert_eq!((lease.t1, lease.t2, lease.lifetime, lease.nameservers.len()), (400, 700, 800, 1));
         assert_eq!(lease.search_domains, ["six.example."]);
         let rebind = Outgoing::Extend { address: lease.address.addr(), server: None };
-        assert_eq!(decode(&answer(rebind.clone(), 800), WHO), Some(Incoming::Ack(lease)));
-        assert_eq!(decode(&answer(rebind, 0), WHO), Some(Incoming::Nak));
-        assert_eq!(decode(&answer(Outgoing::Discover, 0), WHO), None);
-        assert_eq!(decode(&advertise, Identity { xid: 8, ..WHO }), None);
-        assert_eq!(decode(&advertise, Identity { mac: [4, 0, 0, 0, 0, 1], ..WHO }), None);
+        assert_eq!(decode(&answer(rebind.clone(), 800), CLIENT), Some(Incoming::Ack(lease)));
+        assert_eq!(decode(&answer(rebind, 0), CLIENT), Some(Incoming::Nak));
+        assert_eq!(decode(&answer(Outgoing::Discover, 0), CLIENT), None);
+        // Replies for another transaction or another client are ignored.
+        assert_eq!(decode(&advertise, Identity { xid: 8, ..CLIENT }), None);
+        assert_eq!(decode(&advertise, Identity { mac: [4, 0, 0, 0, 0, 1], ..CLIENT }), None);
     }
 
     #[test]
     fn fuzz_dhcpv6() {
-        let advertise = dhcpv6_reply(&encode(&Outgoing::Discover, WHO, 0).unwrap(), 800).unwrap();
-        fuzzing::check(10_000, &[advertise], |packet| decode(packet, WHO).is_some());
+        let advertise = dhcpv6_reply(&encode(&Outgoing::Discover, CLIENT, 0).unwrap(), 800).unwrap();
+        fuzzing::check(10_000, &[advertise], |packet| decode(packet, CLIENT).is_some());
     }
 }

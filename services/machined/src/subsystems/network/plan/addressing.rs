@@ -1,4 +1,8 @@
 //! Plans DHCP clients, addresses and routes.
+//!
+//! The planner compares the configuration with `snapshot`, the kernel's state, and with `old`, the record of what
+//! machined has configured so far. A *managed* link is one that exists and that the configuration refers to. A `Port`
+//! is a link with a DHCP version, and a *binding* is the lease that a port holds.
 
 use std::net::IpAddr;
 
@@ -60,7 +64,8 @@ impl Planner<'_> {
     pub(super) fn configure_routes(&mut self, managed: &[Managed<'_>]) {
         let snapshot = self.snapshot;
         let old = self.old;
-        // The kernel keeps one route for each destination and metric: take the first whose link has a carrier.
+        // The kernel keeps one route for each destination and metric. Links with a carrier are sorted first, so that
+        // their routes win.
         let mut by_carrier = managed.to_vec();
         by_carrier.sort_by_key(|(link, _)| !link.carrier);
         let mut wanted: Vec<Route> = Vec::new();
@@ -101,7 +106,8 @@ impl Planner<'_> {
         fixed.filter(|route| !self.is_premature(route, managed)).chain(leased).collect()
     }
 
-    /// Recognizes a static route that the kernel would refuse only because an address is still to come.
+    /// Returns true if the kernel would refuse a static route for now: the link still waits for a dynamic address, or
+    /// the route's source address is tentative (duplicate address detection has not finished).
     fn is_premature(&self, route: &Route, (link, wanted): Managed<'_>) -> bool {
         let settings = &wanted.settings;
         let is_ipv4 = route.destination.addr().is_ipv4();

@@ -1,4 +1,8 @@
 //! Plans the existence, membership, MTU and state of links.
+//!
+//! The planner compares the configuration with `snapshot`, the kernel's state, and with `old`, the record of what
+//! machined has changed so far. It writes a new record, `plan.record`, in which each change stays until it is undone. A
+//! *managed* link is one that exists and that the configuration refers to. A *master* is a bond or a bridge.
 
 use netlink::{Link, VirtualLink};
 
@@ -22,6 +26,8 @@ impl<'a> Planner<'a> {
         let mut managed = Vec::new();
         for wanted in wanted {
             let name = wanted.name.clone();
+            // Compare the link in the kernel, the virtual link to create (`None` for a NIC), and what we created
+            // earlier.
             match (snapshot.named(&name), wanted.create, old.created.get(&name)) {
                 (None, Some(create), _) => {
                     self.plan.record.created.insert(name.clone(), create);
@@ -71,6 +77,7 @@ impl<'a> Planner<'a> {
     /// Sets a link up, and takes it out of a master that it should no longer have. A link that has yet to join its
     /// master is left to [`Step::Join`], which also sets it up.
     fn raise(&mut self, link: &Link, wanted: &DesiredLink, managed: &[Managed<'a>]) {
+        // Record the link if we are about to set it up or add it to a master, or have done so earlier.
         if !link.up || wanted.master.is_some() || self.old.raised.contains(&link.index) {
             self.plan.record.raised.insert(link.index);
         }
@@ -91,7 +98,11 @@ impl<'a> Planner<'a> {
     fn lower(&mut self, link: &Link) {
         // Virtual functions have a link only while their NIC is up.
         let stays_up = self.snapshot.nics.get(&link.index).is_some_and(|nic| nic.has_virtual_functions);
-        if self.old.raised.contains(&link.index) && (self.leave(link) || link.up) && !stays_up {
+        if !self.old.raised.contains(&link.index) {
+            return;
+        }
+        let was_member = self.leave(link);
+        if (was_member || link.up) && !stays_up {
             self.plan.record.raised.insert(link.index);
             self.step(link.index, Step::Down(link.index));
         }
@@ -110,6 +121,7 @@ impl<'a> Planner<'a> {
         self.snapshot.link(link.master?)
     }
 
+    /// Returns the configured MTU, or else the MTU from a DHCP lease, or else for a VLAN the MTU of its parent.
     fn wanted_mtu(&self, link: &Link, wanted: &DesiredLink) -> Option<u32> {
         let mut bindings = self.plan.record.bindings.iter().filter(|binding| binding.port.interface == link.index);
         let parent = match wanted.create {
@@ -126,8 +138,9 @@ impl<'a> Planner<'a> {
         // A bond sets the MTU of its members itself.
         let is_in_bond = self.master(link).is_some_and(|master| master.kind.as_deref() == Some("bond"));
         let change = wanted.or(original).filter(|mtu| *mtu != link.mtu && !is_in_bond);
-        // The original MTU stays in the record until it has been restored.
-        if change.is_some() || (original.is_some() && (wanted.is_some() || is_in_bond)) {
+        // The original MTU is recorded with a change, and stays in the record while another MTU overrides it.
+        let is_overridden = wanted.is_some() || is_in_bond;
+        if change.is_some() || (original.is_some() && is_overridden) {
             self.plan.record.original_mtus.insert(link.index, original.unwrap_or(link.mtu));
         }
         if let Some(mtu) = change {
@@ -138,7 +151,9 @@ impl<'a> Planner<'a> {
     /// Switches SLAAC on if it is wanted. Switches it off only if machined had switched it on.
     fn slaac(&mut self, link: &Link, wanted: bool) {
         let Some(&is_on) = self.snapshot.slaac.get(&link.index) else { return };
-        if (wanted && !is_on) || (is_on && self.old.slaac.contains(&link.index)) {
+        let must_switch_on = wanted && !is_on;
+        let was_switched_on_by_us = is_on && self.old.slaac.contains(&link.index);
+        if must_switch_on || was_switched_on_by_us {
             self.plan.record.slaac.insert(link.index);
             if wanted != is_on {
                 self.step(link.index, Step::Slaac(wanted));
@@ -146,6 +161,7 @@ impl<'a> Planner<'a> {
         }
     }
 
+    /// Sets the primary member of a bond, once that link has joined the bond.
     fn primary(&mut self, bond: &Link, wanted: &DesiredLink) {
         if let Some(primary) = wanted.primary.clone().filter(|primary| !wanted.members.contains(primary)) {
             self.plan.problems.push(Problem::NoPrimary { bond: bond.name.clone(), primary });

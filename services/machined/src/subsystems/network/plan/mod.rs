@@ -32,13 +32,14 @@ pub(super) struct Plan {
     pub(super) problems: Vec<Problem>,
 }
 
-/// A change of the kernel's state. The first number is the index of the link.
+/// A change of the kernel's state. In each variant, the first `u32` is the index of the link.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Step {
     Create(VirtualLink),
     Delete(u32),
     /// Sets the link down, attaches it to the master with the second index, and sets the link up.
     Join(u32, u32),
+    /// Detaches the link from its master.
     Leave(u32),
     Up(u32),
     Down(u32),
@@ -68,7 +69,8 @@ pub(super) fn plan(interfaces: &[Interface], snapshot: &Snapshot, record: &Recor
     Plan { wanted, ..plan }
 }
 
-/// Builds a plan. The new record lists what is wanted, and what machined configured earlier and is not removed yet.
+/// Builds a plan. `old` is the previous record of what machined has configured. The new record lists everything that is
+/// wanted, plus the entries of `old` that have not been removed from the kernel yet.
 struct Planner<'a> {
     snapshot: &'a Snapshot,
     old: &'a Record,

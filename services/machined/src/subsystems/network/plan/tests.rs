@@ -2,6 +2,8 @@
 //!
 //! Each step is written as its link's name and an action. `+` adds an address or a route, and `-` deletes it. A route
 //! is shown with its destination and its metric.
+//!
+//! A configuration is written as the items of the YAML list `machine.network.interfaces`, without the brackets.
 
 use netlink::{Link, Route, VirtualLink};
 
@@ -25,6 +27,7 @@ impl Model {
     /// Plans and applies until nothing is left. Returns all steps as text, and the last plan.
     fn settle(&mut self, interfaces: &str) -> (String, Plan) {
         let mut log = Vec::new();
+        // The limit is arbitrary. It only catches plans that never converge.
         for _ in 0..9 {
             let plan = plan(&desired(interfaces).network.interfaces, &self.kernel, &self.record);
             self.record = plan.record.clone();
@@ -36,17 +39,29 @@ impl Model {
         panic!("no end of steps: {log:?}");
     }
 
+    /// Applies a step to the model of the kernel, and returns the step as text.
     fn apply(&mut self, name: &str, step: &Step) -> String {
         let kernel = &mut self.kernel;
+        // A link that is about to be created does not exist yet, so a dummy stands in for it.
         let mut absent = Link::default();
         let link = kernel.links.iter_mut().find(|link| link.name == name).unwrap_or(&mut absent);
         match step.clone() {
             Step::Create(kind) => self.create(name, kind),
             Step::Delete(index) => kernel.links.retain(|link| link.index != index),
-            Step::Join(_, master) => (link.master, link.up, link.carrier) = (Some(master), true, true),
+            Step::Join(_, master) => {
+                link.master = Some(master);
+                link.up = true;
+                link.carrier = true;
+            }
             Step::Leave(_) => link.master = None,
-            Step::Up(_) => (link.up, link.carrier) = (true, true),
-            Step::Down(_) => (link.up, link.carrier) = (false, false),
+            Step::Up(_) => {
+                link.up = true;
+                link.carrier = true;
+            }
+            Step::Down(_) => {
+                link.up = false;
+                link.carrier = false;
+            }
             Step::Mtu(_, mtu) => link.mtu = mtu,
             Step::HardwareAddress(_, address) => link.address = address.to_vec(),
             Step::Primary(_, member) => link.primary = member,
@@ -63,6 +78,7 @@ impl Model {
             Step::DeleteAddress(_, net) => format!("-{net}"),
             Step::AddRoute(route) => format!("+route {} {}", route.destination, route.metric),
             Step::DeleteRoute(route) => format!("-route {} {}", route.destination, route.metric),
+            // All other steps are shown as the lowercase name of their variant.
             other => format!("{other:?}").split('(').next().unwrap().to_lowercase(),
         }
     }
@@ -92,6 +108,7 @@ const BOND: &str = "{interface: bond0, bond: {mode: 802.3ad, interfaces: [eth1, 
 
 /// An earlier configuration, the next one, and the steps between them.
 const CHANGES: &[(&str, &str, &str)] = &[
+    // Defaults, addresses, routes and MTUs. 1024 is the default metric of IPv6 routes.
     (NOTHING, "", "eth0 slaac true, eth0 up, eth1 slaac true, eth1 up, eth2 slaac true, eth2 up"),
     (NOTHING, STATIC, "eth0 up, eth0 +10.0.0.5/24, eth0 +route 0.0.0.0/0 0"),
     (STATIC, STATIC, ""),
@@ -108,10 +125,12 @@ const CHANGES: &[(&str, &str, &str)] = &[
     ),
     ("", "{interface: eth0, dhcp: true}", "eth1 slaac false, eth1 down, eth2 slaac false, eth2 down"),
     ("{interface: eth0, mtu: 9000}", "{interface: eth0}", "eth0 mtu 1500"),
+    // Device selectors.
     (NOTHING, "{deviceSelector: {driver: 'ig*'}}", "eth0 up, eth1 up"),
     (NOTHING, "{deviceSelector: {driver: igb, busPath: '*.1'}}", "eth1 up"),
     (NOTHING, "{deviceSelector: {hardwareAddr: '02:00:00:00:00:02'}}", "eth2 up"),
     (NOTHING, "{deviceSelector: {driver: igb}, mtu: 9000}, {interface: eth0}", "eth1 mtu 9000, eth1 up, eth0 up"),
+    // Bonds, VLANs and bridges.
     (NOTHING, BOND, "bond0 create, bond0 up, eth1 join, eth0 join"),
     (BOND, "{interface: bond0, bond: {mode: 802.3ad, interfaces: [eth1, eth2]}}", "eth0 leave, eth0 down, eth2 join"),
     (
@@ -149,6 +168,7 @@ fn a_change_takes_only_the_necessary_steps() {
         let mut model = Model::new();
         model.settle(before);
         assert_eq!(model.settle(after).0, *expected, "from {before} to {after}");
+        // Removing the configuration must undo everything.
         model.settle(NOTHING);
         assert_eq!(model.record, Record::default(), "after {after}");
     }
@@ -176,7 +196,7 @@ fn items_that_cannot_be_applied_are_named() {
 }
 
 #[test]
-fn the_work_of_others_stays() {
+fn what_other_programs_have_configured_is_kept() {
     let mut model = Model::new();
     model.settle(&format!("{STATIC}, {{interface: br0, bridge: {{interfaces: [eth1]}}}}"));
     let bridge = model.kernel.named("br0").unwrap().index;
@@ -190,12 +210,13 @@ fn the_work_of_others_stays() {
 }
 
 #[test]
-fn a_lease_outlasts_the_carrier_and_other_changes() {
+fn a_lease_is_kept_when_the_carrier_is_lost_or_other_settings_change() {
     const DHCP: &str = "{deviceSelector: {driver: igb}, dhcp: true, slaac: false}";
     let mut model = Model::new();
     let (_, plan) = model.settle(DHCP);
     model.lease(&plan, "10.0.0.5/24");
     assert_eq!(model.settle(DHCP).0, "eth0 +10.0.0.5/24, eth1 +10.0.0.5/24, eth0 +route 0.0.0.0/0 1024");
+    // eth0 loses its carrier. The default route moves to eth1 and the DHCP client of eth0 stops, but both leases stay.
     model.kernel.links[0].carrier = false;
     let (steps, plan) = model.settle(DHCP);
     assert_eq!(steps, "eth0 -route 0.0.0.0/0 1024, eth1 +route 0.0.0.0/0 1024");
@@ -236,6 +257,7 @@ fn virtual_functions_are_taken_only_by_name_or_exact_address() {
 #[test]
 fn a_nic_with_virtual_functions_stays_up() {
     let mut model = Model::new();
+    // Index 1 is eth0.
     model.kernel.nics.get_mut(&1).unwrap().has_virtual_functions = true;
     model.settle("{interface: eth0}, {interface: eth1}");
     assert_eq!(model.settle(NOTHING).0, "eth1 down");

@@ -1,4 +1,8 @@
 //! Tests of the decisions of provisioning. The tables give the spec and the status of a Machine in YAML's flow style.
+//!
+//! Provisioning boots a *server* (the hardware) from the network, and installs Corten on it. A *Machine* is the API
+//! object for a server. Its `spec.erase` is an *erase request*, which names a disk and can be used only once.
+//! Single letters stand for MAC addresses, serial numbers and UUIDs.
 
 mod simulation;
 mod world;
@@ -19,6 +23,9 @@ use super::server::Server;
 use super::snapshot::{MAX_WAITING, Snapshot};
 use super::worker_config::WorkerConfig;
 
+/// Enables discovery, which creates Machines for unknown servers.
+const WITH_DISCOVERY: bool = true;
+
 /// Parses the fields of a YAML flow mapping, given without the braces.
 fn yaml(fields: &str) -> Value {
     apimachinery::yaml::parse(format!("---\n{{{fields}}}").as_bytes()).unwrap().0
@@ -38,7 +45,7 @@ fn snapshot(machines: Vec<Arc<MachineView>>) -> Snapshot {
 
 /// Builds a server. `macs` is separated by spaces. `disks` is a list of `SERIAL=CONTENTS`, separated by semicolons,
 /// whose devices are `/dev/0`, `/dev/1` and so on. A disk with the serial number `tiny` is too small to install on. The
-/// server has the UUID `u` and the fingerprint `now`.
+/// server has the UUID `u`. Its fingerprint, which identifies the current boot, is `now`.
 fn server(macs: &str, disks: &str) -> Server {
     let disk = |(number, (serial, contents)): (usize, (&str, &str))| Disk {
         device: format!("/dev/{number}"),
@@ -65,7 +72,8 @@ fn server(macs: &str, disks: &str) -> Server {
 fn data_is_only_erased_by_a_new_request() {
     // The erasure of disk `a` has begun during the current boot. `spentOrders` lists the used values of `spec.erase`.
     let begun = "spentOrders: [a], erasing: a, erasingOn: now";
-    // `serial` is the pattern of the disk selector. `expected` is an action and its device, or the reason of an error.
+    // Columns: the Machine's spec, its `status.provisioning`, the disk selector's pattern for serial numbers, the disks
+    // (see `server`), and either the expected action with its device or the reason of an error.
     for (spec, provisioning, serial, disks, expected) in [
         // Without an erase request, exactly one disk without data must match the selector.
         ("", "", "*", "a=ext4;b=blank;tiny=blank", "install /dev/1"),
@@ -111,7 +119,7 @@ fn data_is_only_erased_by_a_new_request() {
 }
 
 #[test]
-fn only_unfinished_machines_are_answered() {
+fn only_machines_that_need_provisioning_may_boot_from_the_network() {
     // `is_answered` tells whether the server may boot from the network. An architecture, `lastNode` and `hadNode` each
     // show that the server has had a Node.
     for (spec, status, is_answered) in [
@@ -122,30 +130,32 @@ fn only_unfinished_machines_are_answered() {
         ("accepted: true", "lastNode: {}", false),
         ("accepted: true", "provisioning: {step: Failed, awaitsNode: true}", false),
         ("accepted: true", "provisioning: {step: OfALaterRelease}", false),
+        // An unused erase request allows a network boot again, except on a control-plane machine.
         ("erase: a", "provisioning: {hadNode: true}", true),
         ("erase: a", "provisioning: {hadNode: true, spentOrders: [a]}", false),
         ("erase: a", "controlPlane: true", false),
     ] {
-        let clients = snapshot(vec![machine("m", &format!("macs: [a], {spec}"), status)]).clients(true);
+        let clients = snapshot(vec![machine("m", &format!("macs: [a], {spec}"), status)]).clients(WITH_DISCOVERY);
         assert_eq!(clients.boot.contains("a"), is_answered, "{spec} | {status}");
     }
 }
 
 #[test]
 fn the_server_of_a_machine_that_cannot_be_decoded_is_neither_discovered_nor_erased() {
+    // The unknown step makes the Machine undecodable. Its MAC addresses are `a` (spec) and `b` (status).
     let status = "provisioning: {step: OfALaterRelease}, inventory: {cards: [{mac: b}]}";
     let snapshot = snapshot(vec![machine("m", "macs: [a], accepted: true, erase: disk", status)]);
     assert!(!snapshot.contexts[0].needs_attempt(Timestamp::UNIX_EPOCH));
     for mac in ["a", "b"] {
-        assert!(snapshot.clients(true).known.contains(mac));
+        assert!(snapshot.clients(WITH_DISCOVERY).known.contains(mac));
         assert_eq!(snapshot.new_machine(mac, &server(mac, "")).unwrap_err().name, "MACClash");
     }
 }
 
 #[test]
 fn disks_stay_unmounted_before_acceptance_and_before_erasure() {
-    // `expected` is 1 for the regular image and 0 for the maintenance image, which mounts no disk. The first number
-    // applies if the regular image is unsigned, and the second if it is signed.
+    // A server boots either the regular image or the maintenance image, which mounts no disk. `expected` counts the MAC
+    // addresses that get the regular image: first if that image is unsigned, and then if it is signed.
     for (spec, status, expected) in [
         ("accepted: false", "", [0, 0]),
         ("accepted: true", "", [1, 1]),
@@ -172,7 +182,7 @@ fn an_erase_request_for_a_node_is_used_up_even_while_paused() {
 }
 
 #[test]
-fn a_shared_uuid_does_no_harm_but_a_shared_mac_address_does() {
+fn machines_may_share_a_uuid_but_not_a_mac_address() {
     // `macs` are the addresses that the server reports. `expected` is the reason of the error, or empty for success.
     for (spec, macs, expected) in [
         ("macs: [a], uuid: u", "a c", ""),
@@ -190,7 +200,7 @@ fn a_shared_uuid_does_no_harm_but_a_shared_mac_address_does() {
 }
 
 #[test]
-fn unknown_servers_are_bounded_and_take_nothing_from_others() {
+fn discovery_is_limited_and_reuses_no_mac_address_or_uuid() {
     // There are `count` Machines with the spec `others`. The NIC `a` has booted, and the server at its address reports
     // `macs`. `expected` is the spec of the new Machine, or the reason of the error.
     for (others, count, macs, expected) in [
@@ -203,7 +213,8 @@ fn unknown_servers_are_bounded_and_take_nothing_from_others() {
         let snapshot = snapshot(vec![machine("m-0", others, ""); count]);
         let made = snapshot.new_machine("a", &server(macs, ""));
         assert_eq!(made.map(|machine| machine["spec"].clone()).map_err(|error| error.name), expected.map(yaml));
-        assert_eq!(snapshot.clients(true).discovery, count == 1);
+        // Discovery stops once `MAX_WAITING` Machines are waiting.
+        assert_eq!(snapshot.clients(WITH_DISCOVERY).discovery, count == 1);
     }
 }
 
@@ -246,12 +257,12 @@ fn worker(control_plane: &Document, pools: &[&str], spec: &str) -> Result<Worker
 
 #[test]
 fn a_worker_has_the_shared_settings_and_no_secret_of_the_control_plane() {
-    let own = "
+    let control_plane = "
 machine: {time: {disabled: true}, kubelet: {nodeIP: 192.0.2.1}, registries: {config: {r: {auth: {password: p}}}}}
 cluster: {dashboard: {oidc: {clientSecret: s}}, machines: {enabled: true, netboot: {enabled: true}}}";
-    let own = Document::read("c", &crate::tests::document().0).unwrap().patch("p", own).unwrap();
+    let control_plane = Document::read("c", &crate::tests::document().0).unwrap().patch("p", control_plane).unwrap();
     let pool = "install: {disk: {type: ssd}}, patch: {machine: {sysctls: {vm.a: '1', vm.b: '1'}}}";
-    let made = worker(&own, &[pool], r#"patch: "machine: {sysctls: {vm.b: null}}""#).unwrap();
+    let made = worker(&control_plane, &[pool], r#"patch: "machine: {sysctls: {vm.b: null}}""#).unwrap();
     assert_eq!(made.selector.kind.as_deref(), Some("ssd"));
     let token = "ghijkl.0123456789abcdef";
     let text = made.render(&Target::Installed { device: Some("/dev/a".to_owned()) }, Some(token)).unwrap();
@@ -259,17 +270,19 @@ cluster: {dashboard: {oidc: {clientSecret: s}}, machines: {enabled: true, netboo
     made.check().unwrap();
     assert_eq!(made.redacted().secrets, [token]);
     let mut expected = yaml("type: worker, time: {disabled: true}, network: {hostname: m}, install: {disk: /dev/a}");
-    expected["ca"] = json!({"crt": own.tree()["machine"]["ca"]["crt"]});
-    (expected["token"], expected["sysctls"]) = (token.into(), yaml("vm.a: '1'"));
+    expected["ca"] = json!({"crt": control_plane.tree()["machine"]["ca"]["crt"]});
+    expected["token"] = token.into();
+    // The pool sets two sysctls, and the Machine's patch removes `vm.b`.
+    expected["sysctls"] = yaml("vm.a: '1'");
     assert_eq!(made.tree()["machine"], expected);
-    let mut shared = own.cluster_settings();
+    let mut shared = control_plane.cluster_settings();
     shared.retain(|path, _| !machine_config::is_for_control_planes(path));
     assert_eq!(made.cluster_settings(), shared);
 }
 
 #[test]
-fn a_bad_patch_is_named() {
-    let own = Document::read("c", &crate::tests::document().0).unwrap();
+fn the_error_names_the_invalid_pool_or_patch() {
+    let control_plane = Document::read("c", &crate::tests::document().0).unwrap();
     // The columns are the specs of the pools, the Machine's patch for the section `machine`, and a part of the error.
     for (pools, patch, expected) in [
         (&["", ""][..], "", "the pools p, p"),
@@ -282,7 +295,7 @@ fn a_bad_patch_is_named() {
         (&[], "install: {disk: /dev/a, wipe: true}", "only spec.erase"),
         (&[], "volumes: [{name: a, diskSelector: {serial: a}, wipe: true}]", "only spec.erase"),
     ] {
-        let message = worker(&own, pools, &format!("patch: {{machine: {{{patch}}}}}")).err().unwrap().message;
+        let message = worker(&control_plane, pools, &format!("patch: {{machine: {{{patch}}}}}")).err().unwrap().message;
         assert!(message.contains(expected), "{message}");
     }
 }

@@ -1,6 +1,9 @@
-//! Runs the real attempts on 1,000 simulated servers, with stale caches, leaders that die or overlap, swapped
+//! Runs the provisioning code against 1,000 simulated servers, with stale caches, leaders that die or overlap, swapped
 //! addresses, power cuts, and old erase requests that are applied again. [`World`] checks each call to a server. Once
 //! the faults have ended, every server that may join must do so.
+//!
+//! An *attempt* is one run of the task that provisions a Machine. A *tick* is one simulated minute. A server's index in
+//! `World::hosts` also serves as its MAC address and as the UID of its Machine.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::Ipv4Addr;
@@ -47,7 +50,8 @@ fn simulate(seed: u64) {
     let mut snapshot = read(&world, &netboot_clients);
     // Keyed by the leader's term and the Machine's UID.
     let mut attempts: BTreeMap<(u32, String), LocalBoxFuture<'_, ()>> = BTreeMap::new();
-    let (mut term, mut erase_requests) = (0, HashMap::new());
+    let mut term = 0;
+    let mut erase_requests = HashMap::new();
     for tick in 0..TICKS_WITH_FAULTS + TICKS_WITHOUT_FAULTS {
         world.tick.set(tick);
         let has_faults = tick < TICKS_WITH_FAULTS;
@@ -60,7 +64,8 @@ fn simulate(seed: u64) {
             term += 1;
             attempts.retain(|_, _| random.random_bool(0.3));
         }
-        let clients = snapshot.clients(true);
+        let is_discovery_enabled = true;
+        let clients = snapshot.clients(is_discovery_enabled);
         for number in 0..HOSTS {
             let hosts = &mut *world.hosts.borrow_mut();
             // Two servers swap their IP addresses.
@@ -101,9 +106,8 @@ fn read(world: &World, netboot_clients: &BTreeMap<String, Client>) -> Snapshot {
 
 /// Simulates the discovery controller, which creates Machines for at most 100 unknown servers per tick.
 fn discover(world: &World, snapshot: &Snapshot) {
-    for UnknownClient { mac, address, .. } in
-        snapshot.unknown_clients.iter().take(if snapshot.has_too_many_waiting() { 0 } else { 100 })
-    {
+    let limit = if snapshot.has_too_many_waiting() { 0 } else { 100 };
+    for UnknownClient { mac, address, .. } in snapshot.unknown_clients.iter().take(limit) {
         if let Ok(object) = world.server_at(*address).and_then(|server| snapshot.new_machine(mac, &server)) {
             let mut machine: MachineView = super::parse(&object);
             machine.metadata.uid.clone_from(mac);
@@ -114,7 +118,8 @@ fn discover(world: &World, snapshot: &Snapshot) {
 
 /// Simulates administrators and power cuts. `erase_requests` counts the requests that were made for this server.
 fn disturb(host: &mut Host, erase_requests: &mut u32, random: &mut SmallRng) {
-    // The width of each range in the `match` below is the probability of its event, in percent.
+    // The width of each range in the `match` below is the probability of its event, in percent. From 32 on, nothing
+    // happens.
     let event = random.random_range(0..100);
     let Some(machine) = host.machine.as_mut().filter(|_| event < 32).map(Arc::make_mut) else {
         return;
@@ -131,7 +136,8 @@ fn disturb(host: &mut Host, erase_requests: &mut u32, random: &mut SmallRng) {
         24..26 if !is_pending => {
             *erase_requests += 1;
             machine.spec.erase = Some(format!("disk#{erase_requests}"));
-            (host.may_be_erased, host.is_retired) = (!host.is_configured, host.is_configured);
+            host.may_be_erased = !host.is_configured;
+            host.is_retired = host.is_configured;
         }
         // A GitOps tool goes back to an earlier commit, which restores an old erase request or removes the request.
         26..30 if !is_pending => {
@@ -140,8 +146,13 @@ fn disturb(host: &mut Host, erase_requests: &mut u32, random: &mut SmallRng) {
         }
         // The server is put to another use or gets a new disk, and is then booted from a USB stick.
         30..32 if host.has_node && !is_pending && machine.status.step == ProvisioningStep::Provisioned => {
-            (host.has_node, host.is_configured, host.may_be_erased, host.is_retired) = (false, false, false, true);
-            (host.is_in_maintenance, host.boots) = (true, host.boots + 1);
+            host.has_node = false;
+            host.is_configured = false;
+            host.may_be_erased = false;
+            // Provisioning must not touch a retired server until a new erase request is made.
+            host.is_retired = true;
+            host.is_in_maintenance = true;
+            host.boots += 1;
             host.contents = if event == 30 { DATA } else { BLANK };
         }
         _ => {}
@@ -150,11 +161,13 @@ fn disturb(host: &mut Host, erase_requests: &mut u32, random: &mut SmallRng) {
 
 /// Simulates the server's firmware, its operating system and the other controllers for one tick.
 fn advance(host: &mut Host, mac: &str, clients: &Clients, tick: i64) {
-    let is_answered = clients.boot.contains(mac) || (clients.discovery && !clients.known.contains(mac));
+    let is_offered_netboot = clients.boot.contains(mac) || (clients.discovery && !clients.known.contains(mac));
     let is_installed = ![DATA, BLANK].contains(&host.contents);
-    if !host.is_in_maintenance && !host.is_configured && (is_answered || is_installed) {
+    // An unconfigured server boots into maintenance mode, either from the network or from its disk.
+    if !host.is_in_maintenance && !host.is_configured && (is_offered_netboot || is_installed) {
         host.is_install_only = host.machine.as_ref().is_none_or(|machine| !machine.boots_regular_image());
-        (host.is_in_maintenance, host.boots) = (true, host.boots + 1);
+        host.is_in_maintenance = true;
+        host.boots += 1;
     }
     let Some(machine) = &mut host.machine else {
         return;
@@ -162,10 +175,12 @@ fn advance(host: &mut Host, mac: &str, clients: &Clients, tick: i64) {
     if machine.spec.accepted {
         host.accepted_at = Some(tick);
     }
+    // The join token is deleted once the Machine no longer needs it.
     host.has_token &= machine.needs_token();
     // A configured server takes up to five ticks to register its Node.
     if host.is_configured && host.has_token && tick % 5 == 0 {
-        (host.has_node, Arc::make_mut(machine).others_saw_node) = (true, true);
+        host.has_node = true;
+        Arc::make_mut(machine).others_saw_node = true;
     }
 }
 
@@ -175,13 +190,14 @@ fn check_outcome(hosts: &[Host]) {
         let Some(machine) = host.machine.as_ref().filter(|machine| machine.spec.accepted) else {
             continue;
         };
-        let is_kept =
+        let is_protected =
             host.is_retired || (machine.status.reason == "DiskHasData" && machine.pending_erase_request().is_none());
         let has_joined = host.has_node && machine.status.step == ProvisioningStep::Provisioned && !host.has_token;
-        assert!(has_joined || (is_kept && !host.is_configured), "stuck: {host:?}");
+        assert!(has_joined || (is_protected && !host.is_configured), "stuck: {host:?}");
     }
     let joined = hosts.iter().filter(|host| host.has_node).count();
     let erasures: u32 = hosts.iter().map(|host| host.erasures).sum();
     println!("{joined} have joined, after {erasures} erasures");
+    // These loose bounds only guard against a simulation that passes because nothing happens.
     assert!(joined > 200 && erasures > 50, "too little has happened");
 }

@@ -1,5 +1,6 @@
-//! A simulated [`Environment`] with servers and their Machines. A server does whatever it is told, and the test fails
-//! if a call destroys data or reaches a server that must be left alone.
+//! A simulated [`Environment`] for provisioning, which installs and configures servers that have booted from the
+//! network. A simulated server does whatever it is told. The test fails if a call destroys data without an erase
+//! request, or reaches a server whose Machine is not accepted or that has had a Node.
 
 use std::cell::{Cell, RefCell};
 use std::net::Ipv4Addr;
@@ -27,14 +28,17 @@ pub(super) struct Host {
     pub(super) has_node: bool,
     /// The IPv4 address as a number.
     pub(super) address: usize,
+    /// The number of boots so far. It is part of the server's fingerprint, which thus changes with every boot.
     pub(super) boots: u32,
+    /// True if the server is in maintenance mode, where it waits to be provisioned. Only then does it answer calls.
     pub(super) is_in_maintenance: bool,
     /// True if the server has booted the maintenance image, which accepts no configuration.
     pub(super) is_install_only: bool,
+    /// The contents of the server's only disk: [`BLANK`], [`WITHOUT_DATA`] or [`DATA`].
     pub(super) contents: &'static str,
     pub(super) is_configured: bool,
     pub(super) has_token: bool,
-    /// The last tick in which its Machine was accepted.
+    /// The last [`World::tick`] at which the server's Machine was in the accepted state.
     pub(super) accepted_at: Option<i64>,
     /// True if the administrator has asked to erase the data that is on the disk now.
     pub(super) may_be_erased: bool,
@@ -51,10 +55,12 @@ pub(super) struct World {
 }
 
 impl World {
+    /// Returns what the server in maintenance mode at this address reports about itself.
     pub(super) fn server_at(&self, address: Ipv4Addr) -> Result<Server, Reason> {
         let hosts = self.hosts.borrow();
         let found = hosts.iter().position(|host| host.address == address.to_bits() as usize && host.is_in_maintenance);
         let number = found.ok_or_else(|| reason(UNREACHABLE, ""))?;
+        // The arguments are the MAC address, and the disk as `SERIAL=CONTENTS`.
         let made = super::server(&number.to_string(), &format!("disk={}", hosts[number].contents));
         let Host { boots, is_install_only, .. } = hosts[number];
         Ok(Server { address, fingerprint: format!("{number} {boots}"), is_install_only, ..made })
@@ -92,6 +98,7 @@ impl Environment for World {
     ) -> Result<(), AttemptError> {
         futures_util::pending!();
         let host = &mut self.hosts.borrow_mut()[context.machine.metadata.uid.parse::<usize>().unwrap()];
+        // Like the API server, refuse the write if the caller's view of the Machine or its Node is out of date.
         let is_current = host.machine.as_ref() == Some(&context.machine) && host.has_node == context.node.is_some();
         let machine = Arc::make_mut(host.machine.as_mut().filter(|_| is_current).ok_or(AttemptError::Stale)?);
         machine.status = status.clone();
@@ -118,7 +125,9 @@ impl Environment for World {
                 assert!(host.may_be_erased, "data is lost: {host:?}");
                 host.erasures += 1;
             }
-            (host.contents, host.may_be_erased) = (WITHOUT_DATA, false);
+            host.contents = WITHOUT_DATA;
+            host.may_be_erased = false;
+            // A server that runs the maintenance image stops answering, since it has to reboot to be configured.
             host.is_in_maintenance = !host.is_install_only;
         };
         self.call(server, write).await
@@ -128,7 +137,10 @@ impl Environment for World {
         let store = |host: &mut Host| {
             assert_eq!(host.machine.as_ref().unwrap().metadata.name, context.machine.metadata.name);
             assert_eq!(host.contents, WITHOUT_DATA);
-            (host.contents, host.is_configured, host.has_token, host.is_in_maintenance) = (DATA, true, true, false);
+            host.contents = DATA;
+            host.is_configured = true;
+            host.has_token = true;
+            host.is_in_maintenance = false;
         };
         self.call(server, store).await
     }

@@ -60,7 +60,7 @@ pub(super) fn of<'a>(config: &'a Value, resource: &str) -> Vec<Key<'a>> {
         if provider == "identity" {
             keys.push(Key::Identity);
         }
-        // A KMS provider has its name in its own settings, and the others have a list of keys.
+        // A KMS provider has its name in its own settings, and the others have a list of named keys.
         for key in items(settings, &["keys"]).iter().chain([settings]) {
             if let Some(name) = key["name"].as_str() {
                 keys.push(Key::Named { provider, name, secret: &key["secret"] });
@@ -70,7 +70,7 @@ pub(super) fn of<'a>(config: &'a Value, resource: &str) -> Vec<Key<'a>> {
     keys
 }
 
-/// Lists the keys that read a resource only in the `old` configuration.
+/// Lists the keys that can decrypt a resource in the `old` configuration, but not in the `new` one.
 pub(super) fn lost<'a>(old: &'a Value, new: &'a Value, resource: &str) -> Vec<Key<'a>> {
     let kept = of(new, resource);
     of(old, resource).into_iter().filter(|key| !kept.contains(key)).collect()
@@ -83,23 +83,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_lost_with_its_name_secret_provider_or_resource() {
+    fn a_key_is_lost_if_its_name_secret_provider_or_resource_changes() {
         let config = |resource: &str, provider: &str, name: &str, secret: &str| {
             let providers = json!([{provider: {"keys": [{"name": name, "secret": secret}]}}]);
             json!({"resources": [{"resources": [resource], "providers": providers}]})
         };
         let old = config("secrets", "aesgcm", "a", "1");
-        // The first row still covers Secrets, since `*.` means all resources of the core group. Each other row changes
-        // the resource, the provider, the key's name or its secret, or has no configuration at all.
         for (new, is_lost) in [
+            // `*.` means all resources of the core group, so Secrets are still covered.
             (config("*.", "aesgcm", "a", "1"), false),
+            // These two patterns do not cover Secrets.
             (config("*.apps", "aesgcm", "a", "1"), true),
             (config("secret", "aesgcm", "a", "1"), true),
+            // These three rows change the provider, the key's name and the key's secret, in this order.
             (config("secrets", "aescbc", "a", "1"), true),
             (config("secrets", "aesgcm", "b", "1"), true),
             (config("secrets", "aesgcm", "a", "2"), true),
+            // Encryption is no longer configured.
             (Value::Null, true),
         ] {
+            // `secrets.` is `plural.group` with the empty name of the core group.
             let lost = lost(&old, &new, "secrets.");
             assert_eq!(lost.iter().any(|key| key.has_written(b"k8s:enc:aesgcm:v1:a:x")), is_lost, "{new}");
         }

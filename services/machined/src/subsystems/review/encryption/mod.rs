@@ -1,5 +1,8 @@
 //! Rejects changes of the API server's encryption at rest, or of its storage flags, after which the API server could
 //! not read the stored objects. A key that is dropped from the configuration may have no other copy.
+//!
+//! A configuration lists keys for each resource. The first key encrypts new objects, and any listed key can decrypt.
+//! The provider `identity`, which means no encryption, counts as a key. A key is *lost* if a change removes it.
 
 mod keys;
 
@@ -19,7 +22,7 @@ use crate::subsystems::membership::{self, peers};
 use keys::Key;
 
 const FIELD: &str = "cluster.apiServer.encryptionConfiguration";
-/// Flags that lead the API server to other data or other keys.
+/// Flags that select which data the API server reads, or with which keys.
 const STORAGE_FLAGS: [&str; 3] = ["etcd-prefix", "etcd-servers", "encryption-provider-config"];
 /// The number of objects to read per request. It is small, since each object can have a megabyte or two.
 const PAGE: i64 = 16;
@@ -46,6 +49,7 @@ pub(crate) fn not_on_trial(proposal: &Proposal) -> CheckResult {
 /// Rejects a change that drops a key which is still needed. To find out, this scans the store (Corten's etcd).
 pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> CheckResult {
     let mut notes = Vec::new();
+    // Nothing can be lost with a first configuration, or on a machine without a store.
     if proposal.old_tree.is_null() || !membership::has_store(machine).await {
         return Ok(notes);
     }
@@ -62,11 +66,13 @@ pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> CheckResult
         loses_keys |= !lost.is_empty();
         // `identity` has no secret that could be lost. The scan below finds the objects that still need it.
         lost.retain(|key| *key != Key::Identity);
+        // The key that encrypts new objects now is assumed to be in use, so its loss is rejected without a scan.
         if let Some(key) = keys::of(old, resource).first().filter(|key| lost.contains(key)) {
             let advice = "keep it after a new one until they are rewritten";
             return Err(refuse(format!("{FIELD}: {resource} are encrypted with {key} and would be lost: {advice}")));
         }
         notes.extend(lost.iter().map(|key| format!("keep a copy of {key}: earlier snapshots need it")));
+        // Warn if a key starts to encrypt in the same change that introduces it.
         if let Some(key) = keys::of(new, resource).first().filter(|key| !keys::of(old, resource).contains(key)) {
             notes.push(format!("other control-plane machines cannot read new objects until they have {key} too"));
         }
@@ -81,13 +87,14 @@ pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> CheckResult
             return Err(refuse(format!("{FIELD}: {reason}: keep that until all objects are rewritten")));
         }
     }
+    // Several resources can produce the same note. Sorting lets `dedup` find the duplicates.
     notes.sort_unstable();
     notes.dedup();
     Ok(notes)
 }
 
-/// Searches the store for an object that only the `old` configuration can read, and describes the first. Resources that
-/// lose no key are skipped.
+/// Searches the store for an object that only the `old` configuration can read, and describes the first such object.
+/// `root` is the API server's `etcd-prefix` without its outer slashes. Resources that lose no key are skipped.
 async fn first_unreadable(machine: &Machine, root: &str, old: &Value, new: &Value) -> Result<Option<String>, Status> {
     let channel = peers::connect(&machine.paths, "127.0.0.1", STORE_CLIENT_PORT).await?;
     let mut store = KvClient::new(channel).max_decoding_message_size(usize::MAX);
@@ -110,7 +117,7 @@ async fn first_unreadable(machine: &Machine, root: &str, old: &Value, new: &Valu
                 return Ok(Some(format!("{path} still needs {key}")));
             }
             if lost.is_empty() {
-                // Skip the remaining objects of this resource.
+                // This resource loses no key, so start the next page after its last object.
                 next = format!("{prefix}{directory}0");
             }
         }

@@ -1,8 +1,8 @@
 //! Renders containerd's main configuration file, and one hosts.toml per registry. This module does no I/O.
 //!
 //! containerd reads a hosts.toml at each pull. Credentials cannot go there, because hosts.toml supports only static
-//! headers, which do not work with token authentication. Instead, each pull request carries credentials from the file
-//! of [`logins`](mod@logins).
+//! headers, which do not work with token authentication. Instead, they are written to a separate file (see
+//! [`logins`](mod@logins)), and sent with each CRI request to pull an image.
 //!
 //! The formats are in containerd's `docs/hosts.md` and `docs/cri/config.md`.
 
@@ -25,15 +25,18 @@ const HANDLERS: &str = r#"plugins."io.containerd.cri.v1.runtime".containerd.runt
 /// Some releases of containerd ignore a hosts.toml that lacks this table.
 const HOST_TABLE: &str = "\n[host]\n";
 
+/// Returns all files to write: the main configuration, the credentials, the TLS files and each hosts.toml.
 pub(crate) fn files(registries: &Registries, runtimes: &BTreeMap<String, Runtime>) -> Vec<Entry> {
     let mut config = include_str!("config.toml").to_owned() + &handler("runc", &Runtime::Program(RUNC.to_owned()));
     config.extend(runtimes.iter().map(|(name, runtime)| handler(name, runtime)));
     let mut files =
         vec![Entry::secret(CONFIG, config), Entry::secret(logins::FILE, logins::encode(&logins(registries)))];
+    // A registry needs a hosts.toml if it has mirrors or TLS settings.
     let mut names: BTreeSet<&str> = registries.mirrors.keys().map(String::as_str).collect();
     for (host, registry) in &registries.config {
         let Some(tls) = &registry.tls else { continue };
         files.extend(certificate_files(host, tls));
+        // Docker Hub's host differs from `docker.io`, the name under which containerd looks for its hosts.toml.
         names.insert(if host == Registries::host_of("docker.io") { "docker.io" } else { host });
     }
     for name in names {
@@ -43,6 +46,7 @@ pub(crate) fn files(registries: &Registries, runtimes: &BTreeMap<String, Runtime
     files
 }
 
+/// Renders the TOML table of a runtime handler, which a RuntimeClass can name.
 fn handler(name: &str, runtime: &Runtime) -> String {
     let fields = match runtime {
         Runtime::Program(path) => {
@@ -57,43 +61,45 @@ fn handler(name: &str, runtime: &Runtime) -> String {
 /// Lists for each registry the credentials of the hosts that a pull may contact, in the order of the attempts.
 fn logins(registries: &Registries) -> BTreeMap<&str, Vec<AuthConfig>> {
     let login = |host: &str| {
-        let bound = AuthConfig { server_address: format!("https://{host}"), ..AuthConfig::default() };
+        let base = AuthConfig { server_address: format!("https://{host}"), ..AuthConfig::default() };
         Some(match registries.config.get(host)?.auth.clone()? {
-            Credentials::Password { username, password } => AuthConfig { username, password, ..bound },
-            Credentials::IdentityToken(identity_token) => AuthConfig { identity_token, ..bound },
+            Credentials::Password { username, password } => AuthConfig { username, password, ..base },
+            Credentials::IdentityToken(identity_token) => AuthConfig { identity_token, ..base },
         })
     };
-    let of = |name| {
+    let logins_of = |name| {
         let mirror = mirror_of(registries, name);
         let mirrors = mirror.into_iter().flat_map(|mirror| &mirror.endpoints).map(|endpoint| endpoint.host.as_str());
-        let own = mirror.is_none_or(|mirror| !mirror.skip_fallback).then(|| Registries::host_of(name));
-        (if name == Registries::ANY { logins::ANY } else { name }, mirrors.chain(own).filter_map(login).collect())
+        let fallback = mirror.is_none_or(|mirror| !mirror.skip_fallback).then(|| Registries::host_of(name));
+        let key = if name == Registries::ANY { logins::ANY } else { name };
+        (key, mirrors.chain(fallback).filter_map(login).collect())
     };
     let names = registries.mirrors.keys().chain(registries.config.keys()).map(String::as_str);
-    names.chain(["docker.io"]).map(of).collect()
+    names.chain(["docker.io"]).map(logins_of).collect()
 }
 
+/// Returns the mirror of a registry, or else the mirror that is configured for all registries.
 fn mirror_of<'a>(registries: &'a Registries, name: &str) -> Option<&'a Mirror> {
     registries.mirrors.get(name).or_else(|| registries.mirrors.get(Registries::ANY))
 }
 
 /// Renders a hosts.toml. containerd tries the `host` tables in order, then the server that the top level describes.
 fn hosts(registries: &Registries, name: &str) -> String {
-    let own = tls_fields(registries, Registries::host_of(name));
-    // A registry's own directory hides `_default`, even if the directory exists only for TLS settings. So `mirror_of`
-    // falls back to the mirror for all registries, which is repeated in this file.
+    let registry_fields = tls_fields(registries, Registries::host_of(name));
+    // containerd ignores `_default` for a registry that has its own directory, even if that directory exists only for
+    // TLS settings. The mirror for all registries must therefore be repeated in this registry's hosts.toml.
     let Some(mirror) = mirror_of(registries, name) else {
-        return own + HOST_TABLE;
+        return registry_fields + HOST_TABLE;
     };
     // With `skip_fallback`, the last mirror takes the place of the registry as the top-level server.
-    let (mut text, before) = match mirror.endpoints.split_last() {
+    let (mut text, tried_first) = match mirror.endpoints.split_last() {
         Some((last, before)) if mirror.skip_fallback => {
             (format!("server = {}\n{}", quote(&last.url), endpoint_fields(registries, mirror, last)), before)
         }
-        _ => (own, mirror.endpoints.as_slice()),
+        _ => (registry_fields, mirror.endpoints.as_slice()),
     };
     text += HOST_TABLE;
-    for endpoint in before {
+    for endpoint in tried_first {
         text += &format!("\n[host.{}]\n{}", quote(&endpoint.url), endpoint_fields(registries, mirror, endpoint));
     }
     text

@@ -8,11 +8,14 @@ use super::*;
 const SKIP_FALLBACK: bool = true;
 const WITH_FALLBACK: bool = false;
 
+/// Builds a mirror with an endpoint for each host. `override_path` is set along with `skip_fallback`, to cover both.
 fn mirror(hosts: &[&str], skip_fallback: bool) -> Mirror {
     let endpoint = |host: &&str| MirrorEndpoint { url: format!("https://{host}/x"), host: (*host).to_owned() };
     Mirror { endpoints: hosts.iter().map(endpoint).collect(), override_path: skip_fallback, skip_fallback }
 }
 
+/// Builds settings in which `a.io` has the mirrors `one` and `two:5000`, and all other registries have the mirror
+/// `all`. Only `two:5000` and Docker Hub have credentials and TLS settings.
 fn registries() -> Registries {
     let client_identity = Some(ClientIdentity { cert: "CERT".into(), key: "KEY".into() });
     let private = Registry {
@@ -67,17 +70,17 @@ fn credentials_are_bound_to_their_host_and_kept_secret() {
     assert!(!file(CONFIG).content.contains("two:5000"));
     let mut registries = registries();
     // Describes each login for a registry as its server, followed by its user name or token.
-    let of = |registries: &Registries, name: &str| -> Vec<String> {
+    let logins_of = |registries: &Registries, name: &str| -> Vec<String> {
         let text = |auth: &AuthConfig| format!("{} {}{}", auth.server_address, auth.username, auth.identity_token);
         logins(registries)[name].iter().map(text).collect()
     };
-    assert_eq!(of(&registries, "a.io"), ["https://two:5000 u"]);
-    assert_eq!(of(&registries, "docker.io"), ["https://registry-1.docker.io t"]);
-    assert!(of(&registries, logins::ANY).is_empty());
+    assert_eq!(logins_of(&registries, "a.io"), ["https://two:5000 u"]);
+    assert_eq!(logins_of(&registries, "docker.io"), ["https://registry-1.docker.io t"]);
+    assert!(logins_of(&registries, logins::ANY).is_empty());
     registries.mirrors.insert("*".into(), mirror(&["two:5000"], WITH_FALLBACK));
-    assert_eq!(of(&registries, "docker.io"), ["https://two:5000 u", "https://registry-1.docker.io t"]);
+    assert_eq!(logins_of(&registries, "docker.io"), ["https://two:5000 u", "https://registry-1.docker.io t"]);
     registries.mirrors.insert("*".into(), mirror(&["two:5000"], SKIP_FALLBACK));
-    assert_eq!(of(&registries, "docker.io"), of(&registries, logins::ANY));
+    assert_eq!(logins_of(&registries, "docker.io"), logins_of(&registries, logins::ANY));
 }
 
 #[test]
@@ -88,6 +91,7 @@ fn containerd_looks_where_the_hosts_are_written() {
 /// Otherwise `restrict_oom_score_adj` would raise the scores of sandboxes and critical pods on real machines.
 #[test]
 fn containerd_has_a_lower_oom_score_than_any_container() {
+    // The `oom_score_adj` of a pod's sandbox, which is the lowest of any container.
     const SANDBOX: i32 = -998;
     let containerd = node_services::SERVICES.iter().find(|spec| spec.name == "containerd").unwrap();
     assert!(containerd.oom_score_adj < SANDBOX);
