@@ -12,8 +12,8 @@ use super::task::{Inputs, Lifetime, Stage, Task};
 use crate::config::Publisher;
 use crate::machine::Machine;
 
-/// Owns the subsystems' tasks. Graceful tasks are those that clean up at shutdown. Dropping the supervisor aborts all
-/// other tasks, but does not trigger that cleanup. So the watchdog stays armed if machined fails.
+/// Owns the subsystems' tasks. Graceful tasks are those that clean up at shutdown. When the supervisor is dropped, it
+/// aborts all other tasks, but does not trigger the cleanup. The watchdog therefore stays armed if machined fails.
 pub(crate) struct Supervisor {
     pub(crate) inputs: Inputs,
     tasks: Vec<(&'static Task, JoinHandle<()>)>,
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tasks_start_before_the_waits_that_they_must_outlast_or_end() {
+    fn tasks_start_early_enough_and_those_that_clean_up_are_graceful() {
         let find = |name: &str| SUBSYSTEMS.iter().flat_map(|it| it.tasks).find(|it| it.name == name).unwrap();
         // Each row has a task and the latest stage at which it may start. After that stage, the boot waits for
         // something that depends on the task, or during which the task must already run.
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn subsystems_report_each_generation_and_stop_at_shutdown() {
+    async fn subsystems_report_on_each_configuration_and_stop_at_shutdown() {
         let dir = tempfile::tempdir().unwrap();
         let text = crate::tests::document().0;
         let config = |text: &str| Arc::new(crate::config::check("c", text).unwrap());

@@ -1,7 +1,8 @@
 //! The table of subsystems. Each row has the checks that a new configuration must pass, and the tasks that apply it.
 //!
 //! The checks run from the top down, and the first error rejects the configuration. `--force` overrides a `forcible`
-//! check, but not a `strict` one.
+//! check, but not a `strict` one. Each check gets the machine and the proposed configuration, `new`. The mark
+//! `prevents_lockout` means that a check also runs on a first configuration that the machine has fetched by itself.
 //!
 //! A task starts when the boot reaches its [`Stage`]. A `lasting` task never returns, a `finite` task returns when its
 //! work is done, and a `graceful` task cleans up at shutdown.
@@ -37,6 +38,7 @@ pub(super) static SUBSYSTEMS: &[Subsystem] = &[
             graceful("revocations", Stage::Listening, |inputs| {
                 run(revocations::follow(inputs.machine(), inputs.peers()?, inputs.shutdown.clone()))
             }),
+            // A tenure records which machine holds a node name.
             lasting("tenure", Stage::Target, |inputs| {
                 let name = inputs.running()?.borrow().node.hostname.clone();
                 run(tenure::run(inputs.machine(), name))
@@ -71,6 +73,7 @@ pub(super) static SUBSYSTEMS: &[Subsystem] = &[
         tasks: &[lasting("firewall", Stage::Clock, |inputs| run(firewall::run(inputs.machine(), inputs.subscribe())))],
     },
     Subsystem {
+        // A control-plane machine's membership in the store (Corten's etcd).
         name: "membership",
         checks: &[
             forcible(|machine, new| Box::pin(cluster::check(machine, new))),
@@ -115,6 +118,7 @@ pub(super) static SUBSYSTEMS: &[Subsystem] = &[
             strict(|machine, new| Box::pin(service_settings::check(&machine.paths, new))),
             forcible(|_, new| Box::pin(async { listeners::check(new) })),
             forcible(|machine, new| Box::pin(writable::check(&machine.paths, new))),
+            // The encryption keys cannot be changed with `--mode try`, since the revert would leave objects unreadable.
             strict(|_, new| Box::pin(async { encryption::not_on_trial(new) })),
             forcible(|machine, new| Box::pin(encryption::check(machine, new))),
         ],
@@ -126,7 +130,8 @@ pub(super) static SUBSYSTEMS: &[Subsystem] = &[
                 run(services::macs::run(inputs.machine(), inputs.running()?))
             }),
             lasting("sleep", Stage::Target, |inputs| run(services::sleep::run(inputs.machine(), inputs.running()?))),
-            // This task also reconfigures the network, since certificates and arguments name the machine's addresses.
+            // This task brings the services' files in line with the configuration, and restarts the affected services.
+            // It also reconfigures the network, since certificates and arguments name the machine's addresses.
             lasting("converge", Stage::Credentials, |inputs| {
                 run(services::run(
                     inputs.machine(),
@@ -156,6 +161,7 @@ pub(super) static SUBSYSTEMS: &[Subsystem] = &[
         })],
     },
     Subsystem {
+        // The nftables rules that keep pods from impersonating the machine in BGP, BFD and network boot.
         name: "guards",
         checks: &[],
         tasks: &[lasting("guards", Stage::Links, |inputs| run(guards::run(inputs.subscribe())))],
@@ -168,11 +174,13 @@ pub(super) static SUBSYSTEMS: &[Subsystem] = &[
         })],
     },
     Subsystem {
+        // Driver layers, which are images with optional drivers, firmware or programs.
         name: layers::NAME,
         checks: &[],
         tasks: &[lasting("layers", Stage::Time, |inputs| run(layers::run(inputs.machine(), inputs.subscribe())))],
     },
     Subsystem {
+        // Scheduled snapshots of the store.
         name: "snapshots",
         checks: &[],
         tasks: &[lasting("snapshots", Stage::Credentials, |inputs| {

@@ -17,8 +17,8 @@ const BOOT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval for retrying a volume whose disk may be allocated to a pod. No event reports the end of an allocation.
 const ALLOCATION_RETRY: Duration = Duration::from_secs(10);
 
-/// Follows the configuration. The first report comes within [`BOOT_TIMEOUT`]. The boot waits for it, so that the
-/// volumes are mounted before the kubelet starts.
+/// Mounts the configured volumes, and reports the failures after each attempt. The boot waits for the first report, so
+/// that the volumes are mounted before the kubelet starts. That report comes within [`BOOT_TIMEOUT`].
 pub(super) async fn run(machine: Arc<Machine>, mut updates: Subscription) {
     let count = updates.begin().machine.volumes.len();
     let first = tokio::time::timeout(BOOT_TIMEOUT, converge(&machine, updates.publisher().watch())).await;
@@ -30,8 +30,9 @@ pub(super) async fn run(machine: Arc<Machine>, mut updates: Subscription) {
     }
     let mut reported = Vec::new();
     loop {
-        // The periodic retries for an allocated disk do not repeat an unchanged warning.
-        if !outcome.awaits_release || outcome.failures != reported {
+        // A volume that waits for a pod to release its disk is retried periodically. Do not repeat the same warning.
+        let is_repeated_wait = outcome.awaits_release && outcome.failures == reported;
+        if !is_repeated_wait {
             for failure in &outcome.failures {
                 machine.console_warn(failure);
             }
@@ -43,6 +44,7 @@ pub(super) async fn run(machine: Arc<Machine>, mut updates: Subscription) {
             () = tokio::time::sleep(ALLOCATION_RETRY), if outcome.awaits_release => {}
         }
         reported = outcome.failures;
+        // Mark the configuration that the next report refers to.
         updates.begin();
         outcome = converge(&machine, updates.publisher().watch()).await;
     }

@@ -33,6 +33,10 @@ pub(crate) async fn run(machine: Arc<Machine>, mut updates: Subscription, shutdo
     }
 }
 
+/// Arms and feeds the `wanted` watchdog, and retries after errors. The open device is kept in `armed`, so that the
+/// caller can disarm it after cancelling this future.
+///
+/// `problems` holds `None` until the outcome is known, and an empty list if all is well.
 async fn keep_fed(
     machine: &Machine,
     wanted: Option<&machine_config::Watchdog>,
@@ -49,7 +53,8 @@ async fn keep_fed(
         problems.send_replace(Some(vec![problem.to_owned()]));
         return std::future::pending().await;
     }
-    // During the trial boot after an upgrade, the upgrade code owns the watchdogs, so wait until the trial is over.
+    // During the trial boot after an upgrade, which is rolled back if it fails, the upgrade code owns the watchdogs.
+    // Wait until the trial is over.
     if *machine.trial.borrow() != TrialBoot::None {
         problems.send_replace(Some(Vec::new()));
         drop(machine.trial.subscribe().wait_for(|trial| *trial == TrialBoot::None).await);
@@ -57,17 +62,17 @@ async fn keep_fed(
     // The device appears only once its driver is loaded. The delays are short, because a crashed machined may have left
     // the timer running.
     let mut backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(4));
-    let mut last = String::new();
+    let mut last_error = String::new();
     let start = Instant::now();
     loop {
         let Err(error) = feed(machine, wanted, armed, problems).await;
         disarm(machine, armed.take());
-        if error.to_string() != last {
-            last = error.to_string();
-            machine.console_warn(&format!("watchdog: {last}"));
+        if error.to_string() != last_error {
+            last_error = error.to_string();
+            machine.console_warn(&format!("watchdog: {last_error}"));
         }
         if start.elapsed() >= DRIVER_GRACE {
-            problems.send_replace(Some(vec![format!("watchdog: {last}")]));
+            problems.send_replace(Some(vec![format!("watchdog: {last_error}")]));
         }
         tokio::time::sleep(backoff.next_delay()).await;
     }
@@ -85,6 +90,7 @@ async fn feed(
     problems.send_replace(Some(Vec::new()));
     loop {
         watchdog.feed()?;
+        // Feeding four times per timeout leaves a margin for delays.
         tokio::time::sleep(timeout / 4).await;
     }
 }

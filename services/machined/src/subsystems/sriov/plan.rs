@@ -22,6 +22,7 @@ pub(super) const NO_DRIVER: &str = "none";
 pub(super) enum Step {
     /// Sets the PF's link up.
     Raise,
+    /// Sets whether the kernel binds drivers to new functions automatically.
     Autoprobe(bool),
     /// Sets the number of functions.
     Count(usize),
@@ -74,6 +75,7 @@ impl Holders {
                 is_vfio(driver).then(|| "a pod, for all that is known while machine.devices is disabled".to_owned())
             }
         };
+        // `is_away` means that the function's interface has been moved out of the host's network namespace.
         holder.or_else(|| function.is_away.then(|| "another network namespace".to_owned()))
     }
 }
@@ -83,7 +85,8 @@ fn is_vfio(driver: &str) -> bool {
     driver.contains("vfio")
 }
 
-/// Plans for the functions `wanted`. `earlier` has the configuration that may have to be undone.
+/// Plans the steps that give `pf` the functions `wanted`. `earlier` is the previous configuration, whose settings are
+/// reset if `wanted` no longer has them. Both lists are indexed by the number of the function.
 pub(super) fn plan(
     pf: &PhysicalFunction,
     wanted: &[DesiredFunction],
@@ -108,6 +111,7 @@ pub(super) fn plan(
             plan.steps.push(Step::Count(0));
         }
         if !wanted.is_empty() {
+            // Keep drivers from binding to the new functions before these have their settings.
             if pf.autoprobe {
                 plan.steps.push(Step::Autoprobe(false));
             }
@@ -124,6 +128,7 @@ pub(super) fn plan(
             _ => binds.extend(plan.change(number, function, change)),
         }
     }
+    // The kernel probes no function while autoprobe is off, so turn it back on before binding.
     if !pf.autoprobe {
         plan.steps.push(Step::Autoprobe(true));
     }
@@ -133,8 +138,8 @@ pub(super) fn plan(
 
 /// Lists the reasons to leave a PF as it is.
 fn blockers(pf: &PhysicalFunction, wanted: &[DesiredFunction], holders: &Holders) -> Vec<Reason> {
-    let is_recounted = wanted.len() != pf.functions.len();
-    if let Some(holder) = holders.of_pf(pf).filter(|_| is_recounted) {
+    let count_changes = wanted.len() != pf.functions.len();
+    if let Some(holder) = holders.of_pf(pf).filter(|_| count_changes) {
         vec![Reason::InUse { field: "count", device: "the card".to_owned(), holder }]
     } else if !pf.has_driver {
         vec![Reason::NoDriver]
@@ -146,7 +151,7 @@ fn blockers(pf: &PhysicalFunction, wanted: &[DesiredFunction], holders: &Holders
         vec![Reason::NotANic]
     } else {
         // Changing the count destroys all functions, and the kernel would silently remove them from their pods.
-        let doomed = (0..).zip(&pf.functions).filter(|_| is_recounted);
+        let doomed = (0..).zip(&pf.functions).filter(|_| count_changes);
         doomed.filter_map(|(number, function)| Some(in_use("count", number, function, holders.of(function)?))).collect()
     }
 }
@@ -166,6 +171,7 @@ struct Change {
 impl Change {
     fn of(function: &Function, wanted: &DesiredFunction, earlier: &DesiredFunction) -> Self {
         let is_in_effect = |setting: &FunctionSetting| function.settings.contains(setting);
+        // Settings that were removed from the configuration, but are still in effect, return to their initial values.
         let undone = wanted.dropped(earlier).filter(is_in_effect).map(initial);
         let settings = wanted.settings.iter().copied().chain(undone).filter(|setting| !is_in_effect(setting)).collect();
         // An override that machined did not set is kept, unless the configuration names a driver.
@@ -182,7 +188,7 @@ impl Change {
         self.settings.iter().any(|setting| matches!(setting, FunctionSetting::Mac(_)))
     }
 
-    /// Names a field whose change would cut a pod off.
+    /// Returns the name of a changed field that would disconnect a pod that uses the function, if any.
     fn disruptive_field(&self) -> Option<&'static str> {
         let has_vlan = self.settings.iter().any(|setting| matches!(setting, FunctionSetting::Vlan(_)));
         let fields = [(self.has_wrong_driver, "driver"), (self.has_mac(), "mac"), (has_vlan, "vlan")];
@@ -201,7 +207,7 @@ fn initial(setting: FunctionSetting) -> FunctionSetting {
 }
 
 impl Plan {
-    /// Adds the steps for one function, except for the binding, which it returns.
+    /// Adds the steps for one function. Its `Bind` step is returned instead, because all bindings come last in a plan.
     fn change(&mut self, number: u16, function: &Function, change: Change) -> Option<Step> {
         // A driver reads the MAC address when it binds.
         let is_bound_anew = function.driver.is_none() || change.has_wrong_driver || change.has_mac();

@@ -40,6 +40,7 @@ pub(super) enum Reason {
 }
 
 impl Problem {
+    /// Returns a problem that concerns no particular entry or device.
     pub(super) fn general(reason: Reason) -> Self {
         Self { entry: None, pf: None, reason }
     }

@@ -1,4 +1,6 @@
-//! The task that keeps the SR-IOV virtual functions as they are configured. PF stands for physical function.
+//! The task that keeps the SR-IOV virtual functions as they are configured. PF stands for physical function, and a
+//! plain "function" is a virtual function. A *job* is the desired state of one PF, a *plan* is the list of steps that
+//! lead there, and a *holder* is whatever has a function allocated.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -27,6 +29,7 @@ const RECHECK: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_sec
 
 struct Task {
     machine: Arc<Machine>,
+    /// The settings that this task has applied, by the PF's PCI address. They are also saved in the file [`RECORD`].
     record: Record,
     /// The steps that have failed, by PCI address. They are not retried until the plan changes, since each attempt may
     /// interrupt the link.
@@ -54,10 +57,12 @@ pub(crate) async fn run(machine: Arc<Machine>, mut updates: Subscription) {
         }
         is_first = false;
         updates.report(task.problems.iter().map(Problem::to_string).collect());
+        let nothing_is_in_use = !task.problems.iter().any(Problem::is_in_use);
         tokio::select! {
             () = updates.changed(|new| *new != *config) => task.failed.clear(),
             Some(()) = async { events.as_ref()?.changed().await.ok() } => {}
-            () = recheck.wait_after(!task.problems.iter().any(Problem::is_in_use)) => {}
+            // Poll only while a change waits for a function that is in use.
+            () = recheck.wait_after(nothing_is_in_use) => {}
         }
     }
 }
@@ -75,9 +80,10 @@ impl Task {
         let (jobs, mut problems) = jobs(entries, &scan(&self.machine.paths).await, &self.record);
         for job in jobs {
             let reasons = self.converge_pf(&job).await;
-            let unread =
+            let read_failure =
                 |error: netlink::Error| Reason::Failed { step: "reading".to_owned(), reason: error.to_string() };
-            problems.extend(reasons.unwrap_or_else(|error| vec![unread(error)]).into_iter().map(|f| job.problem(f)));
+            let reasons = reasons.unwrap_or_else(|error| vec![read_failure(error)]);
+            problems.extend(reasons.into_iter().map(|reason| job.problem(reason)));
         }
         problems
     }
@@ -99,9 +105,10 @@ impl Task {
                 }
                 return Ok(plan.reasons);
             };
+            // Give up if the same steps have failed before, or if steps remain after the last round.
             if earlier_failure.is_some() || round == MAX_ROUNDS {
-                let in_vain = || Reason::Failed { step: first.to_string(), reason: "no lasting effect".to_owned() };
-                let reason = earlier_failure.map(|(_, reason)| reason).or(failure).unwrap_or_else(in_vain);
+                let no_effect = || Reason::Failed { step: first.to_string(), reason: "no lasting effect".to_owned() };
+                let reason = earlier_failure.map(|(_, reason)| reason).or(failure).unwrap_or_else(no_effect);
                 plan.reasons.push(reason.clone());
                 self.failed.insert(job.address.clone(), (plan.steps, reason));
                 return Ok(plan.reasons);
@@ -151,6 +158,7 @@ impl Task {
         Ok(failure)
     }
 
+    /// Updates a PF's entry in the record, and saves the record if it has changed. An empty list removes the entry.
     fn remember(&mut self, address: &str, functions: Vec<DesiredFunction>) {
         if self.record.get(address).map(Vec::as_slice).unwrap_or_default() == functions {
             return;

@@ -1,5 +1,6 @@
 //! Runs SR-IOV plans against a model of the kernel. The model fails the test for any step that the real kernel would
-//! refuse or mishandle. PF stands for physical function.
+//! refuse or mishandle. PF stands for physical function, and "function" alone means a virtual function. An *entry* is
+//! an item of `machine.devices.sriov`. A device is *held* while a pod or the machine itself uses it.
 //!
 //! In the expected text, a step that begins with a number applies to that virtual function: `0 vlan 9` puts function 0
 //! into VLAN 9. Function `n` has the PCI address `0000:01:10.{2n}`.
@@ -36,6 +37,7 @@ struct Model {
     pf: PhysicalFunction,
     has_iommu: bool,
     holders: Holders,
+    /// The settings that machined remembers having made. A test clears it to make them look like someone else's.
     record: Record,
     /// The text of a step that the PF refuses.
     refused: &'static str,
@@ -66,6 +68,7 @@ impl Model {
         };
         let earlier = self.record.get(PF_ADDRESS).cloned().unwrap_or_default();
         let mut log = Vec::new();
+        // Plan again after each batch of steps until no step is left. Three rounds must be enough.
         for _ in 0..3 {
             let plan = plan(&self.pf, &job.functions, &earlier, &self.holders);
             if plan.steps.is_empty() {
@@ -83,7 +86,7 @@ impl Model {
         panic!("no end of steps: {log:?}");
     }
 
-    /// Returns false if a step has failed.
+    /// Performs the steps as the real executor does, and appends their text to `log`. Returns false if a step fails.
     fn perform(&mut self, mut steps: VecDeque<Step>, log: &mut Vec<String>) -> bool {
         let planned = self.pf.clone();
         let mut has_succeeded = true;
@@ -103,6 +106,7 @@ impl Model {
         has_succeeded
     }
 
+    /// Changes the model as the kernel would. Each assertion names the kernel's error, or the harm of the step.
     fn apply(&mut self, step: &Step) {
         let pf = &mut self.pf;
         match step.clone() {
@@ -144,13 +148,15 @@ impl Model {
     }
 }
 
+// The fields of frequently used entries.
 const ONE: &str = "count: 1";
 const MAC: &str = "count: 1, functions: [{number: 0, mac: '02:00:00:00:00:01'}]";
 const VFIO: &str = "count: 1, driver: vfio-pci";
 /// The steps that create one function on a PF whose link needs no change.
 const MADE: &str = "autoprobe false, count 1, autoprobe true, 0 driver default";
 
-/// The earlier entry, a change to the model, the next entry, and the expected steps and problems.
+/// The fields of the earlier entry, a change to the model, the fields of the next entry, and the steps and problems
+/// that the next entry must cause. Empty fields mean that the PF has no entry.
 type Case = (&'static str, fn(&mut Model), &'static str, &'static str);
 
 fn check(cases: &[Case]) {
@@ -163,7 +169,7 @@ fn check(cases: &[Case]) {
 }
 
 #[test]
-fn functions_are_made_on_a_card_that_is_up_and_bound_last() {
+fn the_link_is_set_up_first_and_drivers_are_bound_last() {
     check(&[
         ("", |_| {}, ONE, "link up, autoprobe false, count 1, autoprobe true, 0 driver default"),
         (
@@ -181,12 +187,37 @@ fn functions_are_made_on_a_card_that_is_up_and_bound_last() {
             MAC,
             "count 0, autoprobe false, count 1, 0 mac 02:00:00:00:00:01, autoprobe true, 0 driver default",
         ),
-        // The PF's driver was unbound, and bound again.
-        (ONE, |m| (m.pf.has_driver, m.pf.functions) = (false, Vec::new()), ONE, "it has no driver"),
+        // The PF's driver was unbound, which removed the functions.
+        (
+            ONE,
+            |m| {
+                m.pf.has_driver = false;
+                m.pf.functions = Vec::new();
+            },
+            ONE,
+            "it has no driver",
+        ),
+        // The PF's driver is bound again, but the functions are still gone.
         (ONE, |m| m.pf.functions.clear(), ONE, MADE),
-        ("", |m| (m.pf.is_network, m.pf.link) = (false, None), ONE, MADE),
-        // machined was killed halfway.
-        (ONE, |m| (m.pf.autoprobe, m.pf.functions[0].driver) = (false, None), ONE, "autoprobe true, 0 driver default"),
+        (
+            "",
+            |m| {
+                m.pf.is_network = false;
+                m.pf.link = None;
+            },
+            ONE,
+            MADE,
+        ),
+        // machined was killed after it had created the function, but before it had bound a driver.
+        (
+            ONE,
+            |m| {
+                m.pf.autoprobe = false;
+                m.pf.functions[0].driver = None;
+            },
+            ONE,
+            "autoprobe true, 0 driver default",
+        ),
     ]);
 }
 
@@ -254,12 +285,20 @@ fn functions_in_use_stay_as_they_are() {
             "count cannot change while function 0 (0000:01:10.0) is held by a pod, for all that is known while \
              device-manager does not answer",
         ),
-        ("", |m| (m.pf.is_up, m.holders) = (true, Holders::Unknown), ONE, MADE),
+        (
+            "",
+            |m| {
+                m.pf.is_up = true;
+                m.holders = Holders::Unknown;
+            },
+            ONE,
+            MADE,
+        ),
     ]);
 }
 
 #[test]
-fn functions_are_held_without_device_manager_too() {
+fn functions_that_the_machine_or_another_device_plugin_may_use_are_not_changed() {
     let own = |model: &mut Model| model.pf.functions[0].is_used_by_machine = true;
     let count = "count cannot change while function 0 (0000:01:10.0) is held by the machine's own network";
     let disabled = |model: &mut Model| model.holders = Holders::Unmanaged;
@@ -267,6 +306,7 @@ fn functions_are_held_without_device_manager_too() {
         (ONE, own, "count: 2", count),
         (ONE, own, "", count),
         (ONE, own, VFIO, "driver cannot change while function 0 (0000:01:10.0) is held by the machine's own network"),
+        // With device-manager disabled, only a function that is bound to vfio-pci counts as held.
         (ONE, disabled, VFIO, "0 unbind, 0 override vfio-pci, 0 driver vfio-pci"),
         (
             VFIO,
@@ -279,7 +319,7 @@ fn functions_are_held_without_device_manager_too() {
 }
 
 #[test]
-fn a_function_that_gets_a_holder_after_the_plan_is_spared() {
+fn a_function_that_a_pod_gets_after_planning_is_not_changed() {
     let take = |model: &mut Model| model.taken = Some("0000:01:10.2");
     check(&[
         ("count: 2", take, ONE, "count cannot change while function 1 (0000:01:10.2) is held by pod a/b"),
@@ -310,16 +350,22 @@ fn a_refused_step_stops_only_its_own_function() {
     check(&[
         (
             "",
-            |m| (m.pf.is_up, m.refused) = (true, "0 vlan 9"),
+            |m| {
+                m.pf.is_up = true;
+                m.refused = "0 vlan 9";
+            },
             "count: 2, vlan: 9",
             "autoprobe false, count 2, 0 vlan 9 fails, 0 override none, 1 vlan 9, autoprobe true, 1 driver default",
         ),
         ("count: 2", |m| m.refused = "0 vlan 9", "count: 2, vlan: 9", "0 vlan 9 fails, 1 vlan 9"),
         ("count: 2", |m| m.refused = "count 0", ONE, "count 0 fails"),
-        // The PF accepts the setting at last.
+        // An earlier refusal has left the override `none`, which blocks all drivers. Now the PF accepts the setting.
         (
             ONE,
-            |m| (m.pf.functions[0].driver, m.pf.functions[0].driver_override) = (None, Some("none".to_owned())),
+            |m| {
+                m.pf.functions[0].driver = None;
+                m.pf.functions[0].driver_override = Some("none".to_owned());
+            },
             "count: 1, vlan: 9",
             "0 vlan 9, 0 override off, 0 driver default",
         ),
@@ -329,7 +375,7 @@ fn a_refused_step_stops_only_its_own_function() {
 #[test]
 fn impossible_entries_say_why() {
     check(&[
-        // The limit is that of the bound driver, not the one in the inventory.
+        // The limit of the bound driver (7) applies, not the limit in the device inventory (8).
         (ONE, |_| {}, "count: 8", "count is 8, but it can have only 7 functions"),
         ("", |m| m.pf.link = None, ONE, "its interface is not on the machine"),
         (
@@ -340,7 +386,10 @@ fn impossible_entries_say_why() {
         ),
         (
             "",
-            |m| (m.pf.is_up, m.has_iommu) = (true, false),
+            |m| {
+                m.pf.is_up = true;
+                m.has_iommu = false;
+            },
             VFIO,
             "autoprobe false, count 1, 0 override vfio-pci, autoprobe true, \
              function 0: driver vfio-pci needs an IOMMU; turn it on in the firmware",
@@ -361,7 +410,7 @@ fn a_card_needs_exactly_one_entry() {
 }
 
 #[test]
-fn functions_are_found_by_their_links() {
+fn functions_are_read_from_sysfs() {
     let root = tempfile::tempdir().unwrap();
     let paths = Machine::new(root.path().to_owned()).paths;
     let first = "0000:01:10.0";
@@ -378,9 +427,11 @@ fn functions_are_found_by_their_links() {
         fs::create_dir_all(file.parent().unwrap()).unwrap();
         fs::write(file, content).unwrap();
     }
+    // An empty `net` directory means that the interface is in another network namespace (`is_away`).
     fs::create_dir(pf::directory(&paths, first).join("net")).unwrap();
     symlink(format!("../{first}"), pf::directory(&paths, PF_ADDRESS).join("virtfn0")).unwrap();
     symlink(format!("../{second}"), pf::directory(&paths, PF_ADDRESS).join("virtfn1")).unwrap();
+    // The last argument lists the indexes of the interfaces that have an IP address.
     let pf = PhysicalFunction::from_sysfs(&paths, PF_ADDRESS, &[3]);
     assert_eq!((pf.limit, pf.link, pf.is_up), (7, Some(3), true));
     let functions = [
@@ -394,6 +445,7 @@ fn functions_are_found_by_their_links() {
     fs::write(interface.join("ifindex"), "4\n").unwrap();
     let is_used =
         |addressed| PhysicalFunction::from_sysfs(&paths, PF_ADDRESS, addressed).functions[0].is_used_by_machine;
+    // The machine uses the function if the function's interface (index 4) has an address, or is part of a bond.
     assert!(!is_used(&[3]) && is_used(&[3, 4]));
     symlink("../bond0", interface.join("upper_bond0")).unwrap();
     assert!(is_used(&[]));

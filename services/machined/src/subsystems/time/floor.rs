@@ -17,7 +17,8 @@ use crate::machine::{Machine, Paths};
 /// and every later boot would then advance the clock to it.
 pub(super) const STORED: &str = "/var/lib/corten/time";
 
-/// Moves the clock forward to the latest time that is known to have passed. Returns false if the clock was implausible.
+/// Moves the clock forward to the floor if it is behind. Returns false if the clock was implausible: either behind the
+/// floor, or past the expiry of a CA.
 pub(crate) fn raise_to_floor(machine: &Machine, config: &Config) -> bool {
     let now = Timestamp::now();
     let verdict = match plan::plausibility(now.as_second(), authorities(config), read(&machine.paths, STORED)) {

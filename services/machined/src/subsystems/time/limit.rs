@@ -13,7 +13,7 @@ use crate::host::blocking::STATE_READS;
 use crate::machine::{Machine, Paths};
 
 const DAY: i64 = 24 * 3600;
-/// The limit for steps backwards. It is less than the time by which CAs are backdated.
+/// The limit for steps backwards. A new CA's validity begins further in the past than this, so the CA stays valid.
 const BACK: i64 = DAY / 2;
 /// The limit for steps forwards. It is enough for a paused virtual machine, and far less than the remaining lifetime at
 /// which a certificate is renewed.
@@ -24,17 +24,19 @@ const FORWARD_WITHOUT_RTC: i64 = 365 * DAY;
 /// addresses of one server.
 pub(super) const QUORUM: usize = 3;
 
-/// A file with the time at which this boot began, according to its first synchronization. It outlasts a restart of
-/// machined.
+/// A file with the time at which this boot began, according to the boot's first synchronization. The file survives a
+/// restart of machined.
 const BOOT_TIME: &str = "/run/corten/boot-time";
 
 /// The machine's own knowledge of the time.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct History {
+    /// The current reading of the wall clock.
     pub(super) clock: i64,
     pub(super) uptime: i64,
-    /// `None` until the first synchronization of this boot.
+    /// The time at which this boot began; `None` until the first synchronization of this boot.
     pub(super) boot_time: Option<i64>,
+    /// The last synchronized time that was stored on disk, possibly by an earlier boot.
     pub(super) last_synchronized: Option<i64>,
 }
 
@@ -75,6 +77,7 @@ impl Limit {
     /// lift the limit.
     pub(super) fn credible(&self, history: History) -> Option<RangeInclusive<i64>> {
         let History { clock, uptime, boot_time, last_synchronized } = history;
+        // The last known time is the present if this boot has been synchronized, and otherwise the stored time.
         let known = boot_time.map(|time| time.saturating_add(uptime)).or(last_synchronized);
         let known = known.filter(|time| self.authorities.contains(time))?;
         let latest = match boot_time {
@@ -82,6 +85,7 @@ impl Limit {
             // According to the clock, this boot began before the previous one ended. So the clock was reset, and
             // machined has raised it to the last known time.
             None if clock - uptime <= known => known + uptime + FORWARD_WITHOUT_RTC,
+            // The clock has kept running while the machine was off.
             None => clock + FORWARD,
         };
         Some(known - BACK..=latest)

@@ -1,7 +1,9 @@
 //! The NTP client, which keeps the system clock right and publishes its state in [`Machine::time`].
 //!
-//! Start reading at [`synchronize`]. `plan.rs` has the decisions, `floor.rs` the clock at boot, and `limit.rs` the
-//! bounds of a step.
+//! A large offset is corrected by a *step*, which sets the clock at once. A small offset is *slewed* away gradually.
+//!
+//! Start reading at [`synchronize`]. `plan.rs` makes the decisions, `floor.rs` sets the clock at boot, and `limit.rs`
+//! limits the size of a step.
 
 mod floor;
 mod limit;
@@ -63,7 +65,8 @@ struct Measurement {
     votes: usize,
 }
 
-/// Follows the servers of the configuration, else those that DHCP offers.
+/// Keeps the clock synchronized with the configured servers, or else with those that DHCP offers. Starts over whenever
+/// the servers or the limit on steps change.
 pub(crate) async fn run(
     machine: Arc<Machine>,
     mut updates: Subscription,
@@ -178,16 +181,18 @@ async fn correct(
     let Measurement { server, sample, votes } = best;
     let history = History::read(machine).await;
     let time = Timestamp::now() + sample.offset;
+    // The range of times that is accepted without a quorum of servers, or `None` if no limit applies.
     let credible = limit.and_then(|limit| limit.credible(history));
-    let is_large = sample.offset.abs() > plan::STEP_THRESHOLD
+    let exceeds_limit = sample.offset.abs() > plan::STEP_THRESHOLD
         && credible.as_ref().is_some_and(|times| !times.contains(&time.as_second()));
-    if is_large && *votes < limit::QUORUM {
+    if exceeds_limit && *votes < limit::QUORUM {
         return Err(Error::LargeStep { server: server.clone(), time });
     }
     let mut steps = machine.time.borrow().steps;
     let mut offset = sample.offset;
     let action = discipline.update(offset);
     let state = match action {
+        // A simulated machine shares the host's clock, and must not change it.
         _ if !machine.owns_kernel => TimeState::Observing,
         Action::Wait => TimeState::Unsynchronized,
         Action::Step | Action::Slew => {
@@ -204,10 +209,12 @@ async fn correct(
         }
     };
     if action != Action::Wait {
-        // The limit is measured from the first synchronization. It starts anew if it did not apply or was outvoted.
-        if history.boot_time.is_none() || credible.is_none() || is_large {
+        // Record the reference time from which later steps are measured. This happens at the first synchronization of a
+        // boot, if no limit applied, and if a quorum of servers has overridden the limit.
+        if history.boot_time.is_none() || credible.is_none() || exceeds_limit {
             history.anchor(&machine.paths, time.as_second());
         }
+        // Store the time, so that the next boot can advance a clock that has been reset.
         STATE_WRITES.with_paths(&machine.paths, |paths| floor::write(paths, floor::STORED, pki::now())).await;
     }
     machine.time.send_replace(TimeResponse {

@@ -68,12 +68,14 @@ pub(super) fn evaluate(
     sent: Timestamp,
     round_trip: SignedDuration,
 ) -> Result<Sample, Rejection> {
+    // Reads a big-endian number of `length` bytes at the offset `at`.
     let number = |at: usize, length: usize| reply[at..at + length].iter().fold(0, |n, b| (n << 8) | u64::from(*b));
     // The first byte has the leap indicator (2 bits), the version (3 bits) and the mode (3 bits).
     let leap = reply[0] >> 6;
     let version = (reply[0] >> 3) & 7;
     let mode = reply[0] & 7;
     let stratum = reply[1];
+    // A real reply comes from a server of version 3 or 4, and repeats the nonce in its origin timestamp.
     if mode != SERVER || !(3..=4).contains(&version) || number(ORIGIN, 8) != nonce {
         return Err(Rejection::Unrelated);
     }
@@ -83,9 +85,11 @@ pub(super) fn evaluate(
     match (stratum, &reply[REFERENCE_ID..REFERENCE_ID + 4]) {
         (0, b"DENY" | b"RSTR") => return Err(Rejection::Denied),
         (0, b"RATE") => return Err(Rejection::RateExceeded),
+        // A synchronized server has a stratum from 1 to 15, and fills in both timestamps.
         (1..=15, _) if leap != LEAP_UNSYNCHRONIZED && received != 0 && transmitted != 0 => {}
         _ => return Err(Rejection::Unsynchronized),
     }
+    // The network delay is the round trip without the time that the server took to answer.
     let delay = round_trip - between(received, transmitted);
     // These two fields are in 16.16 fixed point, and the shift converts them to the 32.32 format of timestamps.
     let [root_delay, root_dispersion] = [ROOT_DELAY, ROOT_DISPERSION].map(|at| between(0, number(at, 4) << 16));
@@ -98,6 +102,7 @@ pub(super) fn evaluate(
         2 => Some(Leap::Delete),
         _ => None,
     };
+    // The request is assumed to have taken half of the delay to reach the server.
     Ok(Sample { offset: between(timestamp(sent), received) - delay / 2, distance, stratum, leap })
 }
 
@@ -106,7 +111,7 @@ pub(super) fn timestamp(time: Timestamp) -> u64 {
     (((time.as_nanosecond() + UNIX_EPOCH * NANOS) << 32) / NANOS) as u64
 }
 
-/// Subtracts two timestamps. The result is right across eras if they are less than 68 years apart.
+/// Subtracts two timestamps. The result is right even across a wraparound, if they are less than 68 years apart.
 fn between(earlier: u64, later: u64) -> SignedDuration {
     let fixed_point = i128::from(later.wrapping_sub(earlier).cast_signed());
     SignedDuration::from_nanos(((fixed_point * NANOS) >> 32) as i64)
@@ -120,6 +125,8 @@ mod tests {
     fn fuzz_ntp() {
         let sent = Timestamp::from_second(1_800_000_000).unwrap();
         let nonce: u64 = 7;
+        // The fuzzer starts from a valid reply: the first byte, stratum 2, zeros, and then the origin, receive and
+        // transmit timestamps. The closure returns whether a mutated reply was accepted.
         let times = [nonce, timestamp(sent), timestamp(sent)].map(u64::to_be_bytes);
         let reply = [&[(VERSION << 3) | SERVER, 2][..], &[0; ORIGIN - 2], times.as_flattened()].concat();
         fuzzing::check(10_000, &[reply], |packet| {

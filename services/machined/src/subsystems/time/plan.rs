@@ -10,7 +10,8 @@ use linux::clock::{Correction, Leap};
 
 use super::packet::Sample;
 
-/// Larger offsets are stepped. The kernel slews at most half a second.
+/// A larger offset is *stepped*: the clock is set at once. A smaller offset is *slewed*: the kernel corrects it
+/// gradually, which works for at most half a second.
 pub(super) const STEP_THRESHOLD: SignedDuration = SignedDuration::from_millis(400);
 /// The polling interval grows while the offset is below this value, and shrinks otherwise.
 const STEADY: SignedDuration = SignedDuration::from_millis(25);
@@ -28,7 +29,8 @@ pub(super) enum Plausibility {
     Ahead,
 }
 
-/// Compares the clock with the period in which all CAs are valid and the last synchronized time, all in Unix seconds.
+/// Checks whether the clock's time `now` can be right. `authorities` is the period in which all CAs are valid, and
+/// `stored` is the last synchronized time, which is ignored if it lies outside that period. All are in Unix seconds.
 pub(super) fn plausibility(now: i64, authorities: RangeInclusive<i64>, stored: Option<i64>) -> Plausibility {
     let stored = stored.filter(|time| authorities.contains(time));
     if now < stored.unwrap_or(*authorities.start()) {
@@ -43,7 +45,7 @@ pub(super) fn plausibility(now: i64, authorities: RangeInclusive<i64>, stored: O
 }
 
 /// Returns the index of the most precise sample among a majority whose error intervals overlap (Marzullo's algorithm),
-/// and the size of that majority.
+/// and the size of that majority. A sample's error interval is `offset` plus or minus `distance`.
 pub(super) fn select(samples: &[Sample]) -> Option<(usize, usize)> {
     let agreeing = |point: SignedDuration| -> Vec<usize> {
         (0..samples.len()).filter(|i| (samples[*i].offset - point).abs() <= samples[*i].distance).collect()
@@ -68,7 +70,7 @@ pub(super) enum Action {
 #[derive(Debug)]
 pub(super) struct Discipline {
     pub(super) interval: Duration,
-    /// True if the last sample agreed with the clock, or the clock was set by it.
+    /// True if the last sample agreed with the clock, or if the clock was stepped to match that sample.
     is_trusted: bool,
 }
 

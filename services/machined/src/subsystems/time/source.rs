@@ -1,4 +1,5 @@
-//! Queries NTP servers and honours their kiss-o'-death packets (RFC 5905, section 7.4).
+//! Queries NTP servers and honours their kiss-o'-death packets (RFC 5905, section 7.4), with which a server denies
+//! access or asks for fewer requests.
 
 use std::io;
 use std::net::SocketAddr;
@@ -29,7 +30,7 @@ pub(super) enum Error {
     Rejected(#[from] Rejection),
 }
 
-/// A configured server. It has one vote, however many addresses its name has.
+/// A configured server. It contributes one sample per poll, even if its name resolves to several addresses.
 #[derive(Debug)]
 pub(super) struct Source {
     pub(super) server: HostPort,
@@ -64,7 +65,7 @@ impl Source {
     }
 }
 
-/// Tries the server's addresses in turn, until one answers with the time or a kiss code.
+/// Tries the server's addresses in turn, until one answers with the time or a kiss-o'-death packet.
 async fn query(server: &HostPort) -> Result<Sample, Error> {
     let addresses = timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host((server.host.as_str(), server.port))).await??;
     let mut outcome = Err(Error::NoAddress);
@@ -90,6 +91,7 @@ async fn exchange(address: SocketAddr) -> Result<Sample, Error> {
         }
         let round_trip = SignedDuration::try_from(start.elapsed()).unwrap_or(SignedDuration::MAX);
         match packet::evaluate(&reply, nonce, sent, round_trip) {
+            // The packet is not the reply to this request, so keep waiting.
             Err(Rejection::Unrelated) => {}
             outcome => return Ok(outcome?),
         }

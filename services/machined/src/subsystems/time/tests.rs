@@ -7,6 +7,7 @@ use super::packet::{LENGTH, Rejection, evaluate, request, timestamp};
 use super::plan::{MAX_POLL, MIN_POLL, Plausibility, leap_today, plausibility, select};
 use super::*;
 
+/// The value that a request carries as its transmit timestamp, and that a genuine reply must echo.
 const NONCE: u64 = 7;
 
 fn millis(count: i64) -> SignedDuration {
@@ -26,6 +27,7 @@ fn reply(request: &[u8; LENGTH], time: Timestamp) -> [u8; LENGTH] {
 
 #[test]
 fn the_offset_is_right_in_any_era() {
+    // NTP timestamps wrap around every 136 years, which is called an era. The third row spans the wrap in 2036.
     for (local, server) in [
         ("2026-01-01T00:00:00Z", "2026-01-01T00:00:01.5Z"),
         ("2000-01-01T00:00:00Z", "2026-01-01T00:00:00Z"),
@@ -38,6 +40,7 @@ fn the_offset_is_right_in_any_era() {
         let sample = evaluate(&reply(&request(NONCE), server + millis(20)), NONCE, local, millis(40)).unwrap();
         let error = sample.offset - server.duration_since(local);
         assert!(error.abs() < SignedDuration::from_micros(1), "{local} {server}: {error}");
+        // The distance is the maximum error, which here is half of the round trip.
         assert_eq!(sample.distance, millis(20));
     }
 }
@@ -45,7 +48,8 @@ fn the_offset_is_right_in_any_era() {
 #[test]
 fn unusable_replies_are_rejected() {
     let now = Timestamp::now();
-    // A kiss-o'-death packet has stratum 0, and its code at offset 12.
+    // A kiss-o'-death packet is a refusal by the server. It has leap indicator 3 (in 0xe4), stratum 0, and its code at
+    // offset 12.
     let kiss = |code: &[u8]| [&[0xe4, 0][..], &[0; 10], code].concat();
     // Each row overwrites a valid reply with `bytes` at the offset `at`.
     for (at, bytes, expected) in [
@@ -68,7 +72,7 @@ fn unusable_replies_are_rejected() {
 }
 
 #[test]
-fn falsetickers_are_outvoted() {
+fn the_most_precise_sample_of_an_agreeing_majority_is_chosen() {
     // Each sample is an offset and its maximum error, in milliseconds. The result is the index of the chosen sample.
     type Interval = (i64, i64);
     let cases: &[(&[Interval], Option<usize>)] = &[
@@ -98,9 +102,12 @@ fn falsetickers_are_outvoted() {
 fn a_synchronized_clock_is_stepped_only_after_confirmation() {
     use Action::{Slew, Step, Wait};
     let mut discipline = Discipline::new();
+    // Offsets are in milliseconds. A large offset steps the clock (sets it at once), and a small offset slews it
+    // (corrects it gradually). Once the clock is synchronized, a step needs two large offsets in a row.
     let actions = [9000, 1, 9000, 1, -9000, -9000, 100].map(|offset| discipline.update(millis(offset)));
     assert_eq!(actions, [Step, Slew, Wait, Slew, Wait, Step, Slew]);
     assert_eq!(discipline.interval, MIN_POLL);
+    // Each tiny offset doubles the polling interval, up to the maximum.
     for _ in 0..9 {
         discipline.update(millis(1));
     }
@@ -115,9 +122,11 @@ fn a_leap_second_waits_for_the_last_day_of_the_month() {
 }
 
 #[test]
-fn the_floor_comes_from_the_authorities_and_the_stored_time() {
+fn the_clock_is_checked_against_the_validity_of_the_cas_and_the_stored_time() {
     use Plausibility::{Ahead, Behind, Plausible};
-    // The CAs are valid from 100,000 to 900,000. Their real creation was a day (86,400 s) after the start.
+    // Times are in Unix seconds. The CAs are valid from 100,000 to 900,000, and were created at 186,400, since CAs are
+    // backdated by a day. `stored` is the last synchronized time, which is ignored unless the CAs are valid then.
+    // `Behind` holds the time to which the clock must be advanced.
     for (now, stored, expected) in [
         (100_000, None, Plausible),
         (5, None, Behind(186_400)),
@@ -144,7 +153,8 @@ fn configured_servers_come_before_those_of_dhcp() {
     assert_eq!(found, ["time.cloudflare.com:123 ", "192.0.2.1:123 ", "a:5 ", ""]);
 }
 
-/// Starts a server that answers one request, after a forged reply that claims the year 1970.
+/// Starts a server that answers one request with `answer`. It first sends a forged reply with a wrong nonce and the
+/// year 1970, which the client must ignore.
 async fn source(answer: fn(&[u8; LENGTH]) -> [u8; LENGTH]) -> Source {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let port = socket.local_addr().unwrap().port();
@@ -161,9 +171,9 @@ async fn source(answer: fn(&[u8; LENGTH]) -> [u8; LENGTH]) -> Source {
 #[tokio::test]
 async fn the_majority_of_real_servers_is_believed() {
     let ahead = |asked: &[u8; LENGTH]| reply(asked, Timestamp::now() + millis(60_000));
-    let wrong = |asked: &[u8; LENGTH]| reply(asked, Timestamp::now() - millis(60_000));
+    let behind = |asked: &[u8; LENGTH]| reply(asked, Timestamp::now() - millis(60_000));
     let Measurement { sample, .. } =
-        measure(&mut [source(wrong).await, source(ahead).await, source(ahead).await]).await.unwrap();
+        measure(&mut [source(behind).await, source(ahead).await, source(ahead).await]).await.unwrap();
     assert!((sample.offset - millis(60_000)).abs() <= sample.distance, "{sample:?}");
 }
 
@@ -171,6 +181,7 @@ async fn the_majority_of_real_servers_is_believed() {
 async fn a_server_that_sends_a_kiss_code_is_left_alone() {
     fn kiss(asked: &[u8; LENGTH], code: &[u8]) -> [u8; LENGTH] {
         let mut packet = reply(asked, Timestamp::now());
+        // Set the stratum to 0, and put the code into the reference ID.
         packet[1] = 0;
         packet[12..16].copy_from_slice(code);
         packet
@@ -178,16 +189,17 @@ async fn a_server_that_sends_a_kiss_code_is_left_alone() {
     let mut sources = [source(|asked| kiss(asked, b"DENY")).await, source(|asked| kiss(asked, b"RATE")).await];
     let first = measure(&mut sources).await.unwrap_err().to_string();
     assert!(first.contains("denies access") && first.contains("fewer requests"), "{first}");
-    // The servers are gone by now, so another request would fail in another way.
+    // The servers are gone by now, so the same error proves that the client has sent no further request.
     assert_eq!(measure(&mut sources).await.unwrap_err().to_string(), first);
 }
 
 #[test]
-fn one_server_is_believed_only_near_what_the_machine_knows() {
+fn a_single_server_is_believed_only_near_the_last_known_time() {
     let days = |count: i64| count * 24 * 3600;
     let limit = Limit { authorities: days(1000)..=days(4650) };
-    // Times are in days: the clock, this boot's start according to NTP, the last synchronized time, and the time that
-    // the server tells. `expected` is true if the server is believed.
+    // The CAs are valid from day 1000 to day 4650. Each row has a title and four times in days: the clock, this boot's
+    // start according to NTP (`None` until this boot is synchronized), the last synchronized time, and the time that
+    // the server reports. `expected` is true if the server is believed. The battery in the titles is that of the RTC.
     for (case, clock, boot_time, last, told, expected) in [
         ("never synchronized", 2000, None, None, 4000, true),
         ("a paused machine", 2000, Some(2000), Some(2000), 2020, true),
@@ -214,9 +226,10 @@ fn one_server_is_believed_only_near_what_the_machine_knows() {
 }
 
 #[tokio::test]
-async fn a_step_of_years_takes_three_servers() {
+async fn a_step_of_years_needs_three_agreeing_servers() {
     let root = tempfile::tempdir().unwrap();
     let mut machine = Machine::new(root.path().to_owned());
+    // Keep the test from changing the host's clock.
     machine.owns_kernel = false;
     let limit = Limit { authorities: 0..=i64::MAX };
     let right: fn(&[u8; LENGTH]) -> [u8; LENGTH] = |asked| reply(asked, Timestamp::now());

@@ -34,35 +34,35 @@ const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(
 
 /// Follows the configuration until shutdown, and then hands the address over.
 pub(crate) async fn run(machine: Arc<Machine>, mut updates: Subscription, shutdown: Shutdown) {
-    let of = |config: &Config| config.cluster.virtual_ip.filter(|_| config.role != Role::Worker);
+    let virtual_ip_of = |config: &Config| config.cluster.virtual_ip.filter(|_| config.role != Role::Worker);
     loop {
-        let wanted = of(&updates.begin());
+        let wanted = virtual_ip_of(&updates.begin());
         let problems = LiveProblems::new(None);
         let mut port = None;
-        let is_over = tokio::select! {
+        let is_shutting_down = tokio::select! {
             () = shutdown.wait() => true,
-            () = updates.report_until(&problems, |new| of(new) != wanted) => false,
+            () = updates.report_until(&problems, |new| virtual_ip_of(new) != wanted) => false,
             never = run_election(&machine, wanted, &mut port, &problems) => match never {},
         };
         if let Some(port) = port {
             port.resign().await;
         }
         machine.reports.virtual_ip.send_replace(None);
-        if is_over {
+        if is_shutting_down {
             return;
         }
     }
 }
 
-/// Takes part in the election, and retries after errors. The open port is kept in `slot`, so that the caller can still
-/// resign after cancelling this future.
+/// Takes part in the election, and retries after errors. The open [`Port`], which holds the VRRP sockets, is kept in
+/// `slot`, so that the caller can still resign after cancelling this future.
 async fn run_election(
     machine: &Machine,
     wanted: Option<VirtualIp>,
     slot: &mut Option<Port>,
     problems: &LiveProblems,
 ) -> Infallible {
-    let Some(shared) = wanted else {
+    let Some(virtual_ip) = wanted else {
         problems.send_replace(Some(Vec::new()));
         return std::future::pending().await;
     };
@@ -71,15 +71,16 @@ async fn run_election(
         let mut backoff = RETRY;
         loop {
             let mut network = machine.network.subscribe();
-            let Err(error) = route(machine, shared, priority.subscribe(), slot, problems).await;
+            let Err(error) = route(machine, virtual_ip, priority.subscribe(), slot, problems).await;
             if let Some(port) = slot.take() {
                 port.resign().await;
             }
             let holder = Holder::Unknown(error.to_string());
+            // A change of the link only restarts the election, and is not reported as a problem.
             if !matches!(error, Error::Changed) {
-                problems.send_replace(Some(vec![format!("{NAME} {} {holder}", shared.address)]));
+                problems.send_replace(Some(vec![format!("{NAME} {} {holder}", virtual_ip.address)]));
             }
-            report(machine, shared, holder);
+            report(machine, virtual_ip, holder);
             let _ = tokio::time::timeout(backoff.next_delay(), network.changed()).await;
         }
     };
@@ -89,34 +90,35 @@ async fn run_election(
     }
 }
 
-/// Runs the router on the link in the address's subnet, until that link changes or fails.
+/// Runs the VRRP state machine on the link that is in the virtual IP's subnet, until that link changes or fails.
 async fn route(
     machine: &Machine,
-    shared: VirtualIp,
+    virtual_ip: VirtualIp,
     mut priority: watch::Receiver<Priority>,
     slot: &mut Option<Port>,
     problems: &LiveProblems,
 ) -> Result<Infallible, Error> {
     let handle = Handle::new()?;
     let network = machine.network.subscribe();
-    let interface = Interface::find(&handle, shared.address).await?;
-    let port = slot.insert(Port::open(handle.clone(), shared, interface.clone()).await?);
-    // The setting is in effect, whoever wins the election.
+    let interface = Interface::find(&handle, virtual_ip.address).await?;
+    let port = slot.insert(Port::open(handle.clone(), virtual_ip, interface.clone()).await?);
+    // Report that there are no problems: the configuration is applied, whichever machine wins the election.
     problems.send_replace(Some(Vec::new()));
     // The link is checked in a separate future, so that no advertisement waits for the kernel's RTNL lock. The check
     // needs its own netlink socket, because the kernel refuses a second dump on a socket while the first is in
     // progress.
     let link_handle = Handle::new()?;
-    let mut link_changed = std::pin::pin!(wait_for_link_change(&link_handle, shared, &interface, network));
+    let mut link_changed = std::pin::pin!(wait_for_link_change(&link_handle, virtual_ip, &interface, network));
     let mut router = Router::new(interface.own, *priority.borrow_and_update() as u8, Instant::now());
     loop {
         let holder = match router.state {
             State::Active(_) => Holder::ThisMachine,
             State::Backup(active) => active.map_or(Holder::Undecided, Holder::Other),
         };
-        report(machine, shared, holder);
+        report(machine, virtual_ip, holder);
         let event = tokio::select! {
-            // After a stall, advertisements that have queued up count before the timer.
+            // After a stall, queued advertisements are handled before the timer, so that a live holder is not taken for
+            // dead.
             biased;
             heard = port.receive() => Event::Heard(heard?),
             Ok(()) = priority.changed() => Event::Priority(*priority.borrow_and_update() as u8),
@@ -134,12 +136,12 @@ async fn route(
 /// Waits until `interface` is no longer the link in the address's subnet, and returns the reason.
 async fn wait_for_link_change(
     handle: &Handle,
-    shared: VirtualIp,
+    virtual_ip: VirtualIp,
     interface: &Interface,
     mut network: watch::Receiver<NetworkSummary>,
 ) -> Error {
     while network.changed().await.is_ok() {
-        match Interface::find(handle, shared.address).await {
+        match Interface::find(handle, virtual_ip.address).await {
             Ok(found) if found == *interface => {}
             Ok(_) => return Error::Changed,
             Err(error) => return error,
@@ -148,11 +150,11 @@ async fn wait_for_link_change(
     std::future::pending().await
 }
 
-fn report(machine: &Machine, shared: VirtualIp, holder: Holder) {
-    let report = Some((shared.address, holder.clone()));
+fn report(machine: &Machine, virtual_ip: VirtualIp, holder: Holder) {
+    let report = Some((virtual_ip.address, holder.clone()));
     if *machine.reports.virtual_ip.borrow() != report {
         machine.reports.virtual_ip.send_replace(report);
-        let message = format!("virtual IP {} {holder}", shared.address);
+        let message = format!("virtual IP {} {holder}", virtual_ip.address);
         tracing::info!("{message}");
         machine.events.record(Kind::Network, &message);
     }

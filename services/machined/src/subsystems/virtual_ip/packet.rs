@@ -11,6 +11,7 @@ use netlink::frames::internet_checksum;
 
 use super::router::{Advertisement, INTERVAL};
 
+/// VRRP's IP protocol number.
 pub(super) const PROTOCOL: i32 = 112;
 pub(super) const GROUP: Ipv4Addr = Ipv4Addr::new(224, 0, 0, 18);
 /// A packet that arrives with this time to live has not passed a router.
@@ -22,6 +23,7 @@ const VERSION_AND_TYPE: u8 = 0x31;
 pub(super) fn encode(shared: VirtualIp, priority: u8) -> Vec<u8> {
     let mut message = vec![VERSION_AND_TYPE, shared.router_id, priority, 1];
     message.extend(((INTERVAL.as_millis() / 10) as u16).to_be_bytes());
+    // The checksum at bytes 6..8 is zero while it is being computed.
     message.extend([0, 0]);
     message.extend(shared.address.octets());
     let checksum = internet_checksum(&message);
@@ -35,11 +37,13 @@ pub(super) fn decode(packet: &[u8], address: Ipv4Addr) -> Option<Advertisement> 
     // The low four bits of an IP header give its length in 32-bit words. The header has the TTL at byte 8, the source
     // address at 12..16, and the destination address at 16..20.
     let (header, message) = packet.split_at_checked(usize::from(packet.first()? & 0xf) * 4)?;
-    let &[VERSION_AND_TYPE, _, priority, count, high, low, _, _, ref addresses @ ..] = message else { return None };
+    let &[VERSION_AND_TYPE, _, priority, count, interval_high, interval_low, _, _, ref addresses @ ..] = message else {
+        return None;
+    };
     let from = <[u8; 4]>::try_from(header.get(12..16)?).ok()?.into();
-    let interval = Duration::from_millis(10 * u64::from(u16::from_be_bytes([high & 0xf, low])));
-    // By default, keepalived's checksum includes a pseudo-header. Rejecting such packets would leave the address with
-    // two holders.
+    let interval = Duration::from_millis(10 * u64::from(u16::from_be_bytes([interval_high & 0xf, interval_low])));
+    // By default, keepalived's checksum includes a pseudo-header: both IP addresses, the protocol and the length.
+    // If such packets were rejected, both keepalived and this machine would hold the address.
     let length = u16::try_from(message.len()).ok()?.to_be_bytes();
     let with_pseudo_header = [header.get(12..20)?, &[0, PROTOCOL as u8], &length, message].concat();
     let is_intact = internet_checksum(message) == 0 || internet_checksum(&with_pseudo_header) == 0;
@@ -58,6 +62,7 @@ mod tests {
 
     #[test]
     fn an_advertisement_has_the_fields_of_the_rfc() {
+        // Router ID 9, priority 50, one address, an interval of 25 centiseconds, the checksum, and the address.
         assert_eq!(encode(SHARED, 50), [0x31, 9, 50, 1, 0, 25, 0x92, 0xca, 10, 9, 0, 9]);
     }
 
@@ -69,7 +74,7 @@ mod tests {
         assert_eq!(decode(&packet(VirtualIp { router_id: 7, ..SHARED }), SHARED.address), expected);
         let other_cluster = VirtualIp { address: Ipv4Addr::new(10, 9, 1, 9), ..SHARED };
         assert_eq!(decode(&packet(other_cluster), SHARED.address), None);
-        // These are the IP header's length, the TTL, and each byte of the VRRP message.
+        // Corrupt or truncate the packet at the IP header's length (0), the TTL (8), and each byte of the VRRP message.
         for index in [0, 8].into_iter().chain(20..32) {
             let mut damaged = packet(SHARED);
             damaged[index] ^= 1;

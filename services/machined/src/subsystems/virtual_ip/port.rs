@@ -55,8 +55,8 @@ impl Interface {
 
     fn choose(links: &[Link], entries: &[AddressEntry], address: IpAddr) -> Result<Self, Error> {
         // The virtual IP is added without global scope, so this filter leaves it out while the machine holds it.
-        let mut near = entries.iter().filter(|entry| entry.global && entry.address.contains(&address));
-        if near.clone().any(|entry| entry.address.addr() == address) {
+        let mut in_subnet = entries.iter().filter(|entry| entry.global && entry.address.contains(&address));
+        if in_subnet.clone().any(|entry| entry.address.addr() == address) {
             return Err(Error::OwnAddress);
         }
         let interface = |entry: &AddressEntry| {
@@ -64,14 +64,15 @@ impl Interface {
             let IpAddr::V4(own) = entry.address.addr() else { return None };
             Some(Self { index: link.index, name: link.name.clone(), mac: link.address[..].try_into().ok()?, own })
         };
-        near.find_map(interface).ok_or(Error::NoLink)
+        in_subnet.find_map(interface).ok_or(Error::NoLink)
     }
 }
 
+/// The sockets on the chosen link, and the state of the virtual IP there.
 #[derive(Debug)]
 pub(super) struct Port {
     handle: Handle,
-    shared: VirtualIp,
+    virtual_ip: VirtualIp,
     interface: Interface,
     /// A raw IP socket, for which `recv` and `send_to` work as for UDP.
     vrrp: UdpSocket,
@@ -85,10 +86,10 @@ pub(super) struct Port {
 
 impl Port {
     /// Opens the sockets, and removes the address in case an earlier machined has left it behind.
-    pub(super) async fn open(handle: Handle, shared: VirtualIp, interface: Interface) -> Result<Self, Error> {
+    pub(super) async fn open(handle: Handle, virtual_ip: VirtualIp, interface: Interface) -> Result<Self, Error> {
         let job_interface = interface.clone();
         let (vrrp, ethernet) = NETWORK.run(move || open_sockets(&job_interface)).await?;
-        let mut port = Self { handle, shared, interface, vrrp, ethernet, renewed: None, renewal: None };
+        let mut port = Self { handle, virtual_ip, interface, vrrp, ethernet, renewed: None, renewal: None };
         port.release().await?;
         Ok(port)
     }
@@ -98,14 +99,14 @@ impl Port {
         let mut buffer = [0; 1500];
         loop {
             let length = self.vrrp.recv(&mut buffer).await?;
-            let heard = packet::decode(&buffer[..length], self.shared.address);
+            let heard = packet::decode(&buffer[..length], self.virtual_ip.address);
             if let Some(heard) = heard.filter(|heard| heard.from != self.interface.own) {
                 return Ok(heard);
             }
         }
     }
 
-    /// Adds, renews or removes the address.
+    /// Adds or renews the address if `is_ours` is true, and otherwise removes it.
     pub(super) async fn hold(&mut self, is_ours: bool) -> Result<(), Error> {
         if !is_ours {
             return if self.renewed.is_some() { self.release().await } else { Ok(()) };
@@ -117,8 +118,11 @@ impl Port {
         if self.renewed.is_some_and(|time| time.elapsed() < RENEW_AFTER) {
             return Ok(());
         }
-        let is_new = self.renewed.replace(Instant::now()).is_none();
-        let (handle, index, address) = (self.handle.clone(), self.interface.index, self.shared.address);
+        let is_new = self.renewed.is_none();
+        self.renewed = Some(Instant::now());
+        let handle = self.handle.clone();
+        let index = self.interface.index;
+        let address = self.virtual_ip.address;
         let renewal = async move { handle.hold_address(index, address, LIFETIME_SECONDS).await };
         self.renewal = Some(tokio::spawn(task::isolated(renewal)));
         if is_new {
@@ -139,7 +143,7 @@ impl Port {
     async fn release(&mut self) -> Result<(), Error> {
         // A late renewal would bring the address back. Whether it has failed no longer matters.
         let _ = self.finish_renewal().await;
-        self.handle.delete_address(self.interface.index, IpNet::from(IpAddr::V4(self.shared.address))).await?;
+        self.handle.delete_address(self.interface.index, IpNet::from(IpAddr::V4(self.virtual_ip.address))).await?;
         self.renewed = None;
         Ok(())
     }
@@ -147,10 +151,10 @@ impl Port {
     pub(super) async fn perform(&self, action: Action) -> Result<(), Error> {
         match action {
             Action::Advertise(priority) => {
-                self.vrrp.send_to(&packet::encode(self.shared, priority), (GROUP, 0)).await?;
+                self.vrrp.send_to(&packet::encode(self.virtual_ip, priority), (GROUP, 0)).await?;
             }
             Action::Announce => {
-                for frame in frames::announcement(self.shared.address.into(), self.interface.mac) {
+                for frame in frames::announcement(self.virtual_ip.address.into(), self.interface.mac) {
                     // A full queue is no reason to give up the address, and announcements are repeated.
                     if let Err(error) = (&self.ethernet).write_all(&frame) {
                         tracing::warn!("gratuitous ARP on {}: {error}", self.interface.name);
@@ -161,8 +165,8 @@ impl Port {
         Ok(())
     }
 
-    /// Gives up the address, if it is held, and tells the backups. If either step fails, the address soon expires and
-    /// the backups time out anyway.
+    /// Gives up the address, if it is held, and tells the VRRP backup routers. If either step fails, the address soon
+    /// expires and the backups time out anyway.
     pub(super) async fn resign(mut self) {
         if self.renewed.is_some()
             && let Err(error) = self.release().await.and(self.perform(Action::Advertise(RESIGNING)).await)
@@ -196,6 +200,8 @@ mod tests {
     #[test]
     fn the_link_is_one_with_a_carrier_in_the_subnet() {
         let links = [1, 2, 3].map(|index| Link { index, address: vec![2; 6], carrier: index != 3, ..Link::default() });
+        // Each entry has a link index, an address, and whether its scope is global. 10.1.0.9 is the virtual IP, which
+        // the machine already holds.
         let entries =
             [(1, "10.0.0.5/24", true), (2, "10.1.0.9/32", false), (2, "10.1.0.5/24", true), (3, "10.2.0.5/24", true)]
                 .map(|(interface, net, global)| AddressEntry {
@@ -208,6 +214,7 @@ mod tests {
         let interface = choose("10.1.0.9").unwrap();
         assert_eq!((interface.index, interface.own), (2, Ipv4Addr::new(10, 1, 0, 5)));
         assert!(matches!(choose("10.0.0.5"), Err(Error::OwnAddress)));
+        // Link 3 has no carrier, and no link is in the subnet of 192.0.2.9.
         assert!(matches!(choose("10.2.0.9"), Err(Error::NoLink)));
         assert!(matches!(choose("192.0.2.9"), Err(Error::NoLink)));
     }

@@ -15,14 +15,14 @@ const PERIOD: Duration = Duration::from_millis(500);
 /// The timeout of a probe. It is longer than the API server's own readiness check waits for etcd.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The values are VRRP priorities. They stay below the default of 100, so that a real router which happens to have our
-/// router ID does not give way.
+/// The values are VRRP priorities, of which the highest wins the virtual IP. They stay below the default of 100, so
+/// that we never displace a real router that happens to use the same virtual router ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Priority {
     /// The machine is rebooting, shutting down or being reset.
     Leaving = 10,
-    /// The machine is not an etcd member yet. It waits to join or to be bootstrapped, and may need the virtual IP to
-    /// lead to another machine.
+    /// The machine is not an etcd member yet. It waits to join or to be bootstrapped, and may need to reach another
+    /// machine through the virtual IP.
     Waiting = 20,
     /// A member whose API server does not answer.
     Silent = 30,
@@ -98,7 +98,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_ranks_by_its_api_server_and_above_a_machine_that_waits() {
+    fn the_priority_depends_on_the_last_two_probes_and_on_membership() {
+        // One failure or timeout after a success is tolerated. A refused connection or a second failure is not.
         for (previous, probe, is_member, expected) in [
             (Refused, Passed, true, Priority::Ready),
             (Passed, Failed, true, Priority::Ready),

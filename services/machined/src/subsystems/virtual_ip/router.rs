@@ -1,4 +1,7 @@
 //! The state machine of a VRRP router with preemption (RFC 9568, section 6.4). This module does no I/O.
+//!
+//! Each machine that can hold the virtual IP is a "router". The *active* router holds the address and *advertises* its
+//! priority at intervals. The other routers are *backups*, and take over when the advertisements stop.
 
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
@@ -7,7 +10,7 @@ use std::time::{Duration, Instant};
 pub(super) const INTERVAL: Duration = Duration::from_millis(250);
 /// The priority with which the active router tells the backups not to wait for it.
 pub(super) const RESIGNING: u8 = 0;
-/// Gratuitous ARP is repeated with this many advertisements, in case frames are lost.
+/// The number of further advertisements with which gratuitous ARP is repeated, in case frames are lost.
 const REPEATS: u8 = 4;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,12 +69,14 @@ impl Router {
             // The active router has a lower priority. The timer keeps running, so that this machine preempts that
             // router.
             (State::Backup(_), Event::Heard(heard)) => self.state = State::Backup(Some(heard.from)),
+            // Two routers are active. The higher priority wins, and the higher address breaks a tie.
             (State::Active(_), Event::Heard(heard)) if (heard.priority, heard.from) > (self.priority, self.own) => {
                 self.follow(heard, now);
                 // This extends the RFC. There is no virtual MAC address, so the winner must send gratuitous ARP again,
                 // which this last advertisement prompts it to do.
                 return vec![Action::Advertise(self.priority)];
             }
+            // The other router has lost or resigned. Hosts may have learned its MAC address, so announce ours again.
             (State::Active(_), Event::Heard(_)) => return self.advertise(REPEATS + 1, now),
             // This extends the RFC. The resignation makes backups with a higher priority take over quickly, while the
             // other backups accept the second advertisement and keep waiting. The address stays here meanwhile.
@@ -84,11 +89,14 @@ impl Router {
         Vec::new()
     }
 
+    /// Becomes or stays active, and advertises. If any `announcements` remain, one of them is sent too.
     fn advertise(&mut self, announcements: u8, now: Instant) -> Vec<Action> {
-        (self.state, self.deadline) = (State::Active(announcements.saturating_sub(1)), now + INTERVAL);
+        self.state = State::Active(announcements.saturating_sub(1));
+        self.deadline = now + INTERVAL;
         [Action::Advertise(self.priority)].into_iter().chain((announcements > 0).then_some(Action::Announce)).collect()
     }
 
+    /// Becomes or stays a backup of the router that sent `active`, and restarts the timer for taking over.
     fn follow(&mut self, active: Advertisement, now: Instant) {
         self.state = State::Backup(Some(active.from));
         self.deadline = now + active.interval * 3 + skew(self.priority, active.interval);
@@ -118,6 +126,7 @@ mod tests {
     fn transitions_of_router_5_with_priority_40() {
         // The router starts with this deadline, so expecting it means that the timer is left alone.
         const SAME: u64 = 7;
+        // `behind(n)` is a backup of host n, and `heard(n, priority)` is an advertisement from host n.
         let behind = |number| Backup(Some(host(number)));
         // Each row has the state, the event, the next state, the next deadline in milliseconds, and the actions. The
         // skew for priority 40 is 210 ms, and 960 ms is three intervals plus the skew.
@@ -149,6 +158,7 @@ mod tests {
 
     /// Runs the routers for three seconds, with or without a network between them, and returns the active ones.
     fn run(routers: &mut [Router], now: &mut Instant, is_connected: bool) -> Vec<usize> {
+        // The advertisements in flight, each as its sender's index and priority. They arrive after one millisecond.
         let mut wire: Vec<(usize, u8)> = Vec::new();
         for _ in 0..3000 {
             *now += Duration::from_millis(1);
@@ -167,10 +177,12 @@ mod tests {
     }
 
     #[test]
-    fn one_of_the_best_holds_the_address_and_equals_leave_it_there() {
+    fn the_highest_priority_wins_and_an_equal_priority_does_not_preempt() {
         let now = &mut Instant::now();
         let mut routers = [0, 1, 2].map(|number| Router::new(host(number), 10, *now));
-        let (connected, partitioned) = (true, false);
+        let connected = true;
+        let partitioned = false;
+        // If several routers of equal priority are active, the highest address wins.
         assert_eq!(run(&mut routers, now, connected), [2]);
         // In each step, the router `index` gets a new priority, after which `holder` has the address.
         for (index, priority, holder) in [(0, 50, 0), (1, 50, 0), (2, 40, 0), (0, 40, 1), (1, 40, 1)] {

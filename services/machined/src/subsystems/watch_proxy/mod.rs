@@ -29,15 +29,16 @@ use self::feeds::{Event, Events, Feeds, Lines};
 use crate::machine::Machine;
 
 pub(super) const KUBECONFIG: &str = "/etc/kubernetes/watch-proxy.conf";
+const RESOURCE_VERSION: &str = "resourceVersion=";
 /// The query parameters that say where a watch begins, rather than which objects it follows.
-const START: [&str; 3] = ["resourceVersion=", "resourceVersionMatch=", "sendInitialEvents="];
+const START: [&str; 3] = [RESOURCE_VERSION, "resourceVersionMatch=", "sendInitialEvents="];
 
 type Body = StreamBody<BoxStream<'static, Result<Frame<Bytes>, Infallible>>>;
 
 struct Proxy {
     kubeconfig: PathBuf,
-    /// The client is created on first use. That fails while the machine lacks the proxy's certificate, which an older
-    /// control plane does not issue.
+    /// The client is created on first use. Creating it fails while the machine lacks the proxy's certificate, which an
+    /// older control plane does not issue.
     client: OnceLock<Client>,
     feeds: Arc<Feeds>,
 }
@@ -79,6 +80,7 @@ impl Proxy {
         let client = if is_view { client.with_node_view() } else { client.clone() };
         let path = request.uri().to_string();
         let open = async { client.get_stream(&path).await.map(events) };
+        // Requests with the same first argument share one watch.
         self.feeds.watch(format!("{is_view} {collection}"), revision, open).await.map_err(|error| match error {
             client::Error::Api(status) => *status,
             error => Status { code: UNREACHABLE.as_u16(), message: error.to_string(), ..Status::default() },
@@ -93,7 +95,9 @@ fn parse(uri: &Uri) -> Option<(String, Option<u64>)> {
     let (start, rest): (Vec<&str>, Vec<&str>) = uri.query()?.split('&').partition(is_start);
     // Only a lone `resourceVersion` other than 0 resumes a watch. Any other start begins with the existing objects.
     let revision = match start[..] {
-        [only] => only.strip_prefix(START[0]).and_then(|text| text.parse().ok()).filter(|revision| *revision > 0),
+        [only] => {
+            only.strip_prefix(RESOURCE_VERSION).and_then(|text| text.parse().ok()).filter(|revision| *revision > 0)
+        }
         _ => None,
     };
     if !rest.contains(&"watch=true") {
@@ -138,8 +142,9 @@ mod tests {
     }
 
     #[test]
-    fn watches_are_the_same_wherever_they_begin() {
+    fn the_collection_does_not_depend_on_where_a_watch_begins() {
         let all = "/api/v1/pods?watch=true";
+        // Each row has a query, and the collection and revision that `parse` must return.
         for (query, expected) in [
             ("watch=true&resourceVersion=7", Some((all, Some(7)))),
             ("watch=true&resourceVersion=0", Some((all, None))),

@@ -3,7 +3,7 @@
 //! A feed is the shared watch of one collection, that is, of one resource with its selectors. A client first has a
 //! private watch, as long as it is receiving the existing objects or is behind the feed. Once it has caught up, it
 //! subscribes to the feed and its private watch is closed. If there is no feed yet, its private watch becomes the feed.
-//! A client thus gets each event once and in order.
+//! A client thus gets each event once and in order. A *revision* is a resource version, read as a number.
 //!
 //! When a feed ends, so do the streams of its subscribers, which then resume as they would with an API server.
 
@@ -157,8 +157,9 @@ impl Source {
             let Some(feed) = feeds.get_mut(&self.collection) else { return };
             match event.revision {
                 Some(revision) => feed.revision = revision.max(feed.revision),
-                // The feed's revision may have expired although a later one has not. Subscribers that are ahead of the
-                // feed are therefore disconnected without the error, and resume instead of listing again.
+                // This is an error event, such as 410 Gone for the feed's revision. A later revision may still be
+                // valid, so subscribers that are ahead of the feed are disconnected without the error. They then resume
+                // their watches instead of listing again.
                 None => feed.subscribers.retain(|subscriber| subscriber.after <= feed.revision),
             }
             feed.subscribers.retain(|subscriber| subscriber.send(&event));
@@ -207,6 +208,8 @@ mod tests {
 
     use super::*;
 
+    const NO_PADDING: usize = 0;
+
     /// A client, and the API server's end of the watch that was opened for it.
     struct Watch {
         lines: Lines,
@@ -250,27 +253,28 @@ mod tests {
         let feeds = Arc::default();
         // The first client's watch becomes the feed, which reaches revision 12.
         let mut first = Watch::new(&feeds, None).await;
-        first.send("ADDED", &[9, 3], 0);
-        first.send("BOOKMARK", &[10], 0);
-        first.send("MODIFIED", &[11, 12], 0);
+        first.send("ADDED", &[9, 3], NO_PADDING);
+        first.send("BOOKMARK", &[10], NO_PADDING);
+        first.send("MODIFIED", &[11, 12], NO_PADDING);
         assert_eq!(first.received().await, [9, 3, 10, 11, 12]);
 
         // Clients that are ahead of the feed or level with it subscribe at once. A client that is behind keeps its
         // private watch until it has caught up.
         let mut ahead = Watch::new(&feeds, None).await;
-        ahead.send("ADDED", &[13, 3], 0);
-        ahead.send("BOOKMARK", &[14], 0);
+        ahead.send("ADDED", &[13, 3], NO_PADDING);
+        ahead.send("BOOKMARK", &[14], NO_PADDING);
         assert_eq!(ahead.received().await, [13, 3, 14]);
         let mut level = Watch::new(&feeds, Some(12)).await;
         let mut behind = Watch::new(&feeds, Some(10)).await;
-        behind.send("MODIFIED", &[11], 0);
+        behind.send("MODIFIED", &[11], NO_PADDING);
         assert_eq!(behind.received().await, [11]);
         assert_eq!([&ahead, &level, &behind].map(|watch| watch.server.is_closed()), [true, true, false]);
-        behind.send("MODIFIED", &[12, 13], 0);
+        behind.send("MODIFIED", &[12, 13], NO_PADDING);
+        // At 12 the client has caught up and subscribes, so it gets 13 only when the feed does.
         assert_eq!(behind.received().await, [12]);
         assert!(behind.server.is_closed());
 
-        first.send("MODIFIED", &[13, 15], 0);
+        first.send("MODIFIED", &[13, 15], NO_PADDING);
         assert_eq!(ahead.received().await, [15]);
         for watch in [&mut first, &mut level, &mut behind] {
             assert_eq!(watch.received().await, [13, 15]);
@@ -287,13 +291,14 @@ mod tests {
     async fn a_client_that_does_not_read_is_cut_off_without_a_gap() {
         let feeds = Arc::default();
         let mut quick = Watch::new(&feeds, Some(1)).await;
-        assert_eq!(quick.received().await, [0; 0]);
+        // Polling the stream turns this client's private watch into the feed.
+        assert!(quick.received().await.is_empty());
         let mut stuck = Watch::new(&feeds, Some(1)).await;
         for revision in 2..8 {
             quick.send("MODIFIED", &[revision], BACKLOG / 4);
             assert_eq!(quick.received().await, [revision]);
         }
-        quick.send("MODIFIED", &[8], 0);
+        quick.send("MODIFIED", &[8], NO_PADDING);
         assert_eq!(quick.received().await, [8]);
         // Each event is slightly over a quarter of the limit, so only three fit into the queue.
         assert_eq!((stuck.received().await, stuck.has_ended()), (vec![2, 3, 4], true));

@@ -1,4 +1,5 @@
-//! A seeded test that the shared watches never lose, repeat or reorder an event.
+//! A randomized test of the watch proxy, which shares one watch of the API server (a *feed*) among several clients. The
+//! proxy must never lose, repeat or reorder an event.
 //!
 //! A simulated API server writes events, delivers them late, breaks its watches and compacts its history. Clients join,
 //! read, stall, disconnect and resume at random, as informers do. Each line that a client reads is compared with the
@@ -30,7 +31,8 @@ fn event(kind: &str, revision: u64) -> Event {
 
 /// Returns the line of a MODIFIED event, padded to `size` bytes. Clients ignore all that follows the first line break.
 ///
-/// All of these lines are slices of one buffer, since allocating megabytes for each would make the test slow.
+/// The result is a slice of one shared buffer, since allocating megabytes for each event would make the test slow. The
+/// buffer has a line for every possible revision, and whatever follows the requested line serves as padding.
 fn padded_line(revision: u64, size: usize) -> Bytes {
     static BUFFER: LazyLock<Bytes> = LazyLock::new(|| {
         let lines: String = (0..2 * STEPS as u64).map(|revision| line("MODIFIED", revision)).collect();
@@ -60,6 +62,7 @@ struct Server {
 }
 
 impl Server {
+    /// Writes an event, padded to `size` bytes. A size of 0 means no padding.
     fn write(&mut self, size: usize) {
         self.revision += 1;
         self.history.push((self.revision, padded_line(self.revision, size)));
@@ -112,8 +115,10 @@ struct Client {
 #[derive(Debug, Default)]
 struct Coverage {
     events: usize,
+    /// Clients that joined an existing feed, without a new request to the API server.
     joined_without_request: usize,
     expired: usize,
+    /// Times that the proxy disconnected a stalled client and kept serving others.
     cut_off: usize,
 }
 
@@ -142,6 +147,7 @@ impl Client {
                 coverage.expired += 1;
                 *self = Client::default();
             }
+            // The client is listing. Existing objects arrive first, and a bookmark ends the list.
             (None, Some(_)) if !is_bookmark => {}
             (None, Some(listed)) => self.revision = Some(listed),
             (Some(known), Some(received)) => {
@@ -177,11 +183,13 @@ async fn simulate(seed: u64, coverage: &mut Coverage) {
             8..12 => server.write(BACKLOG / 2),
             // Another collection is written to.
             12..14 => server.revision += 1,
+            // The history is compacted, up to at most 3 revisions before the newest.
             14 => server.compacted = server.compacted.max(server.revision.saturating_sub(random.below(4) as u64)),
             // A watch on the API server breaks.
             15 if has_watch => drop(server.watches.remove(watch)),
             // A client restarts, and has to list again.
             16 => *client = Client::default(),
+            // A client disconnects, and later resumes from its revision.
             17..20 => client.lines = None,
             20..22 => client.is_stalled = !client.is_stalled,
             22..50 if has_watch => server.deliver(watch),
@@ -191,7 +199,8 @@ async fn simulate(seed: u64, coverage: &mut Coverage) {
                 let before = subscribers();
                 tokio::task::yield_now().await;
                 let has_stalled_client = clients.iter().any(|client| client.is_stalled && client.lines.is_some());
-                coverage.cut_off += usize::from(has_stalled_client && (1..before).contains(&subscribers()));
+                let lost_some_but_not_all = || (1..before).contains(&subscribers());
+                coverage.cut_off += usize::from(has_stalled_client && lost_some_but_not_all());
             }
             _ if client.lines.is_none() => client.connect(&feeds, &mut server, coverage).await,
             _ if !client.is_stalled => _ = client.read(&server, coverage, seed),
