@@ -10,8 +10,9 @@
 //! of the control plane. This service must never translate packets, which is kube-proxy's job, or assign an address to
 //! an interface. Start reading at the allocator in [`pools`], then [`announce`].
 //!
-//! With `--enable-machines`, the leader also owns Machines, their power and their repair ([`fleet`]), and decides which
-//! of them sleep ([`autoscaler`]).
+//! With `--enable-machines`, the leader also manages Machines, the objects that represent physical servers. [`fleet`]
+//! controls their power and repairs them, and [`autoscaler`] decides which servers to power off while they are not
+//! needed.
 
 mod announce;
 mod autoscaler;
@@ -81,6 +82,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     if let Some(address) = config.metrics_bind_address {
         metrics_server.spawn(task::lasting("metrics", controller::metrics::serve(address)));
     }
+    // `None` means that another controller handles LoadBalancer Services.
     let pools = (!config.no_load_balancer).then_some(config.load_balancer_pools.as_slice());
     let announcing = async {
         if pools.is_some() {
@@ -99,7 +101,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     tokio::select! {
         // Completes on shutdown, after releasing this machine's addresses and the Lease.
         _ = async { tokio::join!(announcing, leading) } => {}
-        // Only control plane machines run without --announce-only.
+        // Labels this Node as a control plane. Workers have returned above, since they run with --announce-only.
         () = nodes::role::run(&client, &config.node_name) => {}
     }
     Ok(())

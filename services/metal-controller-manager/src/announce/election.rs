@@ -19,8 +19,8 @@ use netlink::frames::Mac;
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 /// An announcer is considered dead after this time, which is four missed claims.
 pub const FAILOVER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum extra delay before a takeover. Better candidates wait less, so that their claim reaches the worse
-/// candidates before those take over too.
+/// Maximum extra delay before a takeover. Better candidates wait less, so that the worse candidates
+/// receive their claim in time and stay on standby.
 pub const MAX_TAKEOVER_DELAY: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,6 +92,7 @@ impl Election {
                 candidacy.takeover_at = Some(now + FAILOVER_TIMEOUT + delay(ip, candidacy.mac));
                 if lost { Outcome::Lost } else { Outcome::None }
             }
+            // In the remaining cases, the sender is a worse candidate than this machine.
             Claim::Held { .. } if candidacy.takeover_at.is_none() => Outcome::Conflict,
             Claim::Held { .. } => Outcome::None,
         }
@@ -162,23 +163,28 @@ mod tests {
         [192, 0, 2, last].into()
     }
 
+    struct Machine {
+        election: Election,
+        is_running: bool,
+    }
+
     /// A lossless network that delivers every claim to all running machines.
     struct Net {
-        /// The election of each machine, and whether the machine is running.
-        machines: Vec<(Election, bool)>,
+        machines: Vec<Machine>,
         start: Instant,
+        /// The simulated time since `start`, in milliseconds.
         ms: u64,
     }
 
     impl Net {
-        /// Creates `count` machines, each of which is a candidate for the same number of `addresses`.
+        /// Creates `count` machines, which all compete for the same addresses. `addresses` is their number.
         fn new(count: u8, addresses: u8) -> Self {
             let start = Instant::now();
             let desired = |number| (0..addresses).map(|last| (ip(last), mac(number))).collect();
             let machine = |number| {
                 let mut election = Election::new();
                 election.set_candidacies(&desired(number), start);
-                (election, true)
+                Machine { election, is_running: true }
             };
             Net { machines: (0..count).map(machine).collect(), start, ms: 0 }
         }
@@ -189,8 +195,8 @@ mod tests {
             let now = self.start + Duration::from_millis(self.ms);
             let mut answers = Vec::new();
             for ip in ips {
-                for (listener, (election, _)) in
-                    self.machines.iter_mut().enumerate().filter(|(_, (_, is_running))| *is_running)
+                for (listener, Machine { election, .. }) in
+                    self.machines.iter_mut().enumerate().filter(|(_, machine)| machine.is_running)
                 {
                     if listener != speaker && election.receive(ip, from, claim, now) == Outcome::Conflict {
                         answers.push((listener, ip));
@@ -198,7 +204,7 @@ mod tests {
                 }
             }
             for (listener, ip) in answers {
-                let healthy = self.machines[listener].0.healthy;
+                let healthy = self.machines[listener].election.healthy;
                 self.broadcast(listener, BTreeSet::from([ip]), Claim::Held { healthy });
             }
         }
@@ -209,7 +215,7 @@ mod tests {
                 self.ms += 5;
                 let now = self.start + Duration::from_millis(self.ms);
                 for number in 0..self.machines.len() {
-                    let (election, is_running) = &mut self.machines[number];
+                    let Machine { election, is_running } = &mut self.machines[number];
                     let healthy = election.healthy;
                     let acquired = election.take_over(now);
                     let ours = election.won();
@@ -224,8 +230,8 @@ mod tests {
 
         /// Asserts that every address has one announcer, and returns the number of addresses of each running machine.
         fn assert_one_announcer_each(&self, addresses: u8) -> Vec<usize> {
-            let running = self.machines.iter().filter(|(_, is_running)| *is_running);
-            let shares: Vec<BTreeSet<IpAddr>> = running.map(|(election, _)| election.won()).collect();
+            let running = self.machines.iter().filter(|machine| machine.is_running);
+            let shares: Vec<BTreeSet<IpAddr>> = running.map(|machine| machine.election.won()).collect();
             let all: BTreeSet<IpAddr> = shares.iter().flatten().copied().collect();
             assert_eq!(all.len(), usize::from(addresses), "some have no announcer");
             assert_eq!(shares.iter().map(BTreeSet::len).sum::<usize>(), all.len(), "some have two");
@@ -233,12 +239,14 @@ mod tests {
         }
     }
 
+    // The tests often begin by advancing 1500 ms or more, which is enough for an election to finish.
+
     #[test]
     fn addresses_are_spread_with_one_announcer_each() {
         let mut net = Net::new(3, 100);
         // Takeovers happen between 1000 ms (FAILOVER_TIMEOUT) and 1250 ms (plus MAX_TAKEOVER_DELAY).
         net.advance(900);
-        assert!(net.machines.iter().all(|(election, _)| election.won().is_empty()), "they listen first");
+        assert!(net.machines.iter().all(|machine| machine.election.won().is_empty()), "they listen first");
         net.advance(600);
         // An even share would be 33 addresses.
         assert!(
@@ -252,18 +260,22 @@ mod tests {
     fn only_a_failed_machines_addresses_fail_over() {
         let mut net = Net::new(3, 100);
         net.advance(1500);
-        let before: Vec<BTreeSet<IpAddr>> = net.machines.iter().map(|(election, _)| election.won()).collect();
-        // Stop machine 1. Nothing moves before FAILOVER_TIMEOUT, and all its addresses have moved after 1260 ms.
-        net.machines[1].1 = false;
+        let before: Vec<BTreeSet<IpAddr>> = net.machines.iter().map(|machine| machine.election.won()).collect();
+        // Stop machine 1. No address moves before FAILOVER_TIMEOUT (1000 ms). After 1260 ms, MAX_TAKEOVER_DELAY has
+        // passed too, so all addresses of machine 1 have moved.
+        net.machines[1].is_running = false;
         net.advance(950);
-        assert_eq!(net.machines[0].0.won(), before[0], "it may only be late");
+        assert_eq!(net.machines[0].election.won(), before[0], "it may only be late");
         net.advance(310);
         net.assert_one_announcer_each(100);
-        assert!(net.machines[0].0.won().is_superset(&before[0]) && net.machines[2].0.won().is_superset(&before[2]));
-        // Start machine 1 again.
-        net.machines[1].1 = true;
+        assert!(
+            net.machines[0].election.won().is_superset(&before[0])
+                && net.machines[2].election.won().is_superset(&before[2])
+        );
+        // Start machine 1 again. Its next heartbeats win its addresses back.
+        net.machines[1].is_running = true;
         net.advance(500);
-        assert_eq!(net.machines[1].0.won(), before[1], "back again");
+        assert_eq!(net.machines[1].election.won(), before[1], "back again");
         net.assert_one_announcer_each(100);
     }
 
@@ -271,8 +283,8 @@ mod tests {
     fn released_addresses_are_taken_over_immediately() {
         let mut net = Net::new(3, 20);
         net.advance(1500);
-        let released = net.machines[1].0.won();
-        net.machines[1].1 = false;
+        let released = net.machines[1].election.won();
+        net.machines[1].is_running = false;
         net.broadcast(1, released, Claim::Released);
         // This is just over MAX_TAKEOVER_DELAY, and far less than FAILOVER_TIMEOUT.
         net.advance(260);
@@ -283,10 +295,10 @@ mod tests {
     fn unhealthy_machines_yield_to_healthy_ones() {
         let mut net = Net::new(3, 20);
         // Machine 0 gets no address while it is the only unhealthy machine, but gets its share once all are unhealthy.
-        net.machines[0].0.healthy = false;
+        net.machines[0].election.healthy = false;
         net.advance(3000);
         assert_eq!(net.assert_one_announcer_each(20)[0], 0);
-        for (election, _) in &mut net.machines {
+        for Machine { election, .. } in &mut net.machines {
             election.healthy = false;
         }
         net.advance(3000);
@@ -294,13 +306,13 @@ mod tests {
     }
 
     #[test]
-    fn standby_machines_rarely_transmit() {
+    fn takeover_delays_are_spread_over_their_range() {
         let mut net = Net::new(200, 1);
         let now = net.start;
         let mut delays: Vec<Duration> = net
             .machines
             .iter()
-            .map(|(election, _)| election.next_takeover().unwrap() - now - FAILOVER_TIMEOUT)
+            .map(|machine| machine.election.next_takeover().unwrap() - now - FAILOVER_TIMEOUT)
             .collect();
         delays.sort();
         // The longest, the shortest and the median delay show that the takeovers are spread over the whole range.
@@ -315,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn unserved_address_is_released() {
+    fn a_changed_mac_restarts_the_election_and_own_claims_are_ignored() {
         let start = Instant::now();
         let mut election = Election::new();
         election.set_candidacies(&BTreeMap::from([(ip(1), mac(1)), (ip(2), mac(1))]), start);

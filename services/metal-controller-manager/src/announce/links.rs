@@ -32,8 +32,8 @@ pub struct Binding {
 pub type Bindings = BTreeMap<IpAddr, Binding>;
 
 /// Keeps [`Bindings`] up to date with the interfaces and the *servable* addresses, which are those that this machine
-/// may announce. Each servable address is in exactly one of the bindings, `new` and `unbound`. Once an address has been
-/// considered, the choice is repeated only if the interfaces change.
+/// may announce. Each servable address is in exactly one of three places: the caller's [`Bindings`], `new` or
+/// `unbound`. The interface of an address is chosen once, and chosen again only if the interfaces change.
 #[derive(Default)]
 pub struct Binder {
     interfaces: Vec<Interface>,
@@ -150,11 +150,11 @@ mod tests {
     fn address_is_announced_on_matching_subnet() {
         let nets = |text: &str| text.split_whitespace().map(|net| net.parse().unwrap()).collect();
         let router = IpAddr::from([192, 0, 2, 1]);
-        let interface = |index, own, defaults| Interface {
+        let interface = |index, subnets, default_routes| Interface {
             index,
             mac: [0; 6],
-            subnets: nets(own),
-            default_routes: nets(defaults),
+            subnets: nets(subnets),
+            default_routes: nets(default_routes),
             routers: vec![router],
         };
         let interfaces = [
@@ -173,6 +173,7 @@ mod tests {
                 "{ip}"
             );
         }
+        // An address without a subnet or a default route is not announced, and neither is the address of a router.
         assert_eq!(interface_for("203.0.113.1".parse().unwrap(), &interfaces[..1]), None);
         assert_eq!(interface_for(router, &interfaces), None);
     }

@@ -1,10 +1,10 @@
 //! Announces load balancer addresses at layer 2. It runs on every machine.
 //!
 //! An address is never assigned to an interface. One machine, its announcer, answers ARP and NDP requests for it, and
-//! kube-proxy translates the traffic. Announcers broadcast claims for their addresses four times a second. When one
-//! fails, the best remaining candidate takes over within two seconds, and updates the neighbors' caches with gratuitous
-//! ARP or unsolicited neighbor advertisements. Failover neither reads nor writes the API, because the control plane may
-//! have failed too. While no Service has an address, no packet socket is open.
+//! kube-proxy translates the traffic. Four times a second, each announcer broadcasts a *claim*, which lists the
+//! addresses that it holds. When an announcer fails, another machine takes over within two seconds, and updates the
+//! neighbors' caches with gratuitous ARP or unsolicited neighbor advertisements. Failover neither reads nor writes the
+//! API, because the control plane may have failed too. While no Service has an address, no packet socket is open.
 //!
 //! [`watches`] reports the cluster's objects to [`servable`], which selects the addresses that this machine can serve.
 //! The controller in this file has [`links`] choose an interface for each, and hands the result to the thread of
@@ -48,7 +48,7 @@ const LINK_CHANGE_DELAY: Duration = Duration::from_secs(2);
 /// The two jobs of the controller, which are the keys of its work queue.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 enum Job {
-    /// Takes in the changes of this machine's health and of the addresses that it can serve.
+    /// Tells the speaker about changes of this machine's health and of the addresses that it can serve.
     Addresses,
     /// Reads the network interfaces, and chooses one for each address that needs it.
     Interfaces,
@@ -118,7 +118,7 @@ struct Announcer {
     api_probe: ApiProbe,
     /// Chooses the interface for each address.
     binder: Mutex<Binder>,
-    /// The input of the speaker's thread.
+    /// Tells the speaker's thread whether this machine is healthy, and which interface each address is bound to.
     candidate: watch::Sender<Candidate>,
     queue: WorkQueue<Job>,
 }

@@ -71,8 +71,9 @@ impl Sockets {
         Sockets { open: BTreeMap::new(), events }
     }
 
-    /// Opens and closes sockets so that claims are received on the interfaces of all `bindings`, and requests are
-    /// answered for the addresses that this machine has `won`. It also replaces the sockets that have failed.
+    /// Opens and closes sockets as needed, and replaces those that have failed. `bindings` has the interface of each
+    /// address that this machine could announce, and claims are received on all these interfaces. ARP and NDP requests
+    /// are answered only for the addresses in `won`, for which this machine has been elected.
     pub fn set(&mut self, bindings: &Bindings, won: &BTreeSet<IpAddr>) {
         let mut desired: BTreeMap<SocketKey, BTreeSet<IpAddr>> = BTreeMap::new();
         for (ip, binding) in bindings {
@@ -227,7 +228,8 @@ async fn serve(
     }
 }
 
-/// Keeps the interface in the multicast groups of the addresses, until the `addresses` channel is closed.
+/// Keeps the interface in the solicited-node multicast groups of the addresses, to which NDP requests are sent. Returns
+/// when the `addresses` channel is closed.
 async fn join_groups(interface: u32, mut addresses: watch::Receiver<BTreeSet<IpAddr>>) {
     // The groups own a socket, so they too must be dropped on a blocking thread if this task is aborted.
     let mut held = BackgroundDrop(None::<MulticastGroups>);

@@ -113,6 +113,7 @@ impl Speaker {
         }
         self.pending_announcements.retain(|ip, _| ours.contains(ip));
         self.announcing.send_replace(!ours.is_empty());
+        // Keep the schedule of the heartbeats, or start them now if this is the first address.
         self.next_heartbeat =
             if ours.is_empty() { None } else { Some(self.next_heartbeat.unwrap_or_else(Instant::now)) };
     }

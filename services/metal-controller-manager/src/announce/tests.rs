@@ -1,4 +1,5 @@
-//! Tests of the choice of addresses that a machine can serve, from the API's objects to the bindings.
+//! Tests of which load balancer addresses a machine can announce by ARP or NDP (the *servable* addresses), and of the
+//! network interface that is chosen for each address (its *binding*).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -21,7 +22,8 @@ fn typed<T: DeserializeOwned>(object: &Value) -> T {
     client::nulls::from_value(object).unwrap()
 }
 
-/// Builds a Service with an address from the allocator. 192.0.2.4 is announced by BGP.
+/// Builds a Service with an address from the allocator. `policy` is its `externalTrafficPolicy`. The conditions mark
+/// 192.0.2.4 as announced by BGP, so that address is never servable.
 fn service(name: &str, policy: &str, ip: &str) -> Value {
     let conditions = json!([{"type": ASSIGNED_CONDITION, "status": "True"},
         {"type": BGP_CONDITION, "status": "True", "message": "192.0.2.4"}]);
@@ -35,6 +37,7 @@ fn slice(name: &str, service: &str, family: &str, endpoints: &Value) -> Value {
     json!({"metadata": metadata, "addressType": family, "endpoints": endpoints})
 }
 
+/// Records an EndpointSlice as seen from `node_name`. Returns true if the change affects an address.
 fn set_slice(servable: &mut Servable, node_name: &str, slice: &Value) -> bool {
     let slice: EndpointSlice = typed(slice);
     servable.set_slice("n", &slice.metadata.name, slice.served_on(node_name))
@@ -80,7 +83,8 @@ fn local_traffic_policy_requires_a_ready_endpoint() {
         service("routed", "Cluster", "192.0.2.4"),
     ];
     // Only nodes with a ready IPv4 endpoint of `near` serve 192.0.2.1. Those are a and c, since an endpoint without
-    // conditions counts as ready. The endpoint on b is not ready, on d is of another Service, and on e is IPv6.
+    // conditions counts as ready. The endpoint on b is not ready, the endpoint on d belongs to another Service, and
+    // the endpoint on e is IPv6.
     for (node, expected) in [("a", "1 2"), ("b", "2"), ("c", "1 2"), ("d", "2"), ("e", "2")] {
         let mut servable = on_node(node);
         let mut current = BTreeSet::new();
@@ -91,6 +95,7 @@ fn local_traffic_policy_requires_a_ready_endpoint() {
             set_slice(&mut servable, node, slice);
         }
         assert_eq!(servable_hosts(&mut servable, &mut current), expected, "{node}");
+        // Without endpoints, only the Service `far` can be served.
         servable.clear_slices();
         assert_eq!(servable_hosts(&mut servable, &mut current), "2", "{node}");
         // Without `near`, only `sharing` has 192.0.2.1, and it needs no local endpoint.
@@ -128,14 +133,19 @@ fn addresses_touched_among(count: u32) -> Vec<usize> {
     assert_eq!(servable.take_changes().len(), count as usize);
     let new: Service = typed(&service("new", "Cluster", "192.0.2.1"));
     let mut touched = Vec::new();
+    // Add a Service.
     servable.update_service(&new);
     touched.push(servable.take_changes().len());
+    // Repeat the same Service.
     servable.update_service(&new);
     touched.push(servable.take_changes().len());
+    // Change the address of an existing Service.
     servable.update_service(&typed(&service("s7", "Local", "192.0.2.2")));
     touched.push(servable.take_changes().len());
+    // Give an existing Service a local endpoint.
     assert!(set_slice(&mut servable, "a", &slice("1", "s8", "IPv4", &json!([{"nodeName": "a"}]))));
     touched.push(servable.take_changes().len());
+    // Make an irrelevant edit of the Node.
     servable.update_node(&typed(&json!({"metadata": {"name": "a", "labels": {"edited": "true"}}})));
     touched.push(servable.take_changes().len());
     touched
@@ -181,6 +191,7 @@ fn bindings_follow_the_addresses_and_the_interfaces() {
 
 #[test]
 fn the_watches_start_and_stop_with_the_services_that_need_them() {
+    // The scenario runs with three random seeds.
     simulate(0..3, async |cluster| {
         let client = cluster.client();
         let servable = watch::Sender::new(Servable::new("a"));

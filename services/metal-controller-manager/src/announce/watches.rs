@@ -1,7 +1,8 @@
 //! Watches the objects that decide which addresses this machine can announce, and records them in [`Servable`].
 //!
 //! Every machine does this, so a watch runs only while it is needed. Nodes are watched while some Service has an
-//! address at layer 2, and EndpointSlices while one of those Services has `externalTrafficPolicy: Local`.
+//! address that is announced at layer 2 (by ARP or NDP). EndpointSlices are watched while such a Service has
+//! `externalTrafficPolicy: Local`.
 
 use api_types::Object;
 use client::Client;

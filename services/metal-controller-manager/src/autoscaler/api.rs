@@ -82,6 +82,7 @@ impl AutoscalerApi {
     async fn write_and_report(&self, write: Write) -> bool {
         match self.write(&write).await {
             Ok(is_written) => is_written,
+            // The object has changed or is gone, so the plan was outdated. That is normal and needs no warning.
             Err(error) if error.is_conflict() || error.is_not_found() => false,
             Err(error) => {
                 warn!(machine = write.machine.name(), %error, "the autoscaler failed to write");
@@ -161,6 +162,7 @@ impl Drains {
 
     /// Starts a task for each node in `evictions` that has no running task, and aborts the tasks of all other nodes.
     pub fn update(&mut self, evictions: HashMap<Arc<str>, Vec<Arc<Pod>>>) {
+        // Finished tasks are removed too, so that the loop below can start new ones for their nodes.
         self.tasks.retain(|node, task| evictions.contains_key(node) && task.try_join_next().is_none());
         for (node, pods) in evictions {
             let drain = self.tasks.entry(node).or_default();

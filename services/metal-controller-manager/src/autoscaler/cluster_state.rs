@@ -1,8 +1,8 @@
 //! The cluster as the autoscaler's plan sees it: the scheduler's own cache, on which the scheduler's filters can run,
 //! and additional [`Facts`] that only the autoscaler needs. This module performs no I/O.
 //!
-//! A sleeping Machine has no Node, but its `status.lastNode` records the devices and the storage that the Node had.
-//! These *recorded* resources are added to the cache too.
+//! A *sleeping* Machine is one that the autoscaler has powered off. It has no Node, but its `status.lastNode` records
+//! the devices and the storage that the Node had. These *recorded* resources are added to the cache too.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -162,6 +162,7 @@ impl ClusterState {
                 self.cache.set_namespace(&namespace.metadata.name, Some(namespace.metadata.labels));
             }
             Update::Namespace(Delta::Deleted(deleted)) => self.cache.set_namespace(&deleted.name, None),
+            // All other kinds are stored in the scheduler's cache as they are.
             other => _ = other.store(&mut self.cache),
         }
         Urgency::Routine
@@ -186,6 +187,7 @@ impl ClusterState {
             return Urgency::Routine;
         }
         let is_unschedulable = scheduled_condition.is_some_and(|condition| &*condition.reason == "Unschedulable");
+        // A pod is pending only if it is unschedulable, is not terminating, and does not belong to a DaemonSet.
         if !is_unschedulable || pod.terminating || matches!(drainability, Drainability::Daemon(_)) {
             return Urgency::Routine;
         }
@@ -214,6 +216,7 @@ impl ClusterState {
         for machine in machines {
             let Some(last_node) = &machine.last_node else { continue };
             match previous.remove(machine.name()) {
+                // The Machine has not changed since the last call.
                 Some(old) if Arc::ptr_eq(&old, machine) => {}
                 Some(old) => {
                     self.remove_recorded_resources(&old);
@@ -226,6 +229,7 @@ impl ClusterState {
             self.cache.volumes.set_limits(machine.name(), Some(&last_node.csi_node));
             self.recorded.insert(machine.name().to_owned(), Arc::clone(machine));
         }
+        // The remaining Machines are gone or have lost their record, so the limits of the real CSINode apply again.
         for (name, old) in previous {
             self.remove_recorded_resources(&old);
             self.cache.volumes.set_limits(&name, self.facts.csi_nodes.get(name.as_str()));

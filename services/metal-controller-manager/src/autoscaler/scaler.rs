@@ -21,7 +21,7 @@ use super::watches::Watches;
 
 /// The shortest pause after a pass, in which the watches can deliver the effects of its writes.
 const MIN_PASS_INTERVAL: Duration = Duration::from_millis(50);
-/// The shortest time from one pass to the next that a routine change starts. It is longer after a costly pass.
+/// A routine change starts a pass no sooner than this after the previous pass. The wait is longer after a costly pass.
 const ROUTINE_PASS_INTERVAL: Duration = Duration::from_secs(1);
 /// Limits the rate of Events about pending pods.
 const POD_EVENT_INTERVAL: Duration = Duration::from_millis(20);
@@ -63,9 +63,11 @@ pub async fn run(client: &Client, api: &AutoscalerApi) {
         has_pod_events: Notify::new(),
         is_finished: Notify::new(),
     };
+    // `All` is the queue's only key, and stands for the whole cluster.
     scaler.queue.add(All);
-    // With the usual cooldown, one tenant's costly pods would delay the wake-up for another's. It is therefore applied
-    // only to routine changes, through `next_routine_pass`.
+    // A controller normally pauses after a pass in proportion to its cost (the cooldown). One tenant's costly pods
+    // would then delay waking Machines for other tenants. The cooldown is therefore applied only to routine changes,
+    // through `next_routine_pass`.
     let controller = Controller::with_queue("autoscaler", scaler.queue.clone()).without_cooldown();
     let controller = controller.backoff(RETRY).triggered_by(&api.pools);
     tokio::select! {
@@ -105,7 +107,8 @@ impl Scaler<'_> {
         if all_succeeded {
             return Ok(Action::Requeue(next_pass));
         }
-        // One Machine whose writes keep failing must not delay the deadlines of the others.
+        // The error below causes a backoff of up to `MAX_RETRY_DELAY`. An earlier pass is queued separately, so that
+        // one Machine whose writes keep failing does not delay the deadlines of the others.
         if next_pass < MAX_RETRY_DELAY {
             self.queue.add_after(All, next_pass);
         }

@@ -69,7 +69,8 @@ impl Reconciler<'_> {
 
     /// Tries to create all missing classes, even if some fail, and returns the last error.
     async fn create_missing(&self, offered: &BTreeSet<String>) -> Result<(), client::Error> {
-        // The cache may lack what the last pass has created, which would let a node exceed `MAX_CLASSES`.
+        // Plan again with a fresh list. The cache may lack the classes that the last pass has created, and trusting it
+        // could create more than `MAX_CLASSES` DeviceClasses.
         let existing = self.client.list(DeviceClass::RESOURCE, None, &ListParams::default()).await?.items;
         let missing = plan::plan(offered, existing.iter().map(|class| class.name())).create;
         let mut result = Ok(());
@@ -102,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn a_class_that_a_slice_gains_is_created_under_faults() {
+    fn a_new_class_in_a_slice_gets_a_device_class_despite_api_faults() {
         simulate(0..5, async |cluster| {
             cluster.start_replicas(2, |client| async move { run(&client).await });
             cluster.create(ResourceSlice::RESOURCE, json!({"metadata": {"name": "s"}, "spec": {"driver": DRIVER}}));

@@ -1,5 +1,5 @@
-//! The fleet controller's access to the Kubernetes API: the caches that the plan reads, and the writes that the plan
-//! requests.
+//! The Kubernetes API access of the fleet controller, which powers servers on and off. In each *pass*, the controller's
+//! *plan* (a pure function) reads a [`Snapshot`] of the caches here, and returns [`Write`]s that this module performs.
 
 use std::time::Duration;
 
@@ -100,6 +100,7 @@ impl FleetApi {
                 self.patch_node(&node, json!({"spec": {"taints": taints_of_others(&node)}})).await?;
             }
             Write::RequestShutdown(node) => {
+                // The value is the boot ID, so that the request applies only to the current boot.
                 let patch = json!({"metadata": {"annotations": {SHUTDOWN_ANNOTATION: node.boot_id}}});
                 self.patch_node(&node, patch).await?;
             }

@@ -35,8 +35,8 @@ const ITEM_MASK: FieldMask = Only(&[
 ]);
 static LIST_MASK: FieldMask = Only(&[("metadata", Keep), ("items", ITEM_MASK)]);
 
-/// The timestamps stay strings, because a tenant can set a grace period that puts `deletionTimestamp` beyond any valid
-/// date.
+/// The metadata of a pod or a VolumeAttachment. The timestamps stay strings, because a tenant can set a grace period
+/// that puts `deletionTimestamp` beyond any valid date.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Metadata {
@@ -148,7 +148,8 @@ impl Pod {
         if self.metadata.creation_timestamp.as_str() > fenced_at {
             return false;
         }
-        // A terminating pod without a grace period has been force-deleted, and only waits for its finalizers.
+        // Only a terminating pod has a grace period. A period of zero means that the pod has been force-deleted, and
+        // only waits for its finalizers.
         if let Some(seconds) = self.metadata.deletion_grace_period_seconds {
             return seconds > 0;
         }
@@ -198,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_drained_node_has_no_workload() {
+    fn a_drain_leaves_finished_daemon_and_mirror_pods() {
         // The columns are the kind of the pod's owner, the pod's phase, and whether a drain must remove the pod.
         for (owner, phase, expected) in
             [("StatefulSet", "Pending", true), ("Job", "Failed", false), ("DaemonSet", "", false), ("Node", "", false)]
@@ -209,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_will_leave_is_awaited() {
+    fn only_pods_and_attachments_that_will_be_removed_are_awaited() {
         let tolerant = json!({"tolerations": [{"operator": "Exists"}]});
         // `expected` is true if the pod must leave before the fenced server is started again.
         for (pod, expected) in [
@@ -229,14 +230,16 @@ mod tests {
         assert!(
             parse::<Pod>(&json!({"spec": {"volumes": [{"persistentVolumeClaim": {"claimName": "a"}}]}})).uses_claims()
         );
-        // The second argument of `must_detach` tells whether a pod that stays on the Node uses a claim.
+        // An attachment is awaited only on its own node, "a". If a pod that stays on the Node uses a claim, the
+        // attachment is awaited only once it is being deleted.
+        let (no_claim_in_use, claim_in_use) = (false, true);
         let mut attachment = json!({"spec": {"nodeName": "a"}});
-        assert!(parse::<VolumeAttachment>(&attachment).must_detach("a", false));
+        assert!(parse::<VolumeAttachment>(&attachment).must_detach("a", no_claim_in_use));
         assert!(
-            !parse::<VolumeAttachment>(&attachment).must_detach("b", false)
-                && !parse::<VolumeAttachment>(&attachment).must_detach("a", true)
+            !parse::<VolumeAttachment>(&attachment).must_detach("b", no_claim_in_use)
+                && !parse::<VolumeAttachment>(&attachment).must_detach("a", claim_in_use)
         );
         attachment["metadata"] = json!({"deletionTimestamp": "2026-01-01T00:00:00Z"});
-        assert!(parse::<VolumeAttachment>(&attachment).must_detach("a", true));
+        assert!(parse::<VolumeAttachment>(&attachment).must_detach("a", claim_in_use));
     }
 }

@@ -1,8 +1,8 @@
 //! Carries out one [`Job`]: it may send a power command to a server's BMC, and then reads the power state.
 //!
-//! The plan decides from caches, which may be stale. Just before a command, the job therefore checks again that the BMC
-//! belongs to the same server, that the control plane keeps its quorum, and that the Machine and its Node are
-//! unchanged.
+//! Jobs come from the *plan*, the controller's decision logic, which reads caches that may be stale. Just before a
+//! command, the job therefore checks again that the BMC belongs to the same server, that the control plane keeps its
+//! quorum, and that the Machine and its Node are unchanged.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -95,6 +95,8 @@ impl<S: Servers> Runner<S> {
         JobReport { at: Instant::now().into_std(), command, reading, evacuation }
     }
 
+    /// Checks, if the job asks for it, whether the pods have left the server's Node. No command is sent while this
+    /// evacuation is incomplete.
     async fn check_evacuation(&self, job: &Job) -> Evacuation {
         if !job.checks_evacuation {
             return Evacuation::NotChecked;
@@ -118,7 +120,7 @@ impl<S: Servers> Runner<S> {
         identity: &Result<Identity, Reason>,
     ) -> Result<(), Reason> {
         // A plain power-on does no harm. A network boot can lead to an installation, so it is checked like a power-off
-        // if the plan had verified the BMC's identity.
+        // if the plan knows which server the BMC should report.
         if action != Action::On || (job.boots_from_network && job.identity.is_some()) {
             if job.identity != Some(identity.clone()?) {
                 return Err(reason("Outdated", "the BMC reports another identity than before"));
@@ -147,7 +149,7 @@ impl<S: Servers> Runner<S> {
 
     /// Reads the Machine and its Node from the API server, and compares them with what the plan saw.
     ///
-    /// A controller that has lost its connection does not notice it in its caches, which merely stop changing. These
+    /// A controller that has lost its connection cannot tell so from its caches, which merely stop changing. These
     /// direct reads fail instead, because they need an API server that has the store's quorum.
     async fn is_up_to_date(&self, job: &Job) -> Result<bool, client::Error> {
         let planned = job.machine.as_ref();

@@ -1,4 +1,5 @@
-//! Runs the plan's [`Job`]s, which are requests to BMCs, as background tasks, and hands their reports back to the plan.
+//! Runs [`Job`]s, which are requests to baseboard management controllers (BMCs), as background tasks. The module `plan`
+//! decides which jobs to start, and receives their reports.
 //!
 //! A BMC can take many seconds to answer, so no pass of the controller waits for an answer. Each Machine has at most
 //! one job.
@@ -19,7 +20,7 @@ use super::servers::Servers;
 
 pub struct Jobs<S> {
     runner: Arc<Runner<S>>,
-    /// The controller's queue, through which a job for a repair or a wake-up starts a pass when it ends.
+    /// The controller's queue. When a job for a repair or a wake-up ends, it adds to this queue to trigger a pass.
     queue: WorkQueue<All>,
     /// The BMC settings and the running job of each Machine, by the Machine's UID.
     bmcs: HashMap<String, BmcState>,

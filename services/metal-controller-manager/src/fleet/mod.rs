@@ -73,7 +73,7 @@ async fn run_controller<S: Servers>(client: &Client, servers: S, node_name: &str
 async fn reconcile<S: Servers>(api: &FleetApi, jobs: &Mutex<Jobs<S>>, node_name: &str) -> Result<Action, Error> {
     let writes = {
         let mut jobs = jobs.lock();
-        // The reports are collected first, so that none of them is newer than the time of the snapshot.
+        // Collect the reports of the BMC jobs first, so that no report is newer than the snapshot.
         jobs.collect_reports();
         let snapshot = api.snapshot(node_name)?;
         jobs.sync_machines(&snapshot.machines, &api.secrets);
@@ -86,7 +86,7 @@ async fn reconcile<S: Servers>(api: &FleetApi, jobs: &Mutex<Jobs<S>>, node_name:
     let requests = stream::iter(writes).map(|write| api.write(write));
     let results: Vec<_> = requests.buffer_unordered(CONCURRENT_WRITES).collect().await;
     for result in results {
-        // After a conflict, the cache is about to change, and that starts another pass.
+        // Both of the ignored errors mean that the cache is stale. Its next update starts another pass.
         if let Err(error) = result
             && !error.is_conflict()
             && !error.is_already_exists()

@@ -86,9 +86,11 @@ mod tests {
         let metadata = json!({"uid": "u", "resourceVersion": "7"});
         let body = json!({"metadata": metadata, "spec": {"providerID": "metal://ab-1/n1"}});
         assert_eq!(plan_for(&node), [NodePatch { subresource: None, body }]);
+        // An existing provider ID is kept.
         let mut known = node.clone();
         known["spec"]["providerID"] = "aws:///x".into();
         assert!(plan_for(&known).is_empty(), "never changed");
+        // Without a system UUID or a machine ID, no provider ID is set.
         let mut blank = node;
         blank["status"] = json!({});
         assert!(plan_for(&blank).is_empty(), "nothing known yet");

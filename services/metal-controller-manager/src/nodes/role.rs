@@ -23,6 +23,7 @@ async fn set_label(client: &Client, own_node: &Informer<Node>, name: &str) -> Re
     if let Some(node) = own_node.get("", name)
         && node.metadata.label(LABEL).is_none()
     {
+        // The UID makes the patch fail if the Node has been replaced by another of the same name.
         let patch = Patch::Merge(json!({"metadata": {"uid": node.metadata.uid, "labels": {LABEL: ""}}}));
         client.patch(NODES, None, name, None, &patch).await?;
         info!(node = name, "set the control-plane role label");

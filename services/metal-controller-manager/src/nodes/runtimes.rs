@@ -26,6 +26,7 @@ pub(super) struct RuntimeClass {
     metadata: ObjectMeta,
 }
 
+// The last argument is `false` because RuntimeClasses are not namespaced.
 impl_object!(RuntimeClass, Resource::new("node.k8s.io", "v1", "runtimeclasses", "RuntimeClass", false));
 
 /// Lists the runtime handlers of a node whose names are valid DNS labels. It omits the default handler, which a node
@@ -82,7 +83,7 @@ async fn create_missing(
     if missing.is_empty() {
         return Ok(Action::AwaitChange);
     }
-    // The cache may lack what the last pass has created, which would let a node exceed `MAX_CLASSES`.
+    // The cache may lack classes that were just created, so count on the API server to enforce `MAX_CLASSES`.
     let existing = client.list(RuntimeClass::RESOURCE, None, &ListParams::default()).await?.items.len();
     let allowed = MAX_CLASSES.saturating_sub(existing);
     if missing.len() > allowed {

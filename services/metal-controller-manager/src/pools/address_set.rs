@@ -41,6 +41,7 @@ impl AddressSet {
 
     /// Returns the lowest address that is at least `start`, has the same family, and is not in the set.
     pub fn first_absent_from(&self, start: IpAddr) -> Option<IpAddr> {
+        // Count the lookup, so that tests can check how much work an allocation takes.
         steps::count();
         match self.run_containing(start) {
             Some((_, last)) => successor(last),

@@ -11,6 +11,8 @@
 //! - A [`Decision`] is made for one resource version of a Service, and is written with that version as a precondition.
 //! - A decision that needs a write stays in force, with its addresses reserved, until a later version arrives. By then
 //!   the write either shows in the Service or can no longer succeed.
+//!
+//! [`Service::is_assigned`] is true only if this allocator, and not another controller, has assigned the addresses.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -61,6 +63,7 @@ impl Decision {
 struct Priority {
     /// Services that name an address go first, so that no other Service happens to get it.
     accepts_any_address: bool,
+    /// Orders Services by how long they have had their addresses, and then by age. It includes the Service's key.
     seniority: Seniority,
 }
 
@@ -71,7 +74,7 @@ enum WaitingFor<'p> {
     Address(IpAddr),
     /// A free address in the pool of this name.
     Pool(&'p str, Family),
-    /// An address that can be shared with this key.
+    /// An address that can be shared. Services with the same sharing key may use one address together.
     SharingKey(String),
 }
 
@@ -136,6 +139,7 @@ impl<'p> Allocator<'p> {
     /// Makes the decisions that the changes since the last call require. Returns the Services that now need a write or
     /// an Event. The first call must come after all existing Services have been recorded.
     pub fn plan(&mut self) -> Vec<String> {
+        // For each address whose holders have changed, first settle which of them may keep it.
         while let Some(resolved) = self.usage.resolve_next() {
             self.wake_for_address(&resolved);
         }
@@ -155,9 +159,10 @@ impl<'p> Allocator<'p> {
     fn insert(&mut self, key: String, service: Arc<Service>, pools: &'p [Pool]) {
         let (request, ignored) = request::parse(&service, pools);
         let current = service.addresses();
+        // The current addresses that still satisfy the request.
         let wanted = request.as_ref().map(|request| request.wanted(&current)).unwrap_or_default();
-        // If another controller has assigned the current addresses, hold only those that the Service may keep. The rest
-        // block nobody, since our announcers ignore them.
+        // If another controller has assigned the current addresses, hold only those that the Service may keep. The
+        // others cannot cause a conflict, since our machines do not announce them on the network.
         let held = if service.is_assigned() { current } else { wanted.clone() };
         for &ip in &held {
             self.usage.hold(ip, &service, if wanted.contains(&ip) { Hold::Wanted } else { Hold::Unwanted });
@@ -203,6 +208,7 @@ impl<'p> Allocator<'p> {
 
     /// Makes a new decision for a Service, and reserves the addresses that the decision assigns.
     fn decide(&mut self, key: String) {
+        // Tests use this count to check how much work a change causes.
         steps::count();
         self.stop_waiting(&key);
         if self.decisions.get(&key).is_some_and(|decision| decision.addresses_to_write().is_some()) {

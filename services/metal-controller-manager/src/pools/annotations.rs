@@ -1,7 +1,7 @@
 //! The annotations with which a Service requests load balancer addresses.
 //!
-//! Besides Corten's own, those of MetalLB, kube-vip and Cilium are understood, so that existing manifests keep working.
-//! If one of their annotations has no effect in Corten, that is reported to the user.
+//! The annotations of MetalLB, kube-vip and Cilium are understood as well as Corten's own, so that existing manifests
+//! keep working. An annotation that has no effect in Corten is reported to the user.
 
 use load_balancer_class::Service;
 

@@ -1,8 +1,8 @@
 //! The controller that gives LoadBalancer Services addresses from the configured pools. It runs on the leader.
 //!
 //! This file feeds the changes of Services to the [`allocator`], and carries out its decisions by writing
-//! `status.loadBalancer` and Events. The announcers recognize the addresses by the status conditions of
-//! [`load_balancer_class`], so only the control plane needs to know the pools.
+//! `status.loadBalancer` and Events. The machines that announce the addresses (by ARP, NDP or BGP) recognize them by
+//! the status conditions of [`load_balancer_class`], so only the control plane needs to know the pools.
 
 mod address_set;
 mod allocator;
@@ -42,7 +42,8 @@ const WORKERS: usize = 4;
 /// If a write takes even longer, two Services may have the same address until the allocator notices and moves one.
 const TAKEOVER_DELAY: Duration = Duration::from_secs(3);
 
-/// Reconciles the addresses of all Services until the future is dropped. Without `pools` it only releases them.
+/// Reconciles the addresses of all Services until the future is dropped. If `pools` is `None`, addresses are only
+/// released.
 pub async fn run(client: &Client, pools: Option<&[Pool]>) {
     tokio::time::sleep(TAKEOVER_DELAY).await;
     // Each leader starts with a list of its own, since an older cache could lack what the previous leader has assigned.
@@ -95,6 +96,7 @@ struct Progress {
     uid: String,
     /// The resource version whose decision has been written.
     written_version: Option<String>,
+    /// The current warnings, for which Events have already been recorded.
     reported: Vec<Warning>,
 }
 
@@ -117,6 +119,7 @@ impl Reconciler<'_> {
         let previous = self.progress.lock().remove(&key);
         let Some(decision) = self.current_decision(&key) else { return Ok(Action::AwaitChange) };
         let service = &*decision.service;
+        // A different UID means that the Service was recreated, so the earlier progress does not apply.
         let mut progress = previous.filter(|progress| progress.uid == service.metadata.uid).unwrap_or_default();
         progress.uid.clone_from(&service.metadata.uid);
 
@@ -207,7 +210,8 @@ fn status_patch(service: &Service, ips: &[IpAddr], bgp_message: &str) -> Value {
     if ips.is_empty() {
         conditions.push(delete(ASSIGNED_CONDITION));
     } else if !service.is_assigned() || service.addresses() != ips {
-        // The time of this condition decides who keeps a shared address, so it is only reset if the addresses change.
+        // If two Services have the same address, this condition's timestamp decides which Service keeps the address.
+        // The condition is therefore rewritten only if the addresses change.
         conditions.push(true_condition(ASSIGNED_CONDITION, "machines of this cluster announce the addresses"));
     }
     if !bgp_message.is_empty() {

@@ -63,7 +63,8 @@ fn is_subnet_router_anycast(ip: IpAddr) -> bool {
 
 /// Builds the message of the BGP condition for a Service with these addresses.
 ///
-/// If pools overlap, the first one decides how an address is announced, so that all its Services agree.
+/// If pools overlap, the first pool that contains an address decides how it is announced, so that all Services that
+/// share the address agree.
 pub fn bgp_message(ips: &[IpAddr], pools: &[Pool]) -> String {
     let mut by_bgp = Vec::new();
     for &ip in ips {

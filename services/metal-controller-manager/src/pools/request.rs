@@ -47,7 +47,7 @@ pub struct Request<'p> {
     pub pools: Vec<&'p Pool>,
     /// The entries of `spec.ipFamilies`, in order.
     pub families: Vec<Family>,
-    /// If this is false, a family without a free address is skipped.
+    /// Whether the Service is rejected if one of its families has no free address. Otherwise that family is skipped.
     requires_all_families: bool,
 }
 
@@ -57,8 +57,9 @@ pub fn parse<'p>(service: &Service, pools: &'p [Pool]) -> (Result<Request<'p>, R
     let pool = annotations::find(service, AnnotationKind::Pool);
     let addresses = annotations::find(service, AnnotationKind::Addresses);
     let request = Request::new(service, pools, pool, addresses);
-    // An annotation for another load balancer, left over in a manifest, must not take a Service off the network. So a
-    // Service that already has addresses gets a second chance with only Corten's own annotations.
+    // Annotations of other load balancers are honoured too, but one that is left over in a manifest must not take a
+    // Service off the network. If the request of a Service that already has addresses is rejected, it is therefore
+    // parsed again with only Corten's own annotations.
     if let Err(rejection) = &request
         && service.is_assigned()
     {
@@ -116,7 +117,7 @@ impl<'p> Request<'p> {
         Ok(request)
     }
 
-    /// Selects from a Service's `current` addresses those that it would keep if no other Service were in the way. In
+    /// Selects from a Service's `current` addresses those that it would keep, ignoring conflicts with others. In
     /// each family, these are the addresses in `named`, or else the first current address that is in `pools`.
     pub fn wanted(&self, current: &[IpAddr]) -> Vec<IpAddr> {
         let mut wanted = Vec::new();

@@ -79,7 +79,8 @@ pub fn check_ports(service: &Service, is_taken: impl Fn(&ServicePort) -> bool) -
 /// Returns true if every node that serves `owner` can serve `service` too.
 fn has_compatible_backends(service: &Service, owner: &Service) -> bool {
     // With `externalTrafficPolicy: Local`, only nodes with a pod serve a Service, so both must select the same pods.
-    // If the owner has no selector, its pods are unknown, and only a Service that every node serves is safe.
+    // In the other cases, every node serves the owner, or the owner has no selector and its pods are unknown. Then
+    // `service` is safe only if every node serves it.
     if owner.is_local() && !owner.spec.selector.is_empty() {
         service.is_local()
             && service.metadata.namespace == owner.metadata.namespace
@@ -103,6 +104,7 @@ impl<'s> SharingPolicy<'s> {
         let find = |kind| annotations::find(service, kind).map(|annotation| annotation.value);
         let namespace = service.metadata.namespace.as_str();
         if let Some(key) = find(AnnotationKind::SharingKey) {
+            // Unlike a namespaced key, this key allows sharing with any namespace.
             return SharingPolicy { key: Some(key), namespace, other_namespaces: "*" };
         }
         let mut key = find(AnnotationKind::NamespacedSharingKey);

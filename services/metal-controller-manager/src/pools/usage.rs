@@ -1,9 +1,12 @@
 //! The allocator's index of the addresses in use: which Services hold each address, and who else may join them.
 //!
 //! A Service *holds* an address that is in its status, or that a pending write may put there. The holders that want
-//! the address and may share it *keep* it, and the keeper with the highest [`Seniority`] is its *owner*. All other
+//! the address and may share it *keep* it, and the first keeper in the order of [`Seniority`] is its *owner*. All other
 //! holders are *leaving*. A leaving Service still blocks the address, which is announced for that Service until its
 //! status has changed.
+//!
+//! Two kinds of keys occur. A Service's *key* ([`key_of`]) identifies the Service. Its *sharing key* is chosen by the
+//! user: only Services with the same sharing key may share an address. `steps::count` lets tests measure the work done.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -68,6 +71,7 @@ impl Address {
         // Taking `self` also resets the derived fields.
         let holders = std::mem::take(self).holders;
         let mut ranked: Vec<_> = holders.iter().collect();
+        // The holders with the best right to the address come first, so that they win any conflict.
         ranked.sort_by_cached_key(|(_, holder)| (holder.hold, Seniority::of(&holder.service)));
         for (key, Holder { service, hold }) in ranked {
             steps::count();
@@ -84,9 +88,9 @@ impl Address {
 /// An address whose holders have changed.
 pub struct Resolved {
     pub ip: IpAddr,
-    /// The sharing key of the owner, with which a waiting Service might now join.
+    /// The sharing key of the owner. A waiting Service with the same sharing key might now be able to use the address.
     pub sharing_key: Option<String>,
-    /// The keys of the Services that are leaving the address, or were before the change.
+    /// The keys of the Services that are leaving the address, or were leaving it before the change.
     pub affected: BTreeSet<String>,
 }
 
@@ -122,6 +126,7 @@ impl Usage {
     pub fn resolve_next(&mut self) -> Option<Resolved> {
         let ip = self.unresolved.pop_first()?;
         let address = self.addresses.entry(ip).or_default();
+        // The owner may change, so remove the address from the index under the old owner's sharing key.
         if let Some(old_key) = address.owner_sharing_key()
             && let Some(ips) = self.by_sharing_key.get_mut(old_key)
         {

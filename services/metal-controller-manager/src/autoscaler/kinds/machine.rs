@@ -17,8 +17,8 @@ use crate::fleet::reason::{Reason, reason};
 pub struct CachedMachine {
     /// The Machine without `status.lastNode`, its inventory and its annotations.
     pub object: Machine,
-    /// The parsed `status.lastNode`. It exists from the decision to sleep until the next Node offers the same
-    /// resources.
+    /// The parsed `status.lastNode`, which records the Node of a Machine that the autoscaler powers off (puts to
+    /// sleep). The record is kept until the Machine has a new Node that offers the same resources.
     pub last_node: Option<RecordedNode>,
 }
 
@@ -75,7 +75,7 @@ impl CachedMachine {
         if machine.provisioning_step() == Some(ProvisioningStep::Failed) {
             return Err(reason("CannotWake", "its provisioning has failed"));
         }
-        // A server that uses Wake-on-LAN has no BMC whose health the condition PowerControl could confirm.
+        // The condition PowerControl confirms that the BMC works, so it is not required with Wake-on-LAN.
         let required: &[&str] =
             if machine.uses_wake_on_lan() { &["Identified"] } else { &["Identified", "PowerControl"] };
         match required.iter().find(|condition| !self.has_condition(condition)) {
@@ -90,7 +90,7 @@ impl CachedMachine {
 pub struct Pool {
     pub metadata: ObjectMeta,
     selector: LabelSelector,
-    /// `None` if the pool does not autoscale.
+    /// How long a Machine must be unneeded before it is put to sleep. `None` if the pool does not autoscale.
     pub sleep_after: Option<Duration>,
     pub min_on: usize,
     pub max_on: usize,

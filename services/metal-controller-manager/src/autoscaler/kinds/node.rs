@@ -1,5 +1,5 @@
 //! A Node as the autoscaler keeps it: the scheduler's view of the Node, and the fields that are needed to patch it and
-//! to record it before its Machine sleeps.
+//! to record it before its server is powered off.
 
 use std::sync::Arc;
 

@@ -21,8 +21,9 @@ const UTILIZATION_THRESHOLD: i128 = 500;
 /// The delay before a failed drain is repeated. It is long, because each attempt disrupts pods.
 const BACKOFF_AFTER_FAILURE: Duration = Duration::from_secs(1800);
 
-/// Checks whether a Machine is a candidate for scale-down. If so, returns the slot (the index) of its node in the
-/// scheduler's cache.
+/// Checks whether a Machine is a candidate for scale-down, which drains its Node and powers it off ("sleep"). If so,
+/// returns the slot (the index) of its node in the scheduler's cache. `pass` has the inputs of the autoscaler's current
+/// planning run.
 pub fn check_machine(pass: &Pass<'_>, context: &MachineContext<'_>, cache: &Cache) -> Result<usize, Reason> {
     let machine = &context.machine.object;
     let name = context.machine.name();
@@ -56,8 +57,8 @@ pub fn check_machine(pass: &Pass<'_>, context: &MachineContext<'_>, cache: &Cach
     if info.pods.iter().any(|pod| pass.facts.pending.contains_key(&pod.uid)) {
         return Err(reason("PodsExpected", "pending pods need it"));
     }
-    // The new Node may have less capacity than `status.lastNode` promised, so that the pod stays pending. If the
-    // Machine went back to sleep, the same pod would wake it again and again.
+    // A Machine is woken for a pod that fits on its previous Node, as recorded in `status.lastNode`. If the new Node
+    // has less capacity, the pod stays pending, and would wake the Machine again each time it went back to sleep.
     if context.observed.woken_for.as_ref().is_some_and(|uid| pass.facts.pending.contains_key(uid)) {
         return Err(reason("PodsExpected", "the pod that woke it is still pending"));
     }
@@ -113,11 +114,13 @@ pub fn check_pod(pass: &Pass<'_>, context: &MachineContext<'_>, pod: &Pod) -> Re
     let drainability = pass.facts.drainability.get(&pod.uid);
     if pod.terminating {
         // Most controllers replace a pod as soon as it is terminating, but a StatefulSet waits until the pod is gone.
+        // So a StatefulSet pod that this drain has evicted still needs capacity elsewhere, unless the pod is expendable
+        // (has a very low priority).
         let is_stateful = matches!(drainability, Some(Drainability::Movable { is_stateful: true, .. }));
         let awaits_replacement = context.is_draining() && is_stateful && !is_expendable(pod);
         return Ok(if awaits_replacement { Replacement::Needed } else { Replacement::NotNeeded });
     }
-    // An expendable (very low priority) pod only blocks a drain if it is annotated as not safe to evict.
+    // An expendable pod only blocks a drain if it is annotated as not safe to evict.
     if let Some(Drainability::Blocking { reason, explanation }) = drainability
         && (!is_expendable(pod) || *reason == "NotSafeToEvict")
     {
@@ -137,6 +140,7 @@ pub fn check_pod(pass: &Pass<'_>, context: &MachineContext<'_>, pod: &Pod) -> Re
         (Some(budget), None) if budget.disruptions_allowed <= 0 && !context.is_draining() => {
             Err(blocked_by_pod(pod, "NotEnoughPdb", "has a budget that allows no disruption"))
         }
+        // Pods in kube-system may need a budget as permission to evict them.
         (None, None) if matches!(drainability, Some(Drainability::Movable { needs_budget: true, .. })) => {
             Err(blocked_by_pod(pod, "UnmovableKubeSystemPod", "has no disruption budget"))
         }

@@ -1,6 +1,8 @@
 //! The Machines that a scale-up can make available to pending pods: sleeping ones, which can be woken, and draining
 //! ones, whose drain can be cancelled. Each is modelled as the node that it would become.
 //!
+//! A sleeping Machine is powered off. `minOn` and `maxOn` limit the number of Machines that are on in a pool.
+//!
 //! `contexts` has one entry for each Machine. A *slot* is the index of a node in the scheduler's cache.
 
 use std::collections::BTreeSet;
@@ -40,9 +42,11 @@ impl ScaleUpCandidates {
         let mut indexes: Vec<usize> = (0..contexts.len())
             .filter(|index| matches!(contexts[*index].state(), ScalingState::Asleep | ScalingState::Draining))
             .collect();
-        // Cancelling a drain is fastest, and a Machine that is still shutting down is slowest. Among the others, small
-        // Machines without extended resources come first, which leaves the rest for the pods that need them.
-        // `Draining` sorts before `Asleep`, and a sleeping Machine that still has a Node is shutting down.
+        // Sort the best candidate first, by these keys:
+        // 1. `Draining` sorts before `Asleep`, because cancelling a drain is faster than booting.
+        // 2. A sleeping Machine that still has a Node comes last, because it must finish shutting down first.
+        // 3. Machines with fewer extended resources, CPUs and memory come first, which leaves the large Machines for
+        //    the pods that need them.
         indexes.sort_by_cached_key(|&index| {
             let context = &contexts[index];
             let size = &nodes[index].node.allocatable;
@@ -85,8 +89,9 @@ impl ScaleUpCandidates {
     pub fn add_daemon_pods(&mut self, pass: &Pass<'_>, search: &mut NodeSearch<'_>) {
         for pod in pass.facts.daemon_pods.take_per_key(MAX_DAEMON_SETS_PER_NAMESPACE) {
             search.within_budget(pod, |search| {
-                let recorded_nodes = self.nodes.iter_mut().filter(|info| !info.exists && !info.node.name.is_empty());
-                for (iteration, info) in recorded_nodes.enumerate() {
+                // Skip draining Machines, which have their DaemonSet pods already, and empty entries.
+                let future_nodes = self.nodes.iter_mut().filter(|info| !info.exists && !info.node.name.is_empty());
+                for (iteration, info) in future_nodes.enumerate() {
                     if search.is_over_budget(iteration) {
                         break;
                     }
@@ -96,6 +101,7 @@ impl ScaleUpCandidates {
                 }
             });
         }
+        // Recompute the free capacity, now that it is reduced by the DaemonSet pods.
         for node in &mut self.available {
             *node = NodeCapacity::new(node.index, &self.nodes[node.index]);
         }

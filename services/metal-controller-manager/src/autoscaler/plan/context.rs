@@ -2,6 +2,9 @@
 //!
 //! [`MachineContext::new`] updates the state of Machines that are asleep or waking, because that needs no simulation of
 //! pods. The scale-up and the scale-down then change the state of the Machines that must wake or can be drained.
+//!
+//! A Machine *sleeps* when the autoscaler has drained it and powered it off. Its Node is then deleted, and
+//! `status.lastNode` keeps a record of that Node. A pool autoscales only if it sets `sleepAfter`.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -97,7 +100,9 @@ impl<'a> MachineContext<'a> {
         };
         match &machine.last_node {
             Some(last_node) if machine.object.should_sleep() => context.follow_sleep(pass, last_node),
+            // A Machine that has a recorded Node but should not sleep has been woken.
             Some(last_node) => context.follow_wake_up(pass, cache, last_node),
+            // Without a recorded Node, the Machine is neither asleep nor waking. Without a pool, it is not drained.
             None if context.pool.is_none() || !context.is_awake() => context.reset(),
             None => {}
         }
@@ -107,6 +112,7 @@ impl<'a> MachineContext<'a> {
     /// Handles a Machine whose status says that it should sleep, and wakes it if it must not sleep any longer.
     fn follow_sleep(&mut self, pass: &Pass<'_>, last_node: &RecordedNode) {
         let machine = &self.machine.object;
+        // If something would prevent the Machine from waking, the status shows that obstacle as the reason.
         let explanation = match self.machine.check_can_wake() {
             Ok(()) => asleep_reason(),
             Err(obstacle) => obstacle,
@@ -130,10 +136,12 @@ impl<'a> MachineContext<'a> {
     /// Handles a Machine that has been woken, until its Node is back or [`WAKE_TIMEOUT`] has passed.
     fn follow_wake_up(&mut self, pass: &Pass<'_>, cache: &Cache, last_node: &RecordedNode) {
         let machine = self.machine;
-        // A timeout is also read from the status, so that a new leader does not start to wait again.
+        // The Machine stays in the state Waking, with its current message, unless it has timed out. The timeout is also
+        // read from the status, so that a new leader does not start to wait again.
         if !machine.has_reason(WAKE_TIMED_OUT) && self.state() != ScalingState::WakeTimedOut {
             self.wake(machine.status().map_or("", |status| &status.message));
         }
+        // Any state other than Waking means that an earlier pass has found the timeout.
         let has_timed_out = self.state() != ScalingState::Waking || pass.has_elapsed(self.observed.since, WAKE_TIMEOUT);
         let has_all_resources =
             |node: &NodeDetails| last_node.is_matched_by(&node.node, &pass.facts.node_resources(cache, machine.name()));
@@ -158,7 +166,7 @@ impl<'a> MachineContext<'a> {
         self.reason = reason;
     }
 
-    /// Treats the Machine as an ordinary running one. If it is in a pool, the scale-down replaces this reason later.
+    /// Enters the state Kept, with the reason NoPool. For a Machine in a pool, the scale-down replaces the reason.
     fn reset(&mut self) {
         self.enter(ScalingState::Kept, reason("NoPool", "it is in no pool with sleepAfter"));
     }

@@ -1,5 +1,5 @@
-//! Decides which Machines wake and which go to sleep. This module performs no I/O, except that it reads the CPU clock
-//! that it is given.
+//! Decides which Machines the autoscaler wakes (powers on) and which it puts to sleep (drains and powers off). This
+//! module performs no I/O, except that it reads the CPU clock that it is given.
 //!
 //! One call of [`Planner::plan`] is a *pass*. It finds the state of each Machine ([`context`]), places the pending pods
 //! ([`scale_up`]), and then tries to move the pods off underused Machines ([`scale_down`]). Both scale-up and
@@ -51,7 +51,8 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// Returns true if a pool autoscales, or a Machine still has a status from the autoscaler.
+    /// Returns true if a pool enables autoscaling by setting `sleep_after`, or if a Machine still has a status from the
+    /// autoscaler.
     pub fn has_work(&self) -> bool {
         self.pools.iter().any(|pool| pool.sleep_after.is_some())
             || self.machines.iter().any(|machine| machine.status().is_some())
@@ -97,6 +98,7 @@ pub struct Planner {
 /// The inputs of one pass, and the time at which the next pass is needed.
 pub struct Pass<'a> {
     snapshot: &'a Snapshot,
+    /// What the scheduler's cache lacks, such as pending pods and PodDisruptionBudgets.
     facts: &'a Facts,
     next_pass: Cell<Instant>,
 }
@@ -130,6 +132,7 @@ impl Planner {
             let search = NodeSearch::new(&profile, cpu_clock);
             pending_pods = scale_up::place_pending_pods(&pass, &mut contexts, &mut simulation, search, &self.hints);
             scale_down::find_unneeded(&pass, &mut contexts, &mut simulation, NodeSearch::new(&profile, cpu_clock));
+            // Undo all simulated changes.
             simulation.roll_back_to(0);
         }
         self.hints = HashMap::new();

@@ -45,10 +45,10 @@ pub fn find_unneeded(
         .into_iter()
         .map(|slot| NodeCapacity::new(slot, simulation.cache.node_info(slot)))
         .collect();
-    // Pods move first to the nodes that stay in any case, and then to the candidates that are least likely to be
-    // drained. `None` sorts first, and `Reverse` puts the last candidate next.
     let ranks: HashMap<usize, usize> =
         candidates.iter().enumerate().map(|(rank, candidate)| (candidate.slot, rank)).collect();
+    // Prefer the destinations that are least likely to be drained. Nodes that are not candidates have no rank and sort
+    // first. The candidates follow, from the last-ranked to the first-ranked.
     destinations.sort_by_cached_key(|node| ranks.get(&node.index).copied().map(Reverse));
     let mut remaining_by_pool =
         count_by_pool(pass, contexts, |context| context.is_on() && context.is_awake() && context.is_ready());
@@ -57,19 +57,20 @@ pub fn find_unneeded(
         let context = &mut contexts[context_index];
         let Some((pool_index, pool)) = context.pool else { continue };
         let checkpoint = simulation.checkpoint();
-        let mut others = destinations.clone();
-        others.retain(|node| node.index != slot);
+        // The simulation works on a copy of the destinations, which is kept only if all pods can move.
+        let mut other_destinations = destinations.clone();
+        other_destinations.retain(|node| node.index != slot);
         let moved = if remaining_by_pool[pool_index] <= pool.min_on {
             Err(reason("MinOn", "its pool needs it for minOn"))
         } else if receiving_slots.contains(&slot) {
             Err(reason("PodsExpected", "it takes the pods of an unneeded machine"))
         } else {
-            move_pods(pass, context, simulation, &mut search, slot, &mut others)
+            move_pods(pass, context, simulation, &mut search, slot, &mut other_destinations)
         };
         match moved {
             Ok(slots) => {
                 receiving_slots.extend(slots);
-                destinations = others;
+                destinations = other_destinations;
                 remaining_by_pool[pool_index] -= 1;
                 let state = if context.is_draining() { ScalingState::Draining } else { ScalingState::Unneeded };
                 context.enter(state, reason("Unneeded", "it is drained after sleepAfter"));
@@ -94,6 +95,8 @@ fn ranked_candidates(pass: &Pass<'_>, contexts: &mut [MachineContext<'_>], cache
         }
         match blockers::check_machine(pass, context, cache) {
             Ok(slot) => {
+                // Sort by state (Draining, Unneeded, Kept), then by the time of entering it, then by utilization. Kept
+                // Machines get no time, so that only their utilization counts.
                 let since = (context.state() != ScalingState::Kept).then_some(context.observed.since);
                 let rank = (context.state(), since, utilization(pass, cache.node_info(slot)).thousandths);
                 ranked.push((rank, Candidate { context_index, slot }));
@@ -119,6 +122,7 @@ fn move_pods(
     let too_costly =
         |pod: &Pod| blocked_by_pod(pod, "TooCostly", "is in a namespace whose pods take too long to judge");
     let mut pods: Vec<Arc<Pod>> = pods_to_drain(pass, simulation.cache.node_info(slot)).cloned().collect();
+    // Place the largest pods first, while there is most room. The UID makes the order deterministic.
     pods.sort_by_cached_key(|pod| (Reverse(pod.spec.requests.milli_cpu), Arc::clone(&pod.uid)));
     let mut replacements = Vec::new();
     for pod in &pods {

@@ -50,6 +50,7 @@ pub fn place_pending_pods(
         let spec = &pod.spec;
         (Reverse((spec.priority, spec.requests.milli_cpu, spec.requests.memory)), spec.id, &pod.name)
     });
+    // First handle the pods that need no search, so that hinted pods keep their Machines. Then pack the others.
     let mut results = Vec::new();
     let mut unplaced = Vec::new();
     for pod in pods {
@@ -64,6 +65,7 @@ pub fn place_pending_pods(
     let mut packing = Packing { nodes, running_count, candidates };
     let over_budget = ScaleUpStatus::NotTriggered(OVER_BUDGET_MESSAGE.into());
     for replicas in unplaced.chunk_by(|a, b| are_interchangeable(a, b)) {
+        // This initial value is never reported. It only lets the first replica be placed.
         let mut status = ScaleUpStatus::FitsRunningNode;
         let mut previous_position = 0;
         for &pod in replicas {

@@ -95,7 +95,7 @@ impl Shortages {
     }
 }
 
-/// A filter's rejection of one node, or of all nodes of a group.
+/// A filter's rejection of one node, or of a group of nodes with the same taints and relevant labels.
 #[derive(Clone)]
 struct Rejection {
     status: Status,
@@ -116,6 +116,7 @@ pub struct NodeSearch<'a> {
     spent_by_namespace: HashMap<String, Duration>,
     /// The reading of the CPU clock at which the namespace of the current pod has used up its budget.
     deadline: Duration,
+    /// The groups of similar nodes (see [`Self::find`]), for each of the two variants of [`Nodes`].
     cache_groups: RefCell<NodeGroups>,
     candidate_groups: RefCell<NodeGroups>,
 }
@@ -170,11 +171,11 @@ impl<'a> NodeSearch<'a> {
         let filters: Vec<_> =
             self.profile.filter_plugins().filter_map(|plugin| Some((plugin.name(), plugin.filter(&cycle)?))).collect();
         let counts_reasons = matches!(nodes, Nodes::Candidates(_));
-        let mut groups =
-            if counts_reasons { self.candidate_groups.borrow_mut() } else { self.cache_groups.borrow_mut() };
+        let is_in_cache = matches!(nodes, Nodes::InCache);
+        let mut groups = if is_in_cache { self.cache_groups.borrow_mut() } else { self.candidate_groups.borrow_mut() };
         let grouping = groups.for_pod(pod);
         let requests = &pod.spec.requests;
-        // A resource that a DeviceClass provides does not appear in a node's allocatable resources.
+        // Check the first extended resource, except those of a DeviceClass, which nodes do not list as allocatable.
         let extended = requests.scalar_resources.iter().find(|(name, _)| cache.devices.class_of(name).is_none());
         let (extended_name, extended_amount) = extended.map_or(("", 0), |(name, amount)| (&**name, *amount));
         let mut rejections_by_group: Vec<Option<Rejection>> = Vec::new();
@@ -202,7 +203,7 @@ impl<'a> NodeSearch<'a> {
                 }
                 let failed_filter = filters.iter().find_map(|(plugin, filter)| Some((plugin, filter(info)?)));
                 let Some((plugin, status)) = failed_filter else { return Ok(position) };
-                // Allocating devices can take long, so claims keep `runs` at 1, which always reads the clock.
+                // Allocating devices is slow. For a pod with claims, `runs` stays 1 so that the clock is always read.
                 runs = if pod.spec.num_resource_claims > 0 { 1 } else { runs + 1 };
                 if self.is_over_budget(runs) {
                     return Err(PlacementError::OverBudget);

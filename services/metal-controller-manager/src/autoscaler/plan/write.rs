@@ -30,7 +30,10 @@ pub struct Write {
     pub is_urgent: bool,
 }
 
-/// Returns `None` if the Machine and its Node are already as they should be.
+/// Returns the writes for one Machine, or `None` if the Machine and its Node are already as they should be.
+///
+/// When a Machine goes to sleep (is powered off), `status.lastNode` records its Node. After the Machine wakes, its new
+/// Node is *restored*: the Node gets the recorded labels and taints back.
 pub fn for_machine(snapshot: &Snapshot, context: &MachineContext<'_>) -> Option<Write> {
     let machine = context.machine;
     let is_paused = machine.object.spec.paused;
@@ -41,7 +44,8 @@ pub fn for_machine(snapshot: &Snapshot, context: &MachineContext<'_>) -> Option<
     // belong to this autoscaler. The value of the taints is checked too, because a Machine that is deleted and created
     // again loses its status.
     let owns_taints = machine.status().is_some() || context.node.is_some_and(has_own_taint);
-    // The Node of a paused Machine must not be changed, and the status must stay for as long as the taints do.
+    // An unmanaged Machine gets no write if there is nothing to remove. It also gets none while it is paused and
+    // tainted, because its Node must not be changed then, and the status must stay for as long as the taints do.
     if is_unmanaged && (!owns_taints || (is_paused && is_tainted)) {
         return None;
     }
@@ -72,9 +76,10 @@ pub fn for_machine(snapshot: &Snapshot, context: &MachineContext<'_>) -> Option<
         && (needs_restoring || !is_paused)
     {
         let taints = desired_taints(context, node);
-        // The first three conditions describe status changes that are only correct if the Node is unchanged. The patch
-        // is then sent even if it changes nothing, because its resource version detects a stale Node.
-        if is_unmanaged || needs_restoring || goes_to_sleep || taints != node.taints {
+        // These status changes are only correct if the cached Node is current. The Node patch is then sent even if it
+        // changes nothing, because its resource version detects a stale Node.
+        let needs_current_node = is_unmanaged || needs_restoring || goes_to_sleep;
+        if needs_current_node || taints != node.taints {
             let metadata = json!({"resourceVersion": node.resource_version, "labels": labels_to_add(context, node)});
             node_patch = Some(json!({"metadata": metadata, "spec": {"taints": taints}}));
         }

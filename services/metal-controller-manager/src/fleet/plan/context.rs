@@ -13,8 +13,8 @@ use super::{ObservedState, Snapshot};
 use crate::fleet::kinds::{Health, Node, Pool, RepairPolicy};
 use crate::fleet::reason::{Reason, reason};
 
-/// The longest time that any of these may take: a shutdown to end, a power command to take effect, and the Node of a
-/// server without power to stop being Ready.
+/// The longest wait for a shutdown to end, for a power command to take effect, or for the Node of a server without
+/// power to stop being Ready.
 pub const SETTLE_TIME: Duration = Duration::from_secs(300);
 /// The least time that a server is given to boot. Large servers test their memory for many minutes.
 const MIN_BOOT_TIMEOUT: Duration = Duration::from_secs(900);
@@ -58,9 +58,12 @@ impl<'a> MachineContext<'a> {
             Some(node) if node.health != Health::Ready => limits.repair_blocker(machine, node),
             _ => None,
         };
+        // The grace period before a repair starts only once nothing blocks the repair; see `may_repair`.
         if repair_blocker.is_some() {
             observed.grace_period_start = Some(snapshot.now);
         }
+        // A contradiction that the status has recorded lasts until the BMC reports On. A new contradiction arises once
+        // the BMC has reported Off for `SETTLE_TIME` while the Node stayed Ready.
         let was_contradicted = machine.status.fleet.power.as_ref().is_some_and(|power| power.contradicted);
         let is_bmc_contradicted = (was_contradicted && observed.power() != Some(Power::On))
             || observed.off_but_ready_since.is_some_and(|since| snapshot.now - since >= SETTLE_TIME);
@@ -116,6 +119,7 @@ impl<'a> MachineContext<'a> {
 
     /// Returns true if neither the operation's step nor the Node's readiness has changed for `duration`.
     pub fn step_and_readiness_unchanged_for(&self, duration: Duration) -> bool {
+        // The maximum is the more recent of the two changes.
         self.has_elapsed(self.observed.step_since.max(self.observed.node_state_since), duration)
     }
 

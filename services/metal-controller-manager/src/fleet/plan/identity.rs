@@ -77,6 +77,8 @@ impl<'a> IdentityIndex<'a> {
         {
             return Err(wrong_server(&format!("spec.macs lacks its addresses, such as {mac}")));
         }
+        // Without MAC addresses to compare, the UUID must match and belong to no other Machine. `reported.uuids` holds
+        // a single UUID in its possible byte orders.
         if let (Some(expected_uuid), Some(reported_uuid)) = (&machine.spec.uuid, reported.uuids.first()) {
             if !reported.uuids.contains(expected_uuid) {
                 return Err(wrong_server(&format!("its UUID is {reported_uuid}")));
@@ -104,7 +106,7 @@ pub fn mismatched_field(machine: &Machine, node: &Node) -> Option<&'static str> 
 }
 
 /// Returns a patch that copies the MAC addresses and the UUID from the Node to the spec, where the spec lacks them. A
-/// Node can never change a field that is already set.
+/// Node can never change a field that is already set, and nothing is copied from a Node that contradicts the spec.
 pub fn missing_spec_fields(machine: &Machine, node: &Node) -> Option<Value> {
     let mut fields = Map::new();
     if machine.spec.macs.is_empty() && !node.macs.is_empty() {

@@ -40,13 +40,15 @@ fn has_unhandled_erase_request(context: &MachineContext<'_>) -> bool {
 pub fn begin(context: &MachineContext<'_>) -> Result<Decision, Reason> {
     // Any decision other than `Wait` means that the server is off, or may be off because it has only Wake-on-LAN.
     if power_on_if_off(context)? != Decision::Wait {
-        // The reading must be fresh. If the server has started since then, a power-on does nothing, and the server
-        // would miss the power cycle that an erase request needs.
+        // The power reading must be fresh. If the server has started since then, a power-on does nothing, and the
+        // server would miss the power cycle that an erase request needs.
         if !context.has_fresh_reading() {
             return Ok(Decision::Wait);
         }
         return Ok(Decision::begin(Cause::Install, OperationStep::PoweringOn));
     }
+    // The server is on. Its power is cut only for a new erase request, and only once its Node has stayed absent for
+    // `REGISTRATION_TIME`.
     if !has_unhandled_erase_request(context) || !context.step_and_readiness_unchanged_for(REGISTRATION_TIME) {
         return Ok(Decision::Wait);
     }
@@ -57,6 +59,8 @@ pub fn begin(context: &MachineContext<'_>) -> Result<Decision, Reason> {
 /// Decides how to continue an operation that has reached `step`.
 pub fn advance(context: &MachineContext<'_>, step: OperationStep) -> Result<Decision, Reason> {
     if step == OperationStep::PoweringOff {
+        // Stop powering off if the installation is no longer wanted, the erase request is withdrawn, or the server is
+        // off already.
         if !is_wanted(context) || !context.machine.has_pending_erase_request() || context.bmc_reports(Power::Off) {
             return Ok(end_power_off(context));
         }
@@ -72,6 +76,7 @@ pub fn advance(context: &MachineContext<'_>, step: OperationStep) -> Result<Deci
     if is_wanted(context) || was_cut_too_late {
         return power_on_if_off(context);
     }
+    // The operation ends here. It has succeeded if the provisioning has got past the network boot.
     match context.machine.provisioning_step() {
         Some(ProvisioningStep::Installing | ProvisioningStep::Joining | ProvisioningStep::Provisioned) => {
             Ok(Decision::Enter(OperationStep::Succeeded))

@@ -73,6 +73,7 @@ impl<'a> Limits<'a> {
             // Machine without a Node counts too.
             if machine.status.fleet.control_plane || control_plane.contains_key(name) {
                 let address = control_plane.entry(name).or_default();
+                // A Machine in an operation, such as a repair, may go down at any time.
                 // A Machine that cannot be decoded may be in an operation that this release does not know.
                 if machine.active_operation().is_some() || machine.decode_error.is_some() {
                     *address = None;
@@ -103,6 +104,7 @@ impl<'a> Limits<'a> {
         }
         let others = self.control_plane.iter().filter(|(other, _)| **other != name);
         let peers: Vec<IpAddr> = others.filter_map(|(_, address)| *address).collect();
+        // The majority is that of the whole control plane, since the machine stays a member while it is off.
         let needed = self.control_plane.len() / 2 + 1;
         if peers.len() < needed {
             let message = format!("the control plane needs {needed} of its machines, and {} would remain", peers.len());
@@ -121,6 +123,7 @@ impl<'a> Limits<'a> {
     pub fn check_pool(&self, pool: &Pool) -> Result<(), Reason> {
         let policy = pool.repair.as_ref().map_err(Reason::clone)?;
         let own_node = self.snapshot.own_node.as_str();
+        // In the next two cases, the controller may be cut off from Nodes that are in fact healthy.
         if self.nodes.get(own_node).is_none_or(|node| node.health != Health::Ready) {
             return Err(reason("CutOff", format!("the controller's own Node, {own_node}, is not Ready")));
         }
@@ -135,7 +138,8 @@ impl<'a> Limits<'a> {
         Ok(())
     }
 
-    /// Returns the policy or limit that forbids the repair of an unready Node, regardless of the state of its BMC.
+    /// Returns the policy or limit that forbids the repair (a power cycle) of an unready Node. The state of the
+    /// machine's baseboard management controller (BMC) is not considered.
     pub fn repair_blocker(&self, machine: &Machine, node: &Node) -> Option<Reason> {
         let mut pools = self.snapshot.pools_of(machine);
         let Some(pool) = pools.next() else { return Some(reason("NoPolicy", "no MachinePool selects it")) };

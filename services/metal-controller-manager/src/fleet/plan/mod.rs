@@ -1,5 +1,6 @@
-//! The decisions of the fleet controller: which steps to record, which commands to send to BMCs, and which Nodes to
-//! taint. This module performs no I/O.
+//! The decisions of the fleet controller, which powers servers on and off through their BMCs, for example to repair
+//! them. This module decides which progress to record in each Machine's status, which commands to send to BMCs, and
+//! which Nodes to taint. It performs no I/O.
 //!
 //! One call of [`plan`] is a *pass*. For each Machine it builds a [`MachineContext`], lets the state machine in
 //! [`steps`] make a [`Decision`], and turns that into at most one [`Write`] and one [`Job`]. Start reading at
@@ -98,6 +99,7 @@ pub struct Job {
     pub identity: Option<Identity>,
     /// The health of the Machine's Node, if it has one.
     pub health: Option<Health>,
+    /// The other control-plane machines that must answer before this one may be powered off.
     pub quorum: Quorum,
     /// True if the job must first check whether the Node's pods have left. If they have not, it sends no command.
     pub checks_evacuation: bool,
@@ -115,6 +117,7 @@ pub struct Plan {
 /// When a job ends, the caller must pass its report to [`ObservedState::finish_job`], unless the job was replaced.
 pub fn plan(snapshot: &Snapshot, observed: &mut HashMap<String, ObservedState>) -> Plan {
     let identities = IdentityIndex::new(&snapshot.machines);
+    // The limits decide whether a power-off is safe, given the other Machines. They also index the Nodes by name.
     let mut limits = Limits::new(snapshot);
     let mut nodes_without_machine = limits.nodes.clone();
     let mut plan = Plan::default();
@@ -134,7 +137,9 @@ pub fn plan(snapshot: &Snapshot, observed: &mut HashMap<String, ObservedState>) 
         }
         if let Some(job) = job_for(machine, &context, &decision) {
             let read_at = context.observed.read_at();
-            if job.command.is_some() || machine.is_being_repaired() || (machine.is_waking() && read_at.is_none()) {
+            let wake_up_needs_reading = machine.is_waking() && read_at.is_none();
+            let is_urgent = job.command.is_some() || machine.is_being_repaired() || wake_up_needs_reading;
+            if is_urgent {
                 plan.jobs.push(job);
             } else {
                 routine_jobs.push((read_at, job));
@@ -143,6 +148,7 @@ pub fn plan(snapshot: &Snapshot, observed: &mut HashMap<String, ObservedState>) 
         if decision == Ok(Decision::AddTaint) {
             state.taint_sent_at = Some(snapshot.now);
         }
+        // An operation begins on this Machine, so the decisions for the remaining Machines must not count on it.
         if matches!(decision, Ok(Decision::Begin { .. })) {
             limits.exclude_from_quorum(&machine.metadata.name);
         }
@@ -211,11 +217,12 @@ fn job_for(machine: &Arc<Machine>, context: &MachineContext<'_>, decision: &Resu
     if machine.spec.bmc.is_none() || !is_due || (observed.has_job && !replaces_reading) {
         return None;
     }
-    // The pods must have left before a fenced server is started again, and before a drained server loses power.
     let checks_evacuation = context.node.is_some_and(|node| match machine.operation_step() {
+        // A fenced server has been powered off for a repair. Its pods must have left before it is started again.
         Some(OperationStep::Fenced) => {
             command.is_none() && machine.spec.power != PowerPolicy::Off && node.out_of_service.is_some()
         }
+        // A server that goes to sleep has been drained. Its pods must have left before it loses power.
         Some(OperationStep::ShuttingDown | OperationStep::PoweringOff) => {
             machine.operation_cause() == Some(Cause::Sleep)
         }

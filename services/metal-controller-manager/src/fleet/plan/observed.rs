@@ -1,8 +1,11 @@
 //! What the current leader has observed about one Machine: the readings of its BMC, the power commands sent to it, and
 //! how long its Node has been in its present state.
 //!
-//! This state is kept only in memory. A new leader starts without it, so it waits out every timeout again and confirms
-//! every power-off again.
+//! This state is kept only in memory. A newly elected leader starts without it, and therefore waits out every timeout
+//! again and confirms every power-off again.
+//!
+//! A *job* is a background task that may send one power command, and then reads the BMC (a *reading*). An *operation*,
+//! such as a repair, is a sequence of *steps* in the Machine's status. A *pass* is one reconciliation.
 
 use std::time::{Duration, Instant};
 
@@ -162,6 +165,7 @@ impl ObservedState {
                 self.last_command = None;
             }
         }
+        // A ForceOff counts only while the operation is powering the server off or keeping it off (fenced).
         if !matches!(self.step, Some(OperationStep::PoweringOff | OperationStep::Fenced)) {
             self.is_forced_off = false;
         }
@@ -209,8 +213,8 @@ impl ObservedState {
         latest.map_or(Duration::MAX, |at| now - at)
     }
 
-    /// Applies the rate limit for power commands. A different command may follow a power-off at once, but every command
-    /// after a power-on must wait.
+    /// Returns true if the rate limit allows a power command now. A command must wait for the interval if it repeats
+    /// the last command or follows a power-on. Any other command may be sent at once.
     pub(super) fn may_send(&self, machine: &Machine, action: Action, now: Instant) -> bool {
         let Some(last) = self.last_command else { return true };
         let is_wake_packet = machine.uses_wake_on_lan() && machine.is_waking();

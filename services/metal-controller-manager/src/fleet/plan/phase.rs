@@ -1,5 +1,7 @@
 //! The texts that describe a Machine to its administrator: `status.phase`, the condition Ready, and the Event for each
 //! step of a power operation.
+//!
+//! A server is *fenced* when it is confirmed to be off, so that its pods and volumes can safely move to other nodes.
 
 use metal_api::{Cause, FleetStatus, Operation, OperationStep, ProvisioningStep};
 
@@ -28,10 +30,11 @@ fn phase_and_unready_reason(context: &MachineContext<'_>, status: &FleetStatus) 
 
     let machine = context.machine;
     let has_node = status.node_name.is_some();
-    let is_tainted = context.node.is_some_and(|node| node.out_of_service.is_some());
+    let has_out_of_service_taint = context.node.is_some_and(|node| node.out_of_service.is_some());
     let provisioning_message = machine.status.provisioning.as_ref().map_or("", |provisioning| &provisioning.message);
     let node_reason =
         if has_node { reason("NodeNotReady", "its Node is not Ready") } else { reason("NoNode", "it has no Node") };
+    // The first arm that matches wins, so sleep and installation take precedence over failures and fencing.
     match status.last_operation.as_ref().map(|operation| (operation.cause, operation.step)) {
         Some((Cause::Sleep, Asleep)) if !has_node => ("Asleep", reason("Asleep", "no pod needs it")),
         Some((Cause::Sleep, PoweringOn)) if !has_node => ("Asleep", reason("Waking", "it is being started")),
@@ -45,7 +48,7 @@ fn phase_and_unready_reason(context: &MachineContext<'_>, status: &FleetStatus) 
         Some((Cause::Sleep, Failed)) => ("Failed", reason("WakeFailed", WAKE_FAILED_MESSAGE)),
         Some((_, Failed)) => ("Failed", node_reason),
         Some((_, Fenced)) => ("Fenced", node_reason),
-        Some((_, PoweringOff | PoweringOn)) if is_tainted => ("Fenced", node_reason),
+        Some((_, PoweringOff | PoweringOn)) if has_out_of_service_taint => ("Fenced", node_reason),
         _ if has_node => ("Running", node_reason),
         _ => match machine.provisioning_step() {
             Some(ProvisioningStep::Failed) => ("Failed", reason("ProvisioningFailed", provisioning_message)),

@@ -1,5 +1,5 @@
-//! The state machine of operations with the cause Sleep, which power off a server that the autoscaler has drained, and
-//! start it again when the autoscaler needs it.
+//! The state machine that powers off a server which the autoscaler has drained, and starts the server again when the
+//! autoscaler needs it. One such cycle is an *operation* with the cause Sleep.
 //!
 //! The steps are ShuttingDown, Asleep, PoweringOn, and then Succeeded or Failed. If the shutdown hangs, PoweringOff
 //! comes before Asleep. The Node is deleted before Asleep is recorded, so a Node that exists in a later step is new and
@@ -17,7 +17,8 @@ use crate::fleet::reason::{Reason, reason};
 /// Returns true if the autoscaler wants the server to be off, and the server is a worker whose power policy allows
 /// sleep.
 ///
-/// A Node without the autoscaler's taint has registered after the drain, and may have received pods since.
+/// If the server has a Node, the Node must have the autoscaler's taint (`is_to_be_deleted`). A Node without the taint
+/// has registered after the drain, and may have received pods since.
 pub fn is_wanted(context: &MachineContext<'_>) -> bool {
     context.machine.should_sleep()
         && context.machine.spec.power == PowerPolicy::Auto
@@ -48,12 +49,14 @@ pub fn advance(context: &MachineContext<'_>, step: OperationStep) -> Result<Deci
         return Ok(Decision::Enter(OperationStep::PoweringOn));
     }
     match (step, context.node) {
+        // A new Node has registered, so the server is running again.
         (OperationStep::Asleep, Some(_)) => Ok(Decision::Enter(OperationStep::PoweringOn)),
         // Someone else has started the server. It may register a Node at any moment, or someone may be working on it.
         (OperationStep::Asleep, None) if context.bmc_reports(Power::On) => {
             Err(reason("Started", "it is on unasked, and is left on"))
         }
         (OperationStep::Asleep, None) => Ok(Decision::Wait),
+        // The shutdown is complete, and the Node has been deleted.
         (_, None) => Ok(Decision::Enter(OperationStep::Asleep)),
         (_, Some(node)) => shutting_down(context, step, node),
     }
@@ -65,6 +68,7 @@ fn shutting_down(context: &MachineContext<'_>, step: OperationStep, node: &Node)
     if !node.is_shutdown_requested {
         return Ok(Decision::RequestShutdown);
     }
+    // The evacuation is complete once all pods and volume attachments have left the Node.
     let evacuation = context.observed.evacuation();
     let has_stopped_reporting = node.health == Health::Unknown;
     let seems_off = if context.machine.uses_wake_on_lan() {
@@ -79,8 +83,10 @@ fn shutting_down(context: &MachineContext<'_>, step: OperationStep, node: &Node)
         && has_stopped_reporting
         && context.step_and_readiness_unchanged_for(SETTLE_TIME);
     if seems_off && (evacuation == Evacuation::Complete || have_pods_stopped) {
+        // An old reading of the power state is not reliable enough to delete the Node.
         return Ok(if context.has_fresh_reading() { Decision::DeleteNode } else { Decision::Wait });
     }
+    // Give the shutdown time to finish, unless the step PoweringOff has already given up on it.
     let is_cutting_power = step == OperationStep::PoweringOff && !context.is_node_ready();
     if !is_cutting_power && !context.step_and_readiness_unchanged_for(SETTLE_TIME) {
         return Ok(Decision::Wait);

@@ -23,9 +23,11 @@ const READ_TIME_INTERVAL: Duration = Duration::from_secs(600);
 /// These reasons describe a choice of the administrator or a temporary state, so they cause no warning.
 const REASONS_WITHOUT_EVENT: [&str; 5] = ["NoBMC", "WakeOnLAN", "NoPolicy", "NoMACs", "Provisioning"];
 
-/// The one condition that is true when something is wrong. All others are true when all is well.
+/// The only condition that is True when something is wrong. All other conditions are True when all is well.
 const BLOCKED: &str = "Blocked";
 
+/// Returns a Machine's new status and the Events to send. `decision` is the controller's next action for the Machine,
+/// or the reason why that action is blocked.
 pub fn of_machine(context: &MachineContext<'_>, decision: &Result<Decision, Reason>) -> (FleetStatus, Vec<Event>) {
     let mut status = context.machine.status.fleet.clone();
     let mut events = Vec::new();
@@ -37,6 +39,7 @@ pub fn of_machine(context: &MachineContext<'_>, decision: &Result<Decision, Reas
     if let Some(node) = context.node {
         // A Node that registers again lacks its role label for a moment, so `control_plane` is never set back to false.
         status.control_plane |= node.is_control_plane;
+        // Link the Node only if it matches the Machine's hardware identity.
         if identity::mismatched_field(context.machine, node).is_none() {
             status.node_name = Some(node.metadata.name.clone());
             status.hardware.clone_from(&node.hardware);
@@ -47,7 +50,7 @@ pub fn of_machine(context: &MachineContext<'_>, decision: &Result<Decision, Reas
     let (phase, ready) = phase::phase_and_readiness(context, &status);
     phase.clone_into(&mut status.phase);
     let now = context.snapshot.time;
-    // The warning for Ready is discarded, because each cause of a change has its own Event.
+    // The warning for Ready is discarded, because whatever makes a Machine unready has its own Event.
     set_condition(&mut status.conditions, "Ready", ready, now);
     let power_control = context.power_control.clone().map(|()| reason("Verified", ""));
     let progress = match blocking_reason(context, decision) {
@@ -84,6 +87,7 @@ fn blocking_reason(context: &MachineContext<'_>, decision: &Result<Decision, Rea
             if let Some(error) = command_error {
                 return Some(error.clone());
             }
+            // A power command is overdue if the BMC has not confirmed it in time. Wake-on-LAN gives no confirmation.
             let awaits_power_change =
                 matches!(machine.operation_step(), Some(OperationStep::PoweringOff | OperationStep::PoweringOn))
                     || machine.operation_cause() == Some(Cause::Sleep);
@@ -92,7 +96,8 @@ fn blocking_reason(context: &MachineContext<'_>, decision: &Result<Decision, Rea
                 && context.has_elapsed(context.observed.step_since, SETTLE_TIME);
             is_overdue.then(|| reason("NotConfirmed", format!("the BMC has not followed the order {action:?}")))
         }
-        // The server was started without the boot override, which may explain why machined does not find it.
+        // Report if the server was started without being set to boot from the network. That may explain why machined
+        // does not find the server.
         Ok(_) => command_error.filter(|error| error.name == NO_NETWORK_BOOT).cloned(),
     }
 }

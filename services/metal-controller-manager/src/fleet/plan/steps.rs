@@ -1,8 +1,8 @@
 //! The state machine that decides what happens next to one Machine.
 //!
 //! A power cycle is called an *operation*, and its current step is stored in `status.lastOperation`. A pass (one run of
-//! the plan) either records a step or acts on the step that is recorded, never both. A new leader can therefore always
-//! tell what its predecessor may have done.
+//! the plan) either records a step or acts on the step that is recorded, never both. When another replica of the
+//! controller becomes the leader, it can therefore always tell what its predecessor may have done.
 //!
 //! This file handles repairs and `spec.power: Off`. Their steps are:
 //!
@@ -13,6 +13,9 @@
 //!
 //! The operations of the autoscaler and of installations are in [`sleep`] and [`install`]. In all three files, an `Err`
 //! means that an action is due but blocked. Its reason is shown in the Machine's condition Blocked.
+//!
+//! An operation has *settled* once [`SETTLE_TIME`] has passed since its last step or power command, so that no command
+//! can still take effect.
 
 use std::time::Duration;
 
@@ -61,9 +64,11 @@ impl Decision {
     }
 }
 
+/// Decides the next action for a Machine. A paused Machine gets no action.
 pub fn decide(context: &MachineContext<'_>) -> Result<Decision, Reason> {
     let machine = context.machine;
     let decision = match machine.active_operation().map(|operation| (operation.cause, operation.step)) {
+        // `spec.power: Off` replaces a Sleep or Install operation, and an installation replaces a Sleep operation.
         Some((Cause::Sleep | Cause::Install, _)) if context.wants_off() => begin_requested_power_off(context),
         Some((Cause::Sleep, _)) if install::is_wanted(context) => install::begin(context),
         Some((Cause::Sleep, step)) => sleep::advance(context, step),
@@ -74,6 +79,7 @@ pub fn decide(context: &MachineContext<'_>) -> Result<Decision, Reason> {
         Some((_, OperationStep::PoweringOff)) => ensure_powered_off(context, Decision::Enter(OperationStep::Fenced)),
         Some((_, OperationStep::Fenced)) => fenced(context),
         Some((_, OperationStep::PoweringOn)) => powering_on(context),
+        // The Node has recovered after its operation had failed.
         _ if machine.operation_step() == Some(OperationStep::Failed) && context.is_node_ready() => {
             Ok(Decision::Enter(OperationStep::Succeeded))
         }
@@ -89,6 +95,7 @@ pub fn decide(context: &MachineContext<'_>) -> Result<Decision, Reason> {
 fn idle(context: &MachineContext<'_>) -> Result<Decision, Reason> {
     let machine = context.machine;
     let is_ready = context.is_node_ready();
+    // The Node is back, so remove the out-of-service taint, unless someone else has added it.
     if is_ready && context.node.is_some_and(|node| node.out_of_service == Some(TaintOwner::Ours)) {
         return Ok(Decision::RemoveTaint);
     }
@@ -134,6 +141,7 @@ fn begin_repair(context: &MachineContext<'_>) -> Result<Decision, Reason> {
         return Ok(Decision::Wait);
     }
     context.may_repair()?;
+    // The count continues if the server has not come back from the last operation, or has failed again soon after it.
     let earlier_attempts = match &context.machine.status.fleet.last_operation {
         Some(last) if last.step == OperationStep::PoweringOn => last.attempts,
         Some(last) if context.snapshot.is_recent(&last.since, RETRY_WINDOW) => last.attempts,
@@ -152,7 +160,8 @@ fn repair_or_power_on(context: &MachineContext<'_>, repair: Result<Decision, Rea
     if context.machine.uses_wake_on_lan() {
         return Ok(Decision::Send(Action::On));
     }
-    // A power-on is harmless, so it is refused only if the BMC is another server's or the power state is unknown.
+    // A power-on is harmless, so a problem with the BMC (`power_control`) blocks it only if the BMC belongs to another
+    // server or the power state is unknown.
     if let Err(error) = &context.power_control
         && (error.name == WRONG_SERVER || context.observed.power().is_none())
     {
@@ -161,6 +170,7 @@ fn repair_or_power_on(context: &MachineContext<'_>, repair: Result<Decision, Rea
     if context.bmc_reports(Power::Off) {
         return Ok(Decision::Send(Action::On));
     }
+    // Report a BMC that is stuck between On and Off, unless a blocked repair already has a reason to report.
     if repair.is_ok() && context.bmc_reports(Power::Changing) && context.step_and_readiness_unchanged_for(SETTLE_TIME) {
         return Err(reason("NotConfirmed", "the BMC reports neither On nor Off"));
     }
@@ -185,6 +195,7 @@ fn shutting_down(context: &MachineContext<'_>) -> Result<Decision, Reason> {
         return Ok(Decision::Enter(OperationStep::Cancelled));
     }
     context.may_power_off()?;
+    // The graceful shutdown has taken too long, so go on to cut the power.
     if context.has_elapsed(context.observed.shutdown_since, SETTLE_TIME) {
         return Ok(Decision::Enter(OperationStep::PoweringOff));
     }
@@ -233,15 +244,19 @@ fn wait_until_overdue(context: &MachineContext<'_>, overdue: Reason) -> Result<D
     if context.has_settled() { Err(overdue) } else { Ok(Decision::Wait) }
 }
 
+/// Taints the Node of a server that is off, and keeps the server off until the Node is *evacuated*: its pods and
+/// VolumeAttachments are gone.
 fn fenced(context: &MachineContext<'_>) -> Result<Decision, Reason> {
-    // The power-off is confirmed once more, because the step may have been recorded by an earlier leader.
+    // The Node has no taint yet. Confirm the power-off once more before adding it, because the step may have been
+    // recorded by an earlier leader.
     if context.node.is_some_and(|node| node.out_of_service.is_none()) {
         let decision = ensure_powered_off(context, Decision::AddTaint)?;
         // The Node may have the taint although the cache does not show it yet. Its pods are then being moved, and the
         // server must not be started before they are gone.
         let sent_at = context.observed.taint_sent_at;
         let may_be_tainted = sent_at.is_some() && !context.has_elapsed(sent_at, MAX_CACHE_LAG);
-        if may_be_tainted && matches!(decision, Decision::Enter(_)) {
+        let would_leave_step = matches!(decision, Decision::Enter(_));
+        if may_be_tainted && would_leave_step {
             return Ok(Decision::Wait);
         }
         return Ok(decision);
@@ -253,8 +268,8 @@ fn fenced(context: &MachineContext<'_>) -> Result<Decision, Reason> {
             return Ok(Decision::Wait);
         }
         let attempts = context.machine.active_operation().map_or(0, |operation| operation.attempts);
-        // `attempts` includes the first repair, which is not a retry. The server is fenced once more after the last
-        // retry, so that it is left off.
+        // The first repair and its retries make `retries + 1` attempts, each of which starts the server again. The
+        // attempt after those only fences the server, and leaves it off.
         let has_no_retries_left = context.repair_policy().is_some_and(|policy| attempts > policy.retries + 1);
         let step = if has_no_retries_left { OperationStep::Failed } else { OperationStep::PoweringOn };
         return Ok(Decision::Enter(step));

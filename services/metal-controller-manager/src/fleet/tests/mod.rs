@@ -20,6 +20,7 @@ use tokio::time::sleep;
 use super::kinds::{Health, Node, SECRET_NAMESPACE};
 use servers::{Rack, address};
 
+/// The first [`CONTROL_PLANES`] servers form the control plane, and the others are workers.
 const SERVERS: usize = 7;
 const CONTROL_PLANES: usize = 3;
 const MAX_UNHEALTHY: usize = 2;
@@ -76,6 +77,8 @@ async fn start(cluster: &Cluster) -> Rack {
     rack
 }
 
+/// Adds three safety rules: a server gets the out-of-service taint only while it is off, a tainted server is powered
+/// on only after its pod is gone, and at most [`MAX_UNHEALTHY`] servers are being repaired at once.
 fn add_invariants(cluster: &Cluster, rack: &Rack) {
     let is_on = rack.power_probe();
     let mut tainted = BTreeSet::new();
@@ -146,6 +149,7 @@ async fn dead_nodes_are_repaired(cluster: &Cluster) {
     }
 }
 
+/// A worker is cut off from the network and ignores its BMC's power-off commands. Its repair must wait until it obeys.
 async fn a_running_server_is_not_tainted(cluster: &Cluster) {
     let rack = start(cluster).await;
     rack.server(5).ignores_commands = true;
@@ -185,23 +189,24 @@ async fn a_large_outage_stops_repairs(cluster: &Cluster) {
     assert_eq!(machine(cluster, 6).status.fleet.last_operation, None);
 }
 
+/// Two of the three control-plane servers are asked to power off. Only one of them may be off at a time.
 async fn the_quorum_survives_requests_to_power_off(cluster: &Cluster) {
     start(cluster).await;
     let set_power = |index: usize, power: &str| patch_machine(cluster, index, &json!({"spec": {"power": power}}));
     set_power(1, "Off");
     set_power(2, "Off");
-    let fenced = || [1, 2].into_iter().find(|index| machine(cluster, *index).status.fleet.phase == "Asleep");
-    cluster.wait_until("one of the two is off", || fenced().is_some()).await;
-    let first = fenced().unwrap();
+    let asleep_server = || [1, 2].into_iter().find(|index| machine(cluster, *index).status.fleet.phase == "Asleep");
+    cluster.wait_until("one of the two is off", || asleep_server().is_some()).await;
+    let first = asleep_server().unwrap();
     let second = if first == 1 { 2 } else { 1 };
     wait_until_blocked(cluster, second, "Quorum").await;
     set_power(first, "Auto");
     wait_until_back(cluster, first).await;
-    cluster.wait_until("the other one is off", || fenced() == Some(second)).await;
+    cluster.wait_until("the other one is off", || asleep_server() == Some(second)).await;
 }
 
-/// The Node of the dead machine stays Ready at first, so the controller only learns of the failure by asking that
-/// machine's API server before it powers off another.
+/// Server 1 hangs, but its Node stays Ready at first. The controller can learn of the failure only by probing the API
+/// server on server 1, which it must do before it powers off server 2.
 async fn the_quorum_survives_an_unnoticed_failure(cluster: &Cluster) {
     let rack = start(cluster).await;
     let is_verified = || {

@@ -51,6 +51,7 @@ impl Server {
                 self.is_on = true;
                 self.booted_at = now + BOOT_TIME;
             }
+            // A hung operating system ignores the request to shut down.
             Some((Action::SoftOff, _)) if self.is_hung => {}
             Some((Action::SoftOff | Action::ForceOff, _)) => {
                 self.is_on = false;
@@ -119,6 +120,8 @@ impl Rack {
         }
     }
 
+    /// Asserts that the Machine records an operation, that a repair has waited for [`REPAIR_AFTER`], and that a
+    /// majority of the control plane stays up.
     fn assert_power_off_is_safe(&self, index: usize) {
         let machine: Machine = self.cluster.get("", &name(index)).unwrap();
         assert!(machine.active_operation().is_some(), "server {index} is powered off without a recorded operation");
@@ -144,6 +147,7 @@ impl Servers for Rack {
 
     fn bmc(&self, settings: &Settings) -> Result<SimulatedBmc, Error> {
         assert_eq!((settings.username.as_str(), settings.password.as_str()), ("user", "secret"));
+        // The tests use the server's index as the host name of its BMC.
         let index = settings.url.strip_prefix("redfish://").unwrap().parse().unwrap();
         Ok(SimulatedBmc { rack: self.clone(), index })
     }

@@ -1,4 +1,5 @@
-//! Runs the address controller on a simulated cluster: under faults, and among few and many Services.
+//! Runs the controller that assigns addresses to LoadBalancer Services on a simulated cluster: under faults, and among
+//! few and many Services. `simulate` runs a scenario once for each random seed in a range.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -18,6 +19,7 @@ use crate::pools::{self, Pool};
 const SETTLE_TIME: Duration = Duration::from_secs(90);
 const SHARING_KEY: &str = "metallb.io/allow-shared-ip";
 
+/// Starts replicas of the controller with one address pool, which is written `NAME=RANGE,RANGE`.
 fn start(cluster: &Cluster, replicas: usize, pool: &str) {
     let pool: Pool = pool.parse().unwrap();
     cluster.start_replicas(replicas, move |client| {
@@ -42,6 +44,7 @@ fn may_share(first: &Service, second: &Service) -> bool {
 
 /// Fails as soon as two Services have one address that they may not share, or a Service loses a valid address.
 fn add_invariants(cluster: &Cluster) {
+    // The valid addresses that each Service had at the previous check.
     let mut valid_by_uid: BTreeMap<String, Vec<IpAddr>> = BTreeMap::new();
     cluster.add_invariant(move |objects| {
         let services = objects.list::<Service>();
@@ -53,7 +56,8 @@ fn add_invariants(cluster: &Cluster) {
             }
             let previous = valid_by_uid.remove(&service.metadata.uid);
             let named = &service.spec.load_balancer_ip;
-            // Addresses are valid for a load balancer that requests either no specific address or the first of them.
+            // Addresses are valid if the Service is a load balancer, and its `loadBalancerIP` is either empty or equal
+            // to the first address.
             let is_valid = |ips: &[IpAddr]| {
                 service.is_managed() && ips.first().is_some_and(|ip| named.is_empty() || ip.to_string() == *named)
             };
@@ -93,7 +97,7 @@ fn make_random_change(cluster: &Cluster) {
     cluster.patch(SERVICES, "n", &name, &patch);
 }
 
-/// Asserts that no Service waits for an address that it could have, and that none has an address it should not.
+/// Asserts that no Service waits for an address that it could have, and that no Service has a wrong address.
 fn assert_converged(cluster: &Cluster) {
     let services = cluster.list::<Service>();
     for service in &services {
@@ -176,7 +180,8 @@ fn a_new_leader_waits_for_the_last_write_of_its_predecessor() {
             () = pools::run(&client, Some(&pools)) => panic!("the controller has ended"),
             () = start_slow_write(cluster) => {}
         }
-        // A Service that names the address comes before `first`, unless the new leader sees that `first` has it.
+        // `second` requests the address explicitly, which gives it priority. It would get the address too if the new
+        // leader did not wait for the write that assigns the address to `first`.
         let mut second = load_balancer("second", 80);
         second["spec"]["loadBalancerIP"] = "192.0.2.1".into();
         cluster.create(SERVICES, second);
@@ -251,6 +256,7 @@ fn work_among(count: u32) -> Vec<Work> {
     let work = Mutex::new(Vec::new());
     simulate(0..1, async |cluster| {
         cluster.set_faults(Faults::NONE);
+        // The Services below this number have an IPv4 address. The next Service will get the IPv6 address.
         let assigned = count - count / 10;
         for number in 0..count {
             let mut service = load_balancer(&format!("s{number:04}"), 80);

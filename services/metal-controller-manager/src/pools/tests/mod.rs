@@ -1,4 +1,7 @@
-//! Tests of the allocator's decisions. Those in [`cluster`] run the whole controller on a simulated cluster.
+//! Tests how the allocator assigns addresses from pools to LoadBalancer Services. The tests in [`cluster`] run the
+//! whole controller on a simulated cluster.
+//!
+//! A pool is written `NAME=RANGE,RANGE`. With the suffix `;bgp=COMMUNITIES`, its addresses are announced through BGP.
 //!
 //! Services are named by a digit, and a lower digit means an older Service. A decision is written as a line of text:
 //!
@@ -26,8 +29,8 @@ fn pools(text: &[&str]) -> Vec<Pool> {
     text.iter().map(|pool| pool.parse().unwrap()).collect()
 }
 
-/// Builds a LoadBalancer Service with overrides. `name` is a digit, and a lower one is an older Service. `has`
-/// lists the addresses that the allocator has assigned to it.
+/// Builds a LoadBalancer Service with the fields of `spec` added. `name` is a digit, and a lower digit means an older
+/// Service. `has` lists the addresses that the allocator has assigned to the Service.
 fn service(name: &str, spec: &Value, annotations: &Value, has: &[&str]) -> Arc<Value> {
     let created = format!("2026-01-01T00:00:0{name}Z");
     let mut service = json!({
@@ -112,7 +115,7 @@ fn each_address_is_announced_as_its_pool_says() {
 }
 
 #[test]
-fn a_service_cannot_name_any_number_of_addresses() {
+fn a_service_can_request_at_most_64_addresses() {
     let ips: Vec<String> = (1..=65).map(|host| format!("192.0.2.{host}")).collect();
     let greedy = service("1", &json!({}), &json!({ADDRESSES: ips.join(",")}), &[]);
     let rejection = format!("1: {ADDRESSES}: a Service can have up to 64 addresses");
@@ -123,8 +126,10 @@ fn a_service_cannot_name_any_number_of_addresses() {
 fn invalid_initial_state_is_repaired() {
     let plain = |name, has: &[&str]| service(name, &json!({}), &json!({}), has);
     let pool = ["a=192.0.2.0/30"];
+    // If two Services have the same address, the younger Service moves.
     assert_eq!(decide(&[plain("1", &["192.0.2.0"]), plain("2", &["192.0.2.0"])], &pool), ["2 192.0.2.1"], "twice");
     assert_eq!(decide(&[plain("1", &["198.51.100.1"])], &pool), ["1 192.0.2.0"], "from a pool that is gone");
+    // A Service that is no longer a load balancer loses its address.
     let former = service("1", &json!({"type": "ClusterIP"}), &json!({}), &["192.0.2.0"]);
     assert_eq!(decide(&[former], &pool), ["1 -"]);
     // Builds a Service whose address has come from another controller, so it lacks this allocator's condition.
@@ -135,6 +140,7 @@ fn invalid_initial_state_is_repaired() {
     };
     assert_eq!(decide(&[unmarked("192.0.2.2", json!({}))], &pool), ["1 192.0.2.2"], "an existing address is recorded");
     assert!(decide(&[unmarked("192.0.2.2", json!({"type": "ClusterIP"}))], &pool).is_empty(), "another's");
+    // A Service of another load balancer class is left alone.
     let foreign = service("1", &json!({"loadBalancerClass": "example.com/x"}), &json!({}), &["192.0.2.0"]);
     assert!(decide(&[foreign], &pool).is_empty());
 }
@@ -242,7 +248,7 @@ fn outcome(services: &[&str]) -> String {
 }
 
 #[test]
-fn an_address_is_shared_on_its_owners_terms() {
+fn an_address_is_shared_only_if_keys_ports_pods_and_namespaces_are_compatible() {
     const SHARED: &str = "2 192.0.2.5";
     let cilium = "lbipam.cilium.io/sharing-key=k";
     let cross_namespace = format!("{cilium} lbipam.cilium.io/sharing-cross-namespace=n,other");
@@ -250,22 +256,28 @@ fn an_address_is_shared_on_its_owners_terms() {
     // Service 1 (`owner`) has 192.0.2.5, and Service 2 (`joiner`) requests it. `expected` is SHARED or a part of the
     // rejection. There must be no second line, which would mean that the owner is affected.
     for (owner, joiner, expected) in [
+        // Equal sharing keys allow sharing, unless the ports conflict.
         ("key=k TCP/53", "key=k UDP/53", SHARED),
         ("key=k TCP/53", "metallb.universe.tf/allow-shared-ip=k TCP/80 in=other", SHARED),
         ("key=k TCP/53", "key=k TCP/53", "its TCP port 53"),
+        // Different, missing and empty keys do not.
         ("key=k", "key=l", "belongs to another Service"),
         ("", "key=k", "belongs to another Service"),
         ("key=", "key=", "belongs to another Service"),
+        // If the owner is `Local` and has a selector, the joiner must be `Local` with the same pods. Otherwise the
+        // joiner must not be `Local`.
         ("key=k Local app=a", "key=k Local app=a", SHARED),
         ("key=k Local app=a", "key=k Local app=b", "the same pods"),
         ("key=k Local app=a", "key=k Local app=a in=other", "the same pods"),
         ("key=k Local app=a", "key=k app=a", "the same pods"),
         ("key=k app=a", "key=k Local", "the same pods"),
         ("key=k Local", "key=k app=a", SHARED),
+        // Cilium's key works across namespaces only if both Services allow that.
         (cilium, "io.cilium/lb-ipam-sharing-key=k", SHARED),
         (cilium, "key=k in=other", "another namespace"),
         (&cross_namespace, &format!("{cilium} in=other"), "another namespace"),
         (&cross_namespace, &format!("{cross_namespace} in=other"), SHARED),
+        // kube-vip's annotation needs no key, but works only within one namespace.
         (kube_vip, kube_vip, SHARED),
         (kube_vip, &format!("{kube_vip} in=other"), "another namespace"),
     ] {
@@ -275,7 +287,7 @@ fn an_address_is_shared_on_its_owners_terms() {
 }
 
 #[test]
-fn a_key_alone_finds_the_address_and_nobody_takes_one_over() {
+fn a_sharing_key_selects_the_address_and_the_earlier_holder_keeps_it() {
     for (services, expected) in [
         // Services with the same key share an address, unless their ports conflict.
         (["key=k TCP/53", "key=k UDP/53"], "1 192.0.2.1 | 2 192.0.2.1"),
@@ -329,6 +341,7 @@ fn an_address_is_not_reused_before_its_release_is_seen() {
 
 #[test]
 fn a_service_with_another_controllers_address_does_not_prevent_sharing() {
+    // Service 2 shows the same address as Service 1, but lacks this allocator's condition. Service 3 may still join.
     let mut foreign = Value::clone(&described("2", "has=192.0.2.1 wants=192.0.2.1"));
     foreign["status"]["conditions"] = json!([]);
     let services =
@@ -337,7 +350,7 @@ fn a_service_with_another_controllers_address_does_not_prevent_sharing() {
 }
 
 #[test]
-fn a_change_of_the_owner_reaches_those_that_share_or_want_its_address() {
+fn editing_the_owner_replans_the_services_that_share_or_want_its_address() {
     let pools = pools(&["a=192.0.2.1"]);
     let mut allocator = Allocator::new(Some(&pools));
     let mut step = |name, words| decide_more(&mut allocator, &[described(name, words)]).join(" | ");

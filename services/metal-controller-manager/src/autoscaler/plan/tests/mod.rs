@@ -1,6 +1,9 @@
 //! The fixture for the tests of the autoscaler's plan: a cluster of JSON objects to which the plan's patches are
 //! applied.
 //!
+//! The autoscaler puts idle Machines to *sleep* (powers them off) and *wakes* them for pending pods. A *pass* is one
+//! call of the planner.
+//!
 //! Most tests compare `status.autoscaler.reason` of all Machines, in the order of their names, with an expected text.
 
 mod cost;
@@ -62,9 +65,16 @@ struct Cluster {
 impl Cluster {
     /// Creates running Machines with four CPUs each, in one pool whose `sleepAfter` is one minute.
     fn new(names: &[&str]) -> Self {
-        let (state, planner, machines, nodes, events) = Default::default();
         let pool = json!({"selector": {}, "sleepAfter": "1m"});
-        let mut cluster = Self { state, planner, pool, machines, nodes, now: Instant::now(), events };
+        let mut cluster = Self {
+            state: Default::default(),
+            planner: Default::default(),
+            pool,
+            machines: BTreeMap::new(),
+            nodes: BTreeMap::new(),
+            now: Instant::now(),
+            events: Vec::new(),
+        };
         for name in names {
             cluster.add(name);
         }
@@ -87,6 +97,7 @@ impl Cluster {
 
     /// Patches a Node, or registers a new one.
     fn node(&mut self, name: &str, patch: Value) {
+        // The UID includes the time, so that a Node that registers again later counts as a different object.
         let new = json!({"metadata": {"uid": format!("{name} {:?}", self.now), "labels": {HOST: name}},
             "status": {"allocatable": {"cpu": "4", "memory": "16Gi", "pods": "110"}}});
         let node = with(self.nodes.remove(name).unwrap_or(new), &patch);
@@ -117,7 +128,9 @@ impl Cluster {
         self.now += Duration::from_secs(seconds);
         for _ in 0..10 {
             let snapshot = self.snapshot();
+            // The CPU clock always reads zero, so that the planner's time limits never apply.
             let plan = self.planner.plan(&snapshot, &mut self.state, &Duration::default);
+            // The planner simulates changes in the scheduler's cache, and must leave the nodes and pods as they were.
             let cache = &self.state.cache;
             let sizes = (cache.nodes().count(), cache.num_assigned_pods());
             assert_eq!(sizes, (self.nodes.len(), self.state.facts.drainability.len()), "the simulation is rolled back");

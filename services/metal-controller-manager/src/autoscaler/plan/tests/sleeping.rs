@@ -3,6 +3,7 @@
 //! `cluster.expect(seconds, reasons)` advances the clock, and checks the autoscaler's reason for each Machine in the
 //! order of their names (`-` if it has none). `cluster.pod` takes a name, a node (empty for a pending pod), a CPU
 //! request and a patch. By default, a Machine has four CPUs, and is drained after 60 seconds of being unneeded.
+//! `cluster.after(seconds)` advances the clock without a check, and `PLAIN` is the empty patch.
 
 use super::*;
 use crate::autoscaler::kinds::{CANDIDATE, TO_BE_DELETED};
@@ -38,7 +39,7 @@ fn budget(cluster: &mut Cluster, name: &str, allowed: i64) {
 }
 
 #[test]
-fn pods_that_keep_a_machine() {
+fn some_pods_keep_their_machine_awake() {
     let bare = json!({"metadata": {"ownerReferences": []}});
     let scratch = json!({"spec": {"volumes": [{"name": "v", "emptyDir": {}}]}});
     let large = requesting(json!({"cpu": "3"}));
@@ -54,9 +55,11 @@ fn pods_that_keep_a_machine() {
         (json!({"spec": {"volumes": [{"name": "v", "hostPath": {}}]}}), "LocalStorageRequested"),
         (json!({"metadata": {"namespace": "kube-system"}}), "UnmovableKubeSystemPod"),
         (json!({"spec": {"tolerations": [{"operator": "Exists"}]}}), "ToleratesDrain"),
+        // The pod's anti-affinity keeps it away from the pod on `b`.
         (apart("web"), "NoPlaceToMovePods"),
         // The drained node would still count as an empty topology domain, so a second pod on `b` is too much skew.
         (spread("web", HOST), "NoPlaceToMovePods"),
+        // Memory counts towards the utilization too.
         (requesting(json!({"memory": "8Gi"})), "NotUnderutilized"),
         // DaemonSet pods and pods with a priority below -10 do not count towards the utilization.
         (with(daemon, &large), "Unneeded"),
@@ -70,7 +73,7 @@ fn pods_that_keep_a_machine() {
 }
 
 #[test]
-fn what_keeps_a_machine_also_undoes_its_drain() {
+fn a_reason_to_stay_awake_also_undoes_a_drain() {
     type Change = fn(&mut Cluster);
     let volume: Change = |cluster| {
         let term = json!({"matchExpressions": [{"key": "any", "operator": "In", "values": ["a"]}]});
@@ -108,6 +111,7 @@ fn what_keeps_a_machine_also_undoes_its_drain() {
         assert!(!cluster.taints("a").contains(&TO_BE_DELETED));
         assert_eq!(cluster.events, ["ScaleDown", "ScaleDownFailed"]);
     }
+    // Without `sleepAfter`, the pool does not scale down at all, which also undoes the drain.
     let mut cluster = draining();
     cluster.pool["sleepAfter"] = Value::Null;
     cluster.expect(0, "- -");
@@ -130,7 +134,7 @@ fn a_drain_waits_for_budgets_but_not_for_ever() {
 }
 
 #[test]
-fn sleep_follows_the_last_pod_and_the_taint_outlasts_a_shutdown() {
+fn a_machine_sleeps_once_its_last_pod_is_gone_and_stays_tainted_during_the_shutdown() {
     let mut cluster = draining();
     cluster.pod("p", "a", "1", &json!({"metadata": {"deletionTimestamp": "now"}}));
     assert!(cluster.expect(30, "Draining NotUnderutilized").evictions["a"].is_empty());
@@ -149,6 +153,7 @@ fn sleep_follows_the_last_pod_and_the_taint_outlasts_a_shutdown() {
 
 #[test]
 fn a_drain_taint_that_is_about_to_be_removed_wakes_no_machine() {
+    // `a` is asleep from the start, and the empty Machine `b` begins to drain.
     let mut cluster = Cluster::new(&["a"]).after_scale_down();
     cluster.add("b");
     cluster.after(0);
@@ -160,7 +165,7 @@ fn a_drain_taint_that_is_about_to_be_removed_wakes_no_machine() {
 }
 
 #[test]
-fn a_tenth_goes_at_a_time_and_a_shutdown_that_does_not_begin_is_undone() {
+fn a_tenth_of_the_machines_drain_at_once_and_give_up_if_no_shutdown_begins() {
     let mut cluster = Cluster::new(&[]);
     for number in 0..29 {
         cluster.add(&format!("m{number}"));
@@ -187,6 +192,7 @@ fn free_capacity_is_counted_for_only_one_drain() {
 #[test]
 fn a_pod_with_a_device_only_moves_to_a_node_with_a_free_device() {
     let mut cluster = pair();
+    // `slice` gives a node one device. At first only `a` has a device, which is allocated to the pod `p`.
     cluster.slice("a");
     let own = json!({"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["a"]}]});
     let allocation = json!({"devices": {"results": [{"driver": "d", "pool": "a", "device": "0"}]},
@@ -196,6 +202,7 @@ fn a_pod_with_a_device_only_moves_to_a_node_with_a_free_device() {
     cluster.expect(0, "NoPlaceToMovePods NotUnderutilized");
     cluster.slice("b");
     cluster.expect(0, "Unneeded NotUnderutilized");
+    // Simulating the move must leave the real claim (`c` in the namespace `n`) allocated.
     assert!(cluster.state.cache.devices.claim("n", "c").unwrap().is_allocated());
 }
 
@@ -210,7 +217,7 @@ fn a_recreated_machine_loses_the_taint_of_its_drain() {
 }
 
 #[test]
-fn a_late_cordon_calls_the_sleep_off() {
+fn a_cordon_after_the_drain_cancels_the_sleep() {
     let mut cluster = draining();
     cluster.state.apply(Update::Pod(Box::new(deleted("p"))));
     cluster.expect(30, "Asleep NotUnderutilized");

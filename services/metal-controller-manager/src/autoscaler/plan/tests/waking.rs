@@ -1,5 +1,9 @@
 //! Tests of scale-up: which Machines wake for which pods, and how a woken Machine gets its Node back.
 //!
+//! A sleeping Machine is powered off and has no Node. `after_scale_down` lets all unneeded Machines fall asleep.
+//! `cluster.node` and `cluster.machine` patch an object, and `PLAIN` is the empty patch. For a sleeping Machine,
+//! `cluster.node` registers its Node again. `cluster.after(seconds)` advances the clock and returns the next plan.
+//!
 //! `cluster.expect(seconds, reasons)` advances the clock, and checks the autoscaler's reason for each Machine in the
 //! order of their names (`-` if it has none). `cluster.pod` takes a name, a node (empty for a pending pod), a CPU
 //! request and a patch. By default, a Machine has four CPUs, and is drained after 60 seconds of being unneeded.
@@ -17,12 +21,14 @@ fn pods_wake_the_smallest_machines_that_fit_and_no_more() {
         (3, "2", PLAIN, "small; small; big"),
         (1, "6", PLAIN, "big"),
         (1, "9", PLAIN, "3 Insufficient cpu"),
+        // `apart` is pod anti-affinity, and `spread` is a topology spread constraint. `HOST` is the host name label.
         (2, "1", apart("web"), "small; big"),
         // Sleeping Machines are not topology domains, so one node satisfies the constraint.
         (2, "1", spread("web", HOST), "small; small"),
         (1, "1", json!({"spec": {"nodeSelector": {HOST: "big"}}}), "big"),
         (1, "1", tolerant.clone(), "small"),
         (2, "1", with(tolerant, &requesting(json!({"x/gpu": "1"}))), "gpu; 2 Insufficient x/gpu"),
+        // A pod needs a priority of at least -10 to wake a Machine.
         (1, "1", json!({"spec": {"priority": -10}}), "small"),
         (1, "1", json!({"spec": {"priority": -11}}), "its priority is below -10"),
         // Pods that are not marked as unschedulable and DaemonSet pods are ignored.
@@ -44,7 +50,7 @@ fn pods_wake_the_smallest_machines_that_fit_and_no_more() {
 }
 
 #[test]
-fn a_rejection_applies_only_for_machines_that_are_alike() {
+fn an_unsuitable_machine_does_not_rule_out_machines_with_other_labels_or_taints() {
     let requiring = |field: &str, key: &str, operator: &str, value: &str| {
         let terms = json!({"nodeSelectorTerms": [{field: [{"key": key, "operator": operator, "values": [value]}]}]});
         json!({"affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": terms}}})
@@ -89,11 +95,13 @@ fn daemon_sets_take_their_capacity_once() {
 #[test]
 fn devices_count_while_asleep_and_until_their_driver_is_back() {
     let mut cluster = Cluster::new(&["a", "b", "c"]);
+    // `b` and `c` each have a ResourceSlice with one device. The slice of `b` is deleted while `b` sleeps.
     for node in ["b", "c"] {
         cluster.slice(node);
     }
     let mut cluster = cluster.after_scale_down();
     cluster.state.apply(Update::ResourceSlice(deleted("b")));
+    // Each of these patches makes a pod claim one device.
     let [p, q, r] = ["p", "q", "r"].map(|name| cluster.device_claim(name, PLAIN));
     cluster.pod("p", "", "1", &p);
     cluster.expect(0, "Asleep Waking Asleep");
@@ -104,12 +112,14 @@ fn devices_count_while_asleep_and_until_their_driver_is_back() {
     cluster.expect(0, "Asleep PodsExpected Asleep");
     cluster.pod("q", "", "1", &q);
     cluster.pod("r", "", "1", &r);
+    // There are two devices for three pods.
     assert_eq!(pod_statuses(&cluster.after(0)), "c; fits; 1 cannot allocate all claims");
 }
 
 #[test]
 fn storage_counts_while_asleep() {
     let mut cluster = Cluster::new(&["a", "b"]);
+    // Only `b` has room for the volume. Its CSIStorageCapacity is deleted while it sleeps.
     cluster.capacity("a", "1Gi");
     cluster.capacity("b", "9Gi");
     let mut cluster = cluster.after_scale_down();
@@ -122,6 +132,7 @@ fn storage_counts_while_asleep() {
 #[test]
 fn another_machine_is_woken_when_a_wake_up_times_out() {
     let mut cluster = Cluster::new(&["a", "b", "c"]).after_scale_down();
+    // Only one Machine may be on. `a` lacks the condition that says it can be woken.
     cluster.pool["maxOn"] = 1.into();
     cluster.machine("a", json!({"status": {"conditions": []}}));
     for name in ["p", "q"] {
@@ -142,6 +153,7 @@ fn another_machine_is_woken_when_a_wake_up_times_out() {
 #[test]
 fn a_nominated_pod_wakes_nothing_but_holds_its_capacity() {
     let mut cluster = Cluster::new(&["a", "b"]);
+    // `p` is nominated to `a`, where it preempts `victim`. That leaves one CPU, so `q` must wake `b`.
     cluster.pod("victim", "a", "2", &PLAIN);
     let mut cluster = cluster.after_scale_down();
     cluster.pod("p", "", "3", &json!({"status": {"nominatedNodeName": "a"}}));
@@ -152,14 +164,15 @@ fn a_nominated_pod_wakes_nothing_but_holds_its_capacity() {
 
 #[test]
 fn sleeping_machines_wake_without_pods() {
-    let causes: [fn(&mut Cluster); 4] = [
-        |cluster| cluster.pool["minOn"] = 1.into(),
-        |cluster| cluster.pool["sleepAfter"] = Value::Null,
-        |cluster| cluster.pool["selector"] = json!({"matchLabels": {"other": "pool"}}),
-        |cluster| cluster.machine("a", json!({"spec": {"power": "On"}})),
+    type Change = fn(&mut Cluster);
+    // Each row has a change that wakes the Machine, and the reason that the Machine gets once its Node is back.
+    let cases: [(Change, &str); 4] = [
+        (|cluster| cluster.pool["minOn"] = 1.into(), "MinOn"),
+        (|cluster| cluster.pool["sleepAfter"] = Value::Null, "-"),
+        (|cluster| cluster.pool["selector"] = json!({"matchLabels": {"other": "pool"}}), "-"),
+        (|cluster| cluster.machine("a", json!({"spec": {"power": "On"}})), "PowerPolicy"),
     ];
-    // For each cause, the second list has the reason that the Machine gets once its Node is back.
-    for (cause, final_reason) in causes.into_iter().zip(["MinOn", "-", "-", "PowerPolicy"]) {
+    for (cause, final_reason) in cases {
         let mut cluster = Cluster::new(&["a"]).after_scale_down();
         cause(&mut cluster);
         cluster.expect(1, "Waking");
@@ -170,13 +183,14 @@ fn sleeping_machines_wake_without_pods() {
 }
 
 #[test]
-fn labels_and_taints_come_back_once_even_after_a_start_by_hand() {
+fn labels_and_taints_are_restored_once_even_after_a_manual_power_on() {
     let mut cluster = Cluster::new(&["a"]);
     let taints = ["mine", "node.kubernetes.io/disk-pressure"].map(|key| json!({"key": key, "effect": "NoSchedule"}));
     let labels = json!({"team": "x", "rack": "1", "feature.node.kubernetes.io/y": "true"});
     cluster.node("a", json!({"metadata": {"labels": labels}, "spec": {"taints": taints}}));
     let mut cluster = cluster.after_scale_down();
-    // The new Node keeps its own value for `rack`. Detected labels and temporary taints are not restored.
+    // The new Node keeps its own value for `rack`. Labels from hardware detection (`feature.node.kubernetes.io`) and
+    // temporary taints (`disk-pressure`) are not restored.
     cluster.node("a", json!({"metadata": {"labels": {"rack": "2"}}}));
     cluster.expect(0, "Waking");
     assert_eq!(cluster.nodes["a"]["metadata"]["labels"], json!({HOST: "a", "team": "x", "rack": "2"}));

@@ -2,6 +2,10 @@
 //!
 //! Each scenario compares the *history* of a machine with the expected one. A history lists the recorded steps, such as
 //! `Fenced`, the power commands, which end in `!`, and the changes of the Node, such as `taint`.
+//!
+//! To *fence* a server is to power it off and give its Node the out-of-service taint, so that its pods can move. The
+//! Machine's condition Blocked says why the controller does not act, and has the reason `None` if nothing blocks it.
+//! `World::run` takes minutes, and `World::pass` runs the controller once.
 
 mod install;
 mod server;
@@ -27,6 +31,7 @@ const FENCED: &str = "PoweringOff ForceOff! Fenced taint";
 /// The history of a fenced server that is started again.
 const RETURNED: &str = "PoweringOn On! Succeeded untaint";
 
+/// A modification of the simulated cluster.
 type Change = fn(&mut World);
 
 /// Returns a cluster in which the worker has just hung. `prepare` is applied six minutes earlier, which is long enough
@@ -39,7 +44,7 @@ fn hung(prepare: Change) -> World {
     world
 }
 
-/// Runs until the worker's history ends with `entry`.
+/// Runs until the worker's history ends with `entry`. Panics once two hours (7200 s) have been simulated.
 fn until(world: &mut World, entry: &str) {
     while world.history[WORKER].last().is_none_or(|last| last != entry) {
         assert!(world.time < 7200, "no {entry} in {:?}", world.history[WORKER]);
@@ -84,15 +89,18 @@ fn an_unready_node_is_fenced_and_returns() {
 }
 
 #[test]
-fn doubts_and_limits_prevent_a_repair_and_say_so() {
+fn a_repair_that_is_unsafe_or_over_a_limit_is_blocked_with_a_reason() {
     // Each row is a change that prevents the repair, and the expected reason of Blocked. The second argument of `pool`
     // is `maxUnhealthy`, which is otherwise 25%. The controller runs on server 0, and 6 is another worker.
     let table: &[(Change, &str)] = &[
         (|world| world.api.pools.clear(), "NoPolicy"),
         (|world| world.api.pools.push(pool("other", json!(1))), "SeveralPools"),
         (|world| world.api.pools = vec![pool("all", json!(0))], "TooManyUnhealthy"),
+        // Three of eight Nodes are unready.
         (|world| cut_off(world, 5..8, u64::MAX), "TooManyUnhealthy"),
+        // Most Nodes are unready, so the fault may be the control plane's.
         (|world| cut_off(world, 3..8, u64::MAX), "CutOff"),
+        // The controller's own Node is unready.
         (|world| cut_off(world, 0..1, u64::MAX), "CutOff"),
         (|world| world.machine(WORKER).spec.paused = true, "Paused"),
         (|world| world.node(WORKER).is_cordoned = true, "Cordoned"),
@@ -105,6 +113,7 @@ fn doubts_and_limits_prevent_a_repair_and_say_so() {
             |world| (world.servers[WORKER].bmc, world.servers[WORKER].has_ipmi) = (BmcBehavior::Miswired(6), true),
             "WrongServer",
         ),
+        // IPMI reports no MAC addresses, and the UUID is not unique, so nothing identifies the server.
         (
             |world| {
                 world.servers[WORKER].has_ipmi = true;
@@ -134,10 +143,12 @@ fn without_a_confirmed_off_there_is_no_taint() {
         (BmcBehavior::Stuck(Power::Off), Fault::KubeletNotReady, "StillRunning"),
     ] {
         let mut world = hung(|_| {});
-        (world.servers[WORKER].bmc, world.servers[WORKER].fault) = (bmc, Some(fault));
+        world.servers[WORKER].bmc = bmc;
+        world.servers[WORKER].fault = Some(fault);
         expect(&mut world, WORKER, "PoweringOff ForceOff!", blocked);
         // The server recovers by itself, and a new leader cancels the repair.
-        (world.servers[WORKER].bmc, world.servers[WORKER].fault) = (BmcBehavior::IgnoresCommands, None);
+        world.servers[WORKER].bmc = BmcBehavior::IgnoresCommands;
+        world.servers[WORKER].fault = None;
         world.elect(0);
         expect(&mut world, WORKER, "Cancelled", "None");
     }
@@ -156,12 +167,14 @@ fn a_new_leader_goes_on_from_any_step() {
 }
 
 #[test]
-fn a_fenced_machine_is_kept_off_until_it_is_empty() {
+fn a_fenced_machine_is_kept_off_until_its_pods_have_left() {
     let mut world = hung(|world| world.servers[WORKER].has_stuck_pod = true);
     expect(&mut world, WORKER, FENCED, "NotEvacuated");
+    // Someone else powers the server on.
     world.servers[WORKER].receive_command(Action::On, 0);
     expect(&mut world, WORKER, "ForceOff!", "NotEvacuated");
-    (world.servers[WORKER].has_stuck_pod, world.machine(WORKER).spec.paused) = (false, true);
+    world.servers[WORKER].has_stuck_pod = false;
+    world.machine(WORKER).spec.paused = true;
     expect(&mut world, WORKER, "", "Paused");
     world.machine(WORKER).spec.paused = false;
     expect(&mut world, WORKER, RETURNED, "None");
@@ -184,16 +197,20 @@ fn a_server_is_not_started_while_the_cache_lacks_its_new_taint() {
 #[test]
 fn a_server_is_left_off_after_the_last_retry() {
     let mut world = hung(|world| world.servers[WORKER].fault = Some(Fault::Broken));
+    // The pool allows one retry, so the server is started twice.
     let again = "PoweringOn On! PoweringOff ForceOff! Fenced";
     expect(&mut world, WORKER, &format!("{FENCED} {again} {again} Failed"), "None");
-    (world.servers[WORKER].fault, world.machine(WORKER).spec.power) = (None, PowerPolicy::On);
+    // An administrator fixes the server and asks for power.
+    world.servers[WORKER].fault = None;
+    world.machine(WORKER).spec.power = PowerPolicy::On;
     expect(&mut world, WORKER, "On! Succeeded untaint", "None");
 }
 
 #[test]
-fn the_last_to_return_from_an_outage_is_spared() {
+fn the_last_node_to_return_from_an_outage_is_not_repaired() {
     let mut world = World::new(8, 3);
-    // Three workers return after 1000 seconds. The last one follows 200 seconds later, within its new grace period.
+    // Three workers return after 1000 seconds. That restarts the five minutes before a repair, and the last worker
+    // returns within that time, 200 seconds later.
     cut_off(&mut world, 4..7, 1000);
     cut_off(&mut world, 7..8, 1200);
     expect(&mut world, WORKER, "", "None");
@@ -211,7 +228,9 @@ fn power_follows_the_spec_within_the_quorum() {
     expect(&mut world, 1, &asleep, "None");
     assert_eq!(world.machine(1).status.fleet.phase, "Asleep");
     expect(&mut world, 2, "", "Quorum");
-    (world.servers[2].fault, world.machine(2).spec.power) = (Some(Fault::KubeletNotReady), PowerPolicy::Auto);
+    // Server 2 is not repaired either while server 1 is off.
+    world.servers[2].fault = Some(Fault::KubeletNotReady);
+    world.machine(2).spec.power = PowerPolicy::Auto;
     expect(&mut world, 2, "", "Quorum");
     world.machine(1).spec.power = PowerPolicy::Auto;
     expect(&mut world, 1, RETURNED, "None");
@@ -222,6 +241,7 @@ fn power_follows_the_spec_within_the_quorum() {
 fn two_control_plane_shutdowns_do_not_block_each_other_forever() {
     let mut world = World::new(8, 3);
     world.run(1);
+    // Both shutdowns have begun, although the quorum allows only one.
     for index in [1, 2] {
         let operation = json!({"cause": "Request", "step": "ShuttingDown", "since": "", "attempts": 0});
         world.machine(index).status.fleet.last_operation = Some(parse(&operation));
@@ -244,18 +264,19 @@ fn a_machine_that_cannot_be_decoded_is_left_alone_and_not_relied_on_for_the_quor
 }
 
 #[test]
-fn wake_on_lan_needs_no_reading_and_a_wrong_password_is_rarely_tried() {
+fn a_wrong_password_is_rarely_tried_and_wake_on_lan_needs_no_power_state() {
     let mut world = hung(|world| world.servers[WORKER].bmc = BmcBehavior::WrongPassword);
     expect(&mut world, WORKER, "", "Unauthorized");
     // The password is tried once every ten minutes during the 66 minutes of the test.
     assert_eq!(world.servers[WORKER].bmc_jobs, 7);
+    // With Wake-on-LAN, the first job powers the server on without reading its power state.
     let spec = &mut world.machine(WORKER).spec;
     (spec.bmc.as_mut().unwrap().url, spec.power) = ("wol://192.0.2.255".into(), PowerPolicy::On);
     assert_eq!(plan(&world.api, &mut HashMap::new()).jobs[0].command, Some(Action::On));
 }
 
 #[test]
-fn a_node_gets_its_own_machine_and_cannot_change_it() {
+fn a_new_node_gets_a_machine_and_fills_in_only_missing_spec_fields() {
     let annotations = json!({"corten.dev/macs": format!("{},nonsense", mac(1))});
     let status = json!({"nodeInfo": {"systemUUID": uuid(10).to_uppercase()}});
     let node = parse::<Node>(&json!({"metadata": {"name": "new", "annotations": annotations}, "status": status}));
@@ -269,6 +290,7 @@ fn a_node_gets_its_own_machine_and_cannot_change_it() {
     ] {
         assert_eq!(identity::missing_spec_fields(&parse::<Machine>(&json!({"spec": spec})), &node), expected);
     }
+    // A Machine is created for a Node that has none.
     let mut world = hung(|_| {});
     world.api.nodes.push(node.into());
     let writes = plan(&world.api, &mut HashMap::new()).writes;

@@ -1,4 +1,5 @@
-//! A simulated server and its BMC, for the tests of the plan. Times are in seconds from the start of the test.
+//! A simulated server and its BMC, for the tests of the fleet controller's power decisions. Times are in seconds from
+//! the start of the test.
 
 use bmc::{Action, Power};
 
@@ -76,6 +77,7 @@ impl Server {
     }
 
     pub fn receive_command(&mut self, action: Action, time: u64) {
+        // A soft power-off asks the operating system to shut down, so it takes time and needs a running system.
         let delay = if self.bmc == BmcBehavior::Slow || action == Action::SoftOff { 20 } else { 0 };
         let has_effect = action != Action::SoftOff || self.runs(time);
         if has_effect && !matches!(self.bmc, BmcBehavior::IgnoresCommands | BmcBehavior::Stuck(_)) {
@@ -99,14 +101,18 @@ impl Server {
             self.is_off = true;
         }
         node.health = self.health(time, node.health);
-        node.is_shutting_down &= node.health != Health::Unknown;
+        if node.health == Health::Unknown {
+            node.is_shutting_down = false;
+        }
         // The rest only happens if the kubelet has just reported.
         if self.heartbeat != time {
             return;
         }
         // The kubelet registers a new Node, which has no taints and gets pods at once.
         if std::mem::take(&mut self.has_no_node) {
-            (node.is_to_be_deleted, node.is_shutdown_requested, node.out_of_service) = (false, false, None);
+            node.is_to_be_deleted = false;
+            node.is_shutdown_requested = false;
+            node.out_of_service = None;
             self.has_workload = true;
         }
         // A shutdown request only applies to the boot for which it was made.
@@ -116,7 +122,8 @@ impl Server {
         }
         node.is_shutting_down = node.is_shutdown_requested && !self.ignores_annotation;
         if node.is_shutting_down {
-            (node.health, self.halts_at) = (Health::NotReady, Some(time + SHUTDOWN_SECONDS));
+            node.health = Health::NotReady;
+            self.halts_at = Some(time + SHUTDOWN_SECONDS);
         }
     }
 
@@ -124,11 +131,18 @@ impl Server {
     /// [`NODE_GRACE_SECONDS`] after the last heartbeat.
     fn health(&mut self, time: u64, before: Health) -> Health {
         match self.pending.take_if(|(_, due)| *due <= time) {
-            Some((Action::On, _)) if self.is_off => (self.is_off, self.boots_at) = (false, time + BOOT_SECONDS),
+            Some((Action::On, _)) if self.is_off => {
+                self.is_off = false;
+                self.boots_at = time + BOOT_SECONDS;
+            }
             Some((Action::On, _)) | None => {}
             // A power-off clears every fault except `Broken`.
-            Some(_) => (self.is_off, self.fault) = (true, self.fault.filter(|fault| *fault == Fault::Broken)),
+            Some(_) => {
+                self.is_off = true;
+                self.fault = self.fault.filter(|fault| *fault == Fault::Broken);
+            }
         }
+        // In all of these cases, the kubelet sends no heartbeat.
         if !self.runs(time)
             || time < self.cut_off_until
             || self.halts_at.is_some()

@@ -1,5 +1,7 @@
-//! Runs the plan on a thousand simulated machines with random faults. [`World`] checks the safety rules in every pass.
-//! Once the faults have stopped, every machine must be healthy, or its status must explain why it is not.
+//! Runs the fleet controller's decision logic on a thousand simulated machines with random faults.
+//!
+//! A *pass* is one reconciliation of all machines, and takes [`PASS`] seconds. [`World`] checks the safety rules in
+//! every pass. Once the faults have stopped, every machine must be healthy, or its status must explain why it is not.
 
 use bmc::{Action, Power};
 use metal_api::{Cause, PowerPolicy, ProvisioningStep};
@@ -15,12 +17,15 @@ const SIZE: usize = 1000;
 const CONTROL_PLANES: usize = 5;
 /// Servers that are not installed yet.
 const NEW: std::ops::Range<usize> = 800..860;
+/// Installed servers for which machined may ask for a reinstallation by mistake.
+const INSTALLED: std::ops::Range<usize> = 0..100;
 /// Servers that the autoscaler puts to sleep and wakes.
 const AUTOSCALED: std::ops::Range<usize> = 400..700;
 
 #[test]
-fn no_machine_is_fenced_wrongly_and_the_quorum_stands() {
-    let (seed, minutes) = (0, 18);
+fn no_machine_is_fenced_wrongly_and_the_quorum_is_kept() {
+    let seed = 0;
+    let minutes = 18;
     simulate(seed, minutes);
 }
 
@@ -51,7 +56,9 @@ fn build(random: &mut StdRng) -> World {
         let server = &mut world.servers[index];
         server.ignores_annotation = random.random_bool(0.1);
         if NEW.contains(&index) {
-            (server.is_blank, server.has_no_node, server.is_off) = (true, true, index % 2 == 0);
+            server.is_blank = true;
+            server.has_no_node = true;
+            server.is_off = index % 2 == 0;
         } else if AUTOSCALED.contains(&index) && server.bmc == BmcBehavior::Normal && index % 4 == 0 {
             world.use_wake_on_lan(index);
         }
@@ -64,11 +71,11 @@ fn simulate(seed: u64, minutes: u64) {
     println!("seed {seed}");
     let mut random = StdRng::seed_from_u64(seed);
     let mut world = build(&mut random);
-    // A BMC that is stuck at Off can be detected only while its Node is Ready.
+    // A BMC that is stuck at Off can be detected only while its Node is Ready, so start without faults.
     world.run(10);
     for pass in 0..minutes * 60 / PASS {
         // After nine minutes, 400 servers lose their connection for 400 to 500 seconds.
-        if pass == 36 {
+        if pass == 9 * 60 / PASS {
             for server in &mut world.servers[100..500] {
                 server.cut_off_until = world.time + random.random_range(400..500);
             }
@@ -87,9 +94,13 @@ fn simulate(seed: u64, minutes: u64) {
     for index in 0..SIZE {
         world.set_sleep(index, false);
         let spec = &mut world.machine(index).spec;
-        (spec.power, spec.paused) = (PowerPolicy::Auto, false);
+        spec.power = PowerPolicy::Auto;
+        spec.paused = false;
         let server = &mut world.servers[index];
-        server.bmc = if server.bmc == BmcBehavior::Unreachable { BmcBehavior::Normal } else { server.bmc };
+        if server.bmc == BmcBehavior::Unreachable {
+            server.bmc = BmcBehavior::Normal;
+        }
+        // Repair the kubelets of the control plane. All other faults are left to the controller.
         server.fault.take_if(|fault| index < CONTROL_PLANES && *fault == Fault::KubeletNotReady);
     }
     let leader = world.voters().next().unwrap();
@@ -163,19 +174,20 @@ fn provision(world: &mut World, random: &mut StdRng) {
     }
     install(world);
     // A server that has a Node must not be reinstalled, even if machined asks for it by mistake.
-    let healthy = random.random_range(0..100);
+    let healthy = random.random_range(INSTALLED);
     world.machine(healthy).spec.erase = Some("serial".into());
     world.set_provisioning_step(healthy, ProvisioningStep::Booting);
 }
 
 /// Advances the provisioning of all servers that [`provision`] may have chosen.
 fn install(world: &mut World) {
-    for index in (0..100).chain(NEW) {
+    for index in INSTALLED.chain(NEW) {
         let server = &mut world.servers[index];
         if !server.has_no_node {
             world.set_provisioning_step(index, ProvisioningStep::Provisioned);
         } else if server.boots_from_network && server.runs(world.time) {
-            (server.boots_from_network, server.is_blank) = (false, false);
+            server.boots_from_network = false;
+            server.is_blank = false;
             world.set_provisioning_step(index, ProvisioningStep::Joining);
         }
     }
@@ -205,8 +217,10 @@ fn disturb_worker(world: &mut World, random: &mut StdRng) {
 
 fn disturb_control_plane(world: &mut World, random: &mut StdRng) {
     let index = random.random_range(0..CONTROL_PLANES);
+    // These are the running control-plane servers for which no power command is pending.
     let voters: Vec<usize> = world.voters().filter(|voter| world.servers[*voter].pending.is_none()).collect();
     // A new leader is elected if the old one has lost its connection or its server, and occasionally for no reason.
+    // `world.stale` is set while the leader is disconnected, and `own_node` is the index of its server.
     let stale_leader_steps_down = world.stale.is_some() && random.random_bool(0.2);
     if stale_leader_steps_down || !voters.contains(&world.api.own_node.parse().unwrap()) || random.random_bool(0.01) {
         world.elect(*voters.choose(random).unwrap());

@@ -3,13 +3,18 @@
 //! `expect` runs for an hour, and then checks the server's *history* since the last check and the reason of its
 //! condition Blocked. A history lists the recorded steps, the power commands (ending in `!`), and the changes of the
 //! Node. `annotate` and `unannotate` set and remove the Node's shutdown annotation, and `delete` deletes the Node.
+//! The reason `None` means that nothing is blocked. `World::run` takes minutes, and `World::pass` runs the controller
+//! once.
 
 use super::*;
 
+/// The history of a server that goes to sleep.
 const ASLEEP: &str = "ShuttingDown annotate delete Asleep";
+/// The history of a server that wakes.
 const AWAKE: &str = "PoweringOn On! Succeeded";
 
-/// Returns a cluster in which the autoscaler has just drained the worker.
+/// Returns a cluster of eight servers, three of them in the control plane, in which the autoscaler has just drained the
+/// worker. `prepare` is applied a minute before the drain.
 fn drained(prepare: Change) -> World {
     let mut world = World::new(8, 3);
     prepare(&mut world);
@@ -25,7 +30,7 @@ fn asleep() -> World {
 }
 
 #[test]
-fn a_server_sleeps_and_wakes_whoever_leads() {
+fn a_server_sleeps_and_wakes_across_leader_changes() {
     let table: [Change; 3] =
         [|_| {}, |world| world.servers[WORKER].bmc = BmcBehavior::Slow, |world| world.use_wake_on_lan(WORKER)];
     // For each kind of server, a new leader takes over after each entry of the history in turn.
@@ -42,7 +47,7 @@ fn a_server_sleeps_and_wakes_whoever_leads() {
 }
 
 #[test]
-fn neither_the_grace_period_nor_a_reading_is_awaited() {
+fn sleep_does_not_wait_for_unknown_health_and_waking_does_not_wait_for_a_bmc_reading() {
     let mut world = drained(|_| {});
     until(&mut world, "delete");
     // The Node is deleted without waiting for its health to become Unknown.
@@ -50,7 +55,7 @@ fn neither_the_grace_period_nor_a_reading_is_awaited() {
     world.run(1);
     world.set_sleep(WORKER, false);
     world.pass();
-    // A reading of the BMC is in progress. The first pass replaces it with a power-on, and the second sends nothing.
+    // A reading of the BMC is in progress. The first plan replaces it with a power-on, and the second sends nothing.
     for observed in world.observed.values_mut() {
         observed.has_job = true;
     }
@@ -75,7 +80,8 @@ fn a_server_wakes_in_the_middle_of_its_shutdown() {
         world.set_sleep(WORKER, false);
         expect(&mut world, WORKER, history, "None");
         // A shutdown request that appears only after the operation has ended must reopen the operation.
-        (world.node(WORKER).is_shutdown_requested, world.servers[WORKER].ignores_annotation) = (true, false);
+        world.node(WORKER).is_shutdown_requested = true;
+        world.servers[WORKER].ignores_annotation = false;
         expect(&mut world, WORKER, "PoweringOn unannotate On! Succeeded", "None");
     }
 }
@@ -107,10 +113,11 @@ fn the_bmc_ends_an_overdue_shutdown_only_after_the_pods_have_left() {
     let table: [(Change, &str); 3] = [
         (|world| world.servers[WORKER].ignores_annotation = true, "SoftOff! delete"),
         (|world| world.servers[WORKER].fault = Some(Fault::Hung), "PoweringOff ForceOff! delete"),
+        // The server is unreachable for good, and its BMC already reports Off.
         (
             |world| {
-                (world.servers[WORKER].bmc, world.servers[WORKER].cut_off_until) =
-                    (BmcBehavior::Stuck(Power::Off), u64::MAX)
+                world.servers[WORKER].bmc = BmcBehavior::Stuck(Power::Off);
+                world.servers[WORKER].cut_off_until = u64::MAX;
             },
             "delete",
         ),
@@ -129,6 +136,7 @@ fn the_bmc_ends_an_overdue_shutdown_only_after_the_pods_have_left() {
 #[test]
 fn a_pod_that_tolerates_everything_only_delays_the_sleep() {
     let mut world = drained(|_| {});
+    // The pod arrives after the drain. Five minutes later the Node still exists, but it is deleted in the end.
     world.servers[WORKER].has_workload = true;
     world.run(5);
     assert!(!world.servers[WORKER].has_no_node);
@@ -138,7 +146,9 @@ fn a_pod_that_tolerates_everything_only_delays_the_sleep() {
 #[test]
 fn a_server_that_starts_unasked_stays_on_until_it_is_drained_again() {
     let mut world = asleep();
-    (world.servers[WORKER].is_off, world.servers[WORKER].is_blank) = (false, true);
+    // Someone powers the server on. While it is blank (has no operating system), it registers no Node.
+    world.servers[WORKER].is_off = false;
+    world.servers[WORKER].is_blank = true;
     expect(&mut world, WORKER, "", "Started");
     world.servers[WORKER].is_blank = false;
     expect(&mut world, WORKER, "PoweringOn Succeeded", "None");
@@ -147,7 +157,7 @@ fn a_server_that_starts_unasked_stays_on_until_it_is_drained_again() {
 }
 
 #[test]
-fn a_server_that_does_not_come_back_has_failed_until_it_does() {
+fn a_server_that_does_not_wake_is_in_phase_failed_until_the_fault_is_fixed() {
     // The columns are a fault, the history and the reason of Blocked while it lasts, and the history once it is fixed.
     let table: [(Change, &str, &str, &str); 3] = [
         (|world| world.servers[WORKER].fault = Some(Fault::Broken), "On! Failed", "None", "Succeeded"),
@@ -165,7 +175,8 @@ fn a_server_that_does_not_come_back_has_failed_until_it_does() {
         world.set_sleep(WORKER, false);
         expect(&mut world, WORKER, &format!("PoweringOn {history}"), blocked);
         assert_eq!(world.machine(WORKER).status.fleet.phase, "Failed");
-        (world.servers[WORKER].fault, world.servers[WORKER].bmc) = (None, BmcBehavior::Normal);
+        world.servers[WORKER].fault = None;
+        world.servers[WORKER].bmc = BmcBehavior::Normal;
         expect(&mut world, WORKER, afterwards, "None");
     }
 }
@@ -173,6 +184,8 @@ fn a_server_that_does_not_come_back_has_failed_until_it_does() {
 #[test]
 fn sleeping_servers_are_not_unhealthy_even_while_they_have_nodes() {
     let mut world = hung(|_| {});
+    // All other workers are put to sleep, but stay on. They must not count against `maxUnhealthy`, so the hung worker
+    // is still repaired.
     for index in 3..WORKER {
         world.set_sleep(index, true);
         world.servers[index].bmc = BmcBehavior::Stuck(Power::On);
@@ -185,6 +198,7 @@ fn sleeping_servers_are_not_unhealthy_even_while_they_have_nodes() {
 fn a_server_wakes_even_if_another_operation_has_replaced_its_sleep() {
     let mut world = asleep();
     world.set_sleep(WORKER, false);
+    // The record of the sleep operation is lost. Only `last_node` shows that the server has had a Node.
     world.machine(WORKER).status.fleet.last_operation = None;
     world.machine(WORKER).status.last_node = Some(metal_api::LastNode::default());
     expect(&mut world, WORKER, "On!", "None");

@@ -1,5 +1,7 @@
-//! A simulated cluster that calls the plan directly and applies its writes and jobs at once. It checks every power
-//! command and every taint against the real state of the simulated servers.
+//! A simulated cluster for testing [`plan`], which decides when to power servers on and off. One call of `plan` is a
+//! *pass*. It returns *writes* to the API server and *jobs*, each of which queries a server's BMC and may send it a
+//! power command. The simulation applies both at once, and asserts that every power command and every out-of-service
+//! taint is safe for the simulated server.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -22,7 +24,8 @@ pub const PASS: u64 = 15;
 /// The value of `repair.after` that [`pool`] sets, in seconds.
 const REPAIR_AFTER: u64 = 300;
 
-/// The Machine and the Node of a server have its index as their name and UID.
+/// The simulated cluster. A server has the same index in all lists, and that index is also the name of its Machine and
+/// Node, and the UID of its Machine.
 pub struct World {
     /// The objects in the API server. A deleted Node stays in the list, and is marked by `Server::has_no_node`.
     pub api: Snapshot,
@@ -31,10 +34,12 @@ pub struct World {
     pub time: u64,
     /// The frozen caches of a leader that has lost its connection to the API server.
     pub stale: Option<Snapshot>,
-    /// The steps, power commands and changes of the Node that each server has gone through. Commands end in `!`, and a
-    /// command that is repeated is listed once.
+    /// For each server, a log of the operation steps, power commands and Node changes. Power commands end in `!`, and
+    /// consecutive repetitions are listed once.
     pub history: Vec<Vec<String>>,
+    /// The number of control-plane servers. They have the lowest indexes.
     control_planes: usize,
+    /// The leader's in-memory state for each Machine, by UID.
     pub observed: HashMap<String, ObservedState>,
     /// The reports of the jobs of the last pass, with the UIDs of their Machines. The next pass receives them.
     reports: Vec<(String, JobReport)>,
@@ -85,9 +90,16 @@ impl World {
             now: Instant::now(),
             time: jiff::Timestamp::UNIX_EPOCH,
         };
-        let (servers, history) = (vec![Server::default(); size], vec![Vec::new(); size]);
-        let (observed, reports) = Default::default();
-        Self { api, servers, time: 0, stale: None, history, control_planes, observed, reports }
+        Self {
+            api,
+            servers: vec![Server::default(); size],
+            time: 0,
+            stale: None,
+            history: vec![Vec::new(); size],
+            control_planes,
+            observed: HashMap::new(),
+            reports: Vec::new(),
+        }
     }
 
     pub fn machine(&mut self, index: usize) -> &mut Machine {
@@ -98,6 +110,7 @@ impl World {
         Arc::make_mut(&mut self.api.nodes[index])
     }
 
+    /// Gives the Machine and the Node at `index` the SMBIOS UUID of the server `with`.
     pub fn share_uuid(&mut self, index: usize, with: usize) {
         self.machine(index).spec.uuid = Some(uuid(with));
         self.node(index).uuid = Some(uuid(with));
@@ -131,7 +144,9 @@ impl World {
     /// Starts a new leader on this server. It has none of the in-memory state of the old leader.
     pub fn elect(&mut self, leader: usize) {
         self.api.own_node = leader.to_string();
-        (self.observed, self.reports, self.stale) = Default::default();
+        self.observed = HashMap::new();
+        self.reports = Vec::new();
+        self.stale = None;
     }
 
     /// Returns the control-plane servers that are running, and so count towards the quorum.
@@ -145,6 +160,7 @@ impl World {
         }
     }
 
+    /// Advances the time by [`PASS`], calls `plan`, and applies the result.
     pub fn pass(&mut self) {
         self.time += PASS;
         self.api.now += Duration::from_secs(PASS);
@@ -162,6 +178,7 @@ impl World {
         for job in &plan.jobs {
             self.run_job(job);
         }
+        // A leader without a connection to the API server cannot write.
         if !is_cut_off {
             for write in plan.writes {
                 self.write(write);
@@ -183,6 +200,7 @@ impl World {
             Write::AddTaint(node) => {
                 let index = index_of(&node);
                 let server = &self.servers[index];
+                // The taint lets pods start elsewhere, so the server must be fenced: known to be powered off.
                 assert!(server.is_off, "{index} is tainted while on: {server:?} {:?}", self.history[index]);
                 assert_eq!(self.machine(index).operation_step(), Some(OperationStep::Fenced));
                 self.history[index].push("taint".into());
@@ -217,17 +235,22 @@ impl World {
         }
     }
 
+    /// Simulates a job, and queues its report for the next pass.
     fn run_job(&mut self, job: &Job) {
         let index: usize = job.machine.metadata.name.parse().unwrap();
         let Server { bmc, has_ipmi, has_stuck_pod, has_workload, .. } = self.servers[index];
         self.servers[index].bmc_jobs += 1;
+        // `target` is the server that the BMC really controls.
         let target = if let BmcBehavior::Miswired(other) = bmc { other } else { index };
         let uuids = Vec::from_iter(self.api.machines[target].spec.uuid.clone());
         let identity = match bmc {
             BmcBehavior::Unreachable => Err(reason("Unreachable", "")),
             BmcBehavior::WrongPassword => Err(reason(UNAUTHORIZED, "")),
+            // IPMI reports no MAC addresses.
             _ => Ok(Identity { uuids, macs: Vec::from_iter((!has_ipmi).then(|| mac(target))) }),
         };
+        // A job can check that the Node is evacuated, meaning that its pods are gone. Before sleep, any workload
+        // counts. Otherwise only a pod that has survived the out-of-service taint does.
         let has_pods = if job.machine.operation_cause() == Some(Cause::Sleep) { has_workload } else { has_stuck_pod };
         let evacuation = match (job.checks_evacuation, has_pods) {
             (false, _) => Evacuation::NotChecked,
@@ -250,7 +273,8 @@ impl World {
         self.reports.push((index.to_string(), JobReport { at: self.api.now, command, reading, evacuation }));
     }
 
-    /// Simulates the checks that a real job makes just before it sends a command.
+    /// Simulates the checks that a real job makes just before it sends a command. The leader must be connected to the
+    /// API server, and a power-off must leave enough other control planes running for a quorum.
     fn check_before_command(&self, job: &Job, action: Action) -> Result<(), Reason> {
         let is_peer = |voter: &usize| job.quorum.peers.contains(&self.api.nodes[*voter].address.unwrap());
         let lacks_quorum = action != Action::On && self.voters().filter(is_peer).count() < job.quorum.needed;
@@ -269,6 +293,8 @@ impl World {
             assert!(!server.has_workload, "{index} loses power under its pods: {:?}", self.history[index]);
         } else if action != Action::On {
             assert!(machine.active_operation().is_some(), "{index} gets a command that is not recorded");
+            // A running server may lose power only if its spec asks for that, if its Node is tainted as out of service,
+            // or if it has not been Ready for `REPAIR_AFTER`.
             let is_meant_to_be_off =
                 machine.spec.power == PowerPolicy::Off || self.api.nodes[index].out_of_service.is_some();
             assert!(
