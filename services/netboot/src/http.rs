@@ -22,6 +22,7 @@ pub async fn serve(listener: TcpListener, state: &Arc<State>) {
     let mut connections = JoinSet::new();
     loop {
         let (socket, peer) = listener.accept().await;
+        // Free the tasks of the connections that have ended.
         while connections.try_join_next().is_some() {}
         connections.spawn(task::isolated(connection(BufReader::new(socket), peer.ip(), Arc::clone(state))));
     }
@@ -30,7 +31,7 @@ pub async fn serve(listener: TcpListener, state: &Arc<State>) {
 /// Serves any number of HEAD requests and at most one GET.
 ///
 /// Until the GET, the listener's limits on unauthenticated connections apply. From then on, the connection is limited
-/// by the server's maximum number of transfers: its [`Image`] holds one of those *slots*.
+/// by the server's maximum number of transfers instead. Each open [`Image`] occupies one transfer *slot*.
 async fn connection(mut socket: BufReader<Socket>, peer: IpAddr, state: Arc<State>) -> io::Result<()> {
     loop {
         let mut head = Vec::new();
@@ -91,9 +92,11 @@ mod tests {
     #[test]
     fn fuzz_http_boot() {
         let state = State::default();
-        state.update(|current| *current = table(false));
+        let discovery = false;
+        state.update(|current| *current = table(discovery));
         state.update(|table| table.record_boot_request(MAC, None, "amd64"));
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        // Try 5,000 mutations of a valid request. None may get the image for any machine other than `MAC`.
         fuzzing::check(5000, &["HEAD /02-00-00-00-00-0a/corten.efi HTTP/1.1\r\nHost: a\r\n\r\n"], |head| {
             let Some((method, path)) = decode(head) else { return false };
             let found = runtime.block_on(find(method, path, [10, 0, 0, 7].into(), &state)).ok();

@@ -54,7 +54,7 @@ struct Flags {
 /// Runs until `shutdown`.
 ///
 /// # Errors
-/// Invalid arguments, or the folder of one of its files is unusable.
+/// Fails if the arguments are invalid, or if the directory of the clients file or the status file is unusable.
 pub fn run(args: Vec<String>, shutdown: Shutdown) -> Running {
     Box::pin(async move {
         let flags = Flags::try_parse_from(args)?;
@@ -91,8 +91,9 @@ async fn serve(flags: &Flags, state: &Arc<State>, monitor: &mut LinkMonitor) -> 
     // Broadcasts get their own socket, because they are more trustworthy than unicast: pods can send to the machine's
     // address, but cannot broadcast on the machine's interface.
     let broadcast = link.udp(Ipv4Addr::BROADCAST, DHCP_PORT)?;
-    let (relayed, pxe, tftp) =
-        (link.udp(address, DHCP_PORT)?, link.udp(address, PXE_PORT)?, link.udp(address, TFTP_PORT)?);
+    let relayed = link.udp(address, DHCP_PORT)?;
+    let pxe = link.udp(address, PXE_PORT)?;
+    let tftp = link.udp(address, TFTP_PORT)?;
     let http = link.tcp(HTTP_PORT)?;
     tracing::info!("serving on {} at {address}", link.name);
     state.set_link_error(None);

@@ -15,7 +15,7 @@ const LISTEN_BACKLOG: i32 = 128;
 pub struct Link {
     pub name: String,
     /// The interface index. Sockets are bound to the index, so they must be reopened if the interface is replaced by
-    /// another of the same name.
+    /// another of the same name. This field makes the two `Link`s compare as different.
     index: u32,
     pub address: Ipv4Addr,
 }
@@ -91,7 +91,7 @@ fn choose(all: &[InterfaceAddress], name: Option<&str>, node_ips: &[IpAddr]) -> 
 #[cfg(test)]
 mod tests {
     #[test]
-    fn the_address_is_one_that_stays() {
+    fn the_node_ip_is_preferred_and_a_virtual_ip_is_avoided() {
         // Columns: interface, address and netmask. The first address is a /32, like a virtual IP.
         let all = [
             ("a", "10.0.0.9", "255.255.255.255"),

@@ -23,7 +23,7 @@ const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of changed clients that are logged for one write of the status file.
 const MAX_LOGGED_CLIENTS: usize = 20;
 const MAX_TRANSFERS: usize = 256;
-/// A client needs more than one slot, because a retransmitted TFTP request starts a second transfer that it ignores.
+/// A client needs more than one slot, because a retransmitted TFTP request starts a second, unused transfer.
 const MAX_TRANSFERS_PER_ADDRESS: usize = 4;
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
@@ -31,7 +31,7 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 pub struct State {
     table: Mutex<Table>,
     changed: Notify,
-    /// Notified after each attempt to open the ports.
+    /// Notified after each attempt to open the servers' ports on the network interface.
     link_checked: Notify,
     /// The status that was last written to the file.
     saved: Mutex<Option<Status>>,
@@ -101,7 +101,7 @@ impl State {
 
     /// Writes the status file after changes, at most once in [`STATUS_INTERVAL`].
     pub async fn publish(&self, path: &Path) -> Outcome {
-        // Even the first status must say whether the ports are open.
+        // Wait for the first attempt to open the ports, so that even the first status reports its result.
         self.link_checked.notified().await;
         loop {
             self.changed.notified().await;
@@ -175,7 +175,8 @@ impl State {
     }
 }
 
-/// Logs the clients that have changed. For a client that has no Machine object, this log is the only record.
+/// Logs the clients that have changed. For a client without a Machine object in the cluster, this log is the only
+/// record.
 fn log_changes(old: &Status, new: &Status) {
     if let Some(error) = &new.error
         && new.error != old.error
@@ -218,9 +219,10 @@ mod tests {
     }
 
     #[test]
-    fn transfers_are_bounded_for_each_address_and_in_all() {
+    fn transfers_are_bounded_per_address_and_in_total() {
         let state = State::default();
         let take = |host: u8| state.reserve_slot([10, 0, 0, host].into()).ok();
+        // Host 0 asks for more slots than its limit. Then 255 other hosts ask for one each, which exceeds the total.
         let greedy: Vec<_> = (0..9).filter_map(|_| take(0)).collect();
         let others: Vec<_> = (1..=255).filter_map(take).collect();
         assert_eq!(greedy.len(), MAX_TRANSFERS_PER_ADDRESS);

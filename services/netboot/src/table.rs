@@ -106,8 +106,9 @@ impl Table {
         client
     }
 
-    /// Evicts an eighth of the clients: first those in neither list, then those only in `known`, and the oldest first
-    /// within each group. Evicting many at once keeps a flood from causing a search for each packet.
+    /// Evicts an eighth of the clients: first those in neither list, then those only in `known`, and last those in
+    /// `boot`. Within each group the oldest go first. Evicting many at once keeps a flood of requests from causing a
+    /// search for each packet.
     fn evict(&mut self) {
         let listed = |mac: &str| {
             self.settings.as_ref().map(|settings| (settings.boot.contains(mac), settings.known.contains(mac)))
@@ -137,8 +138,8 @@ pub mod tests {
 
     #[test]
     fn only_listed_machines_are_answered_unless_discovery_is_on() {
-        // The tables have no settings, no discovery, and discovery. `expected` says for each of `macs` whether it gets
-        // an offer.
+        // The first table has no settings, the second has discovery off, and the third has it on. `expected` says for
+        // each of `macs` whether it gets an offer.
         for (mut table, expected) in
             [(Table::default(), [false; 3]), (table(false), [true, false, false]), (table(true), [true, false, true])]
         {
@@ -150,10 +151,11 @@ pub mod tests {
     }
 
     #[test]
-    fn an_offer_is_for_one_file_and_address_and_outlasts_the_lists_for_a_while() {
+    fn an_offer_allows_one_file_and_address_until_it_expires() {
         let (mut table, own) = (table(false), file_name(MAC));
         table.record_boot_request(MAC, None, "amd64");
         table.record_address(MAC, [10, 0, 0, 7].into());
+        // Empty both lists. The offer must stay valid for `OFFER_SECONDS` all the same.
         table.settings = Some(Clients::default());
         // Columns: the requested file, the last byte of the peer's address, the seconds since the offer, and whether
         // the download is allowed.
@@ -177,6 +179,7 @@ pub mod tests {
     #[test]
     fn a_flood_evicts_only_unlisted_clients() {
         let mut table = table(true);
+        // The printer is not listed and has not asked to boot, so it is not recorded.
         table.record_address("printer", Ipv4Addr::LOCALHOST);
         table.record_address(MAC, Ipv4Addr::LOCALHOST);
         assert_eq!(table.clients.len(), 1);

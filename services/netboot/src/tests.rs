@@ -22,13 +22,19 @@ use crate::table::tests::{MAC, table};
 use crate::tftp::packet::tests::read;
 
 const DEADLINE: Duration = Duration::from_secs(120);
+// TFTP opcodes, which are in byte 1 of a packet.
 const TFTP_ACK: u8 = 4;
 const TFTP_ERROR: u8 = 5;
 const TFTP_OPTION_ACK: u8 = 6;
 // Codes of DHCP options.
 const REQUESTED_ADDRESS: u8 = 50;
 const ARCHITECTURE: u8 = 93;
+/// The value of the option [`ARCHITECTURE`] for x64 UEFI firmware that boots by HTTP.
+const AMD64_HTTP: (u8, &[u8]) = (ARCHITECTURE, &[0, 16]);
+/// The address in replies of the server under test. As a ProxyDHCP server, it offers only a boot file.
+const NO_ADDRESS: [u8; 4] = [0; 4];
 
+/// A running server, with the directory that holds its files.
 struct Lab {
     directory: TempDir,
     /// The ID of the server's thread.
@@ -43,7 +49,8 @@ impl Lab {
         let path = |name: &str| directory.path().join(name);
         let [clients, status] = ["clients", "status"].map(|value| format!("--{value}-file={}", path(value).display()));
         let args = vec!["netboot".to_owned(), "--node-ip=10.9.0.1".to_owned(), clients, status];
-        let settings = Clients { image: path("image"), ..table(false).settings.unwrap() };
+        let has_discovery = false;
+        let settings = Clients { image: path("image"), ..table(has_discovery).settings.unwrap() };
         let (sender, thread) = std::sync::mpsc::channel();
         unshare(CloneFlags::CLONE_NEWNET).unwrap();
         std::thread::spawn(move || {
@@ -96,6 +103,7 @@ impl Lab {
     }
 }
 
+/// Opens a client socket. DHCP clients use port 68, PXE clients port 4011, and TFTP clients any port (0).
 async fn client(port: u16) -> UdpSocket {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).await.unwrap();
     socket.set_broadcast(true).unwrap();
@@ -113,7 +121,7 @@ async fn receive(socket: &UdpSocket, accepts: impl Fn(&[u8]) -> bool) -> (Vec<u8
 }
 
 /// Repeats a broadcast until a reply offers `address` in its yiaddr field (bytes 16 to 19), and returns the reply's
-/// boot file. Replies from the ProxyDHCP server have the address 0.0.0.0.
+/// boot file.
 async fn ask(socket: &UdpSocket, request: &[u8], address: [u8; 4]) -> String {
     for _ in 0..DEADLINE.as_secs() {
         socket.send_to(request, "255.255.255.255:67").await.unwrap();
@@ -129,10 +137,11 @@ async fn ask(socket: &UdpSocket, request: &[u8], address: [u8; 4]) -> String {
 #[ignore = "needs root"]
 async fn curl_loads_by_tftp_with_an_address_from_dnsmasq() {
     let lab = Lab::new().await;
+    // dnsmasq runs in the foreground without DNS, and has only 10.9.0.7 to lease.
     let flags = "-d -C /dev/null -p0 -K --no-ping --leasefile-ro --quiet-dhcp --dhcp-range=10.9.0.7,10.9.0.7";
     let _site = Command::new("dnsmasq").args(flags.split(' ')).kill_on_drop(true).spawn().unwrap();
     let (socket, discover) = (client(68).await, packet(MessageType::Discover, &[PXE, AMD64]));
-    let file = ask(&socket, &discover, [0; 4]).await;
+    let file = ask(&socket, &discover, NO_ADDRESS).await;
     ask(&socket, &discover, [10, 9, 0, 7]).await;
     let request = packet(MessageType::Request, &[PXE, AMD64, (REQUESTED_ADDRESS, &[10, 9, 0, 7])]);
     socket.send_to(&request, "255.255.255.255:67").await.unwrap();
@@ -142,6 +151,7 @@ async fn curl_loads_by_tftp_with_an_address_from_dnsmasq() {
     assert_eq!(lab.sh(&format!("{curl} || echo $?")).await, "68\n", "another address must find no file");
 
     lab.sh("ip address flush dev eth0; ip address add 10.9.0.7/24 dev eth0").await;
+    // PXE firmware repeats its request to port 4011 of the boot server, and must get the same file.
     let pxe = client(4011).await;
     pxe.send_to(&request, "10.9.0.1:4011").await.unwrap();
     assert_eq!(Message::new(&receive(&pxe, |_| true).await.0).unwrap().fname(), file.as_bytes());
@@ -149,6 +159,7 @@ async fn curl_loads_by_tftp_with_an_address_from_dnsmasq() {
         lab.sh(&format!("{curl} {options} | cmp - image")).await;
     }
     lab.reaches(Progress::Loaded).await;
+    // A restarted server still knows the client's address.
     let restarted = State::restore(&lab.directory.path().join("status"));
     assert!(restarted.update(|table| table.clients[MAC].address.is_some()));
 }
@@ -159,13 +170,14 @@ async fn curl_loads_by_http_after_the_link_is_replaced() {
     let lab = Lab::new().await;
     lab.sh("ip link delete eth0").await;
     lab.plug().await;
-    let url = ask(&client(68).await, &packet(MessageType::Discover, &[HTTP, (ARCHITECTURE, &[0, 16])]), [0; 4]).await;
+    let url = ask(&client(68).await, &packet(MessageType::Discover, &[HTTP, AMD64_HTTP]), NO_ADDRESS).await;
     let head = lab.sh(&format!("curl -sSI {url}")).await;
     assert!(head.contains("200 OK\r\nContent-Type: application/efi\r\nContent-Length: 530000\r\n"), "{head}");
     lab.reaches(Progress::Offered).await;
     let both = format!("curl -sSI -o head {url} --next -sS -o got -w '%{{num_connects}}' {url}; cmp got image");
     assert_eq!(lab.sh(&both).await, "0", "GET must use the connection of HEAD");
     lab.reaches(Progress::Loaded).await;
+    // Each row has a suffix for the command line (another file, or another method), and the expected HTTP status.
     for (rest, status) in [(".sig", "404"), (" -X PUT", "501")] {
         assert_eq!(lab.sh(&format!("curl -s -w '%{{http_code}}' {url}{rest}")).await, status);
     }
@@ -175,8 +187,9 @@ async fn curl_loads_by_http_after_the_link_is_replaced() {
 #[ignore = "needs root"]
 async fn a_window_resumes_after_a_loss_and_only_a_real_failure_is_reported() {
     let lab = Lab::new().await;
-    let file = ask(&client(68).await, &packet(MessageType::Discover, &[PXE, AMD64]), [0; 4]).await;
+    let file = ask(&client(68).await, &packet(MessageType::Discover, &[PXE, AMD64]), NO_ADDRESS).await;
     let socket = client(0).await;
+    // Sends a read request, and returns the address from which the server runs the transfer.
     let open = async |options: &str| {
         socket.send_to(&read(&format!("{file} octet {options}")), "10.9.0.1:69").await.unwrap();
         receive(&socket, |value| value[1] == TFTP_OPTION_ACK).await.1
@@ -194,6 +207,7 @@ async fn a_window_resumes_after_a_loss_and_only_a_real_failure_is_reported() {
         }
     }
     lab.reaches(Progress::Offered).await;
+    // Any other error, here 3 (disk full), is a real failure.
     socket.send_to(&[0, TFTP_ERROR, 0, 3, 0], server).await.unwrap();
     let expected = Some("TFTP: after block 6: the client sent error 3");
     lab.until(|status| status.clients[MAC].error.as_deref() == expected).await;

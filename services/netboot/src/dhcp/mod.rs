@@ -61,6 +61,7 @@ fn answer(
         }
         (Via::Broadcast, None) => (Ipv4Addr::BROADCAST, CLIENT_PORT),
         (Via::Relay(relays), Some(relay)) if relays.iter().any(|trusted| *trusted == peer.ip()) => (relay, SERVER_PORT),
+        // Ignore untrusted relays, and requests whose relay field does not fit the socket on which they arrived.
         _ => return None,
     };
     // A DHCPREQUEST is meant for the site's DHCP server, but tells us the client's IP address.

@@ -1,4 +1,5 @@
-//! Decodes the DHCP requests of booting firmware (RFC 4578), and encodes the ProxyDHCP replies.
+//! Decodes the DHCP requests of booting firmware (RFC 4578), and encodes the ProxyDHCP replies. Such a reply
+//! names the boot file, and leaves the assignment of an IP address to the network's own DHCP server.
 
 use std::net::Ipv4Addr;
 
@@ -86,10 +87,11 @@ impl<'a> Request<'a> {
         (!uuid.is_nil() && !uuid.is_max()).then(|| uuid.to_string())
     }
 
-    /// Encodes the reply. It omits option 43 (PXE vendor options), although that option could save the client its
-    /// request to port 4011. PXE requires all firmware to support only the exchange without the option.
+    /// Encodes the reply. It omits option 43 (PXE vendor options), so a PXE client sends a second request to port 4011.
+    /// The option could save that request, but PXE does not require firmware to support the shorter exchange.
     pub fn reply(&self, kind: MessageType, server_address: Ipv4Addr) -> Option<Vec<u8>> {
-        let (request, class) = (&self.message, self.class()?);
+        let request = &self.message;
+        let class = self.class()?;
         let no_address = Ipv4Addr::UNSPECIFIED;
         let mut reply = Message::new_with_id(
             request.xid(),
@@ -102,8 +104,9 @@ impl<'a> Request<'a> {
         // An offer assigns no address, so a relay has to broadcast it.
         let flags = if kind == MessageType::Offer { Flags::default().set_broadcast() } else { request.flags() };
         let mut file = file_name(&self.mac);
-        // iPXE gets an HTTP URL if it supports HTTP, because its TFTP client is slow: it acknowledges every block.
-        if class == HTTP || find(DhcpOptionIterator::new(&self.option(IPXE_FEATURES)), IPXE_HTTP).is_some() {
+        // Clients of HTTP boot need a URL. iPXE gets one too if it supports HTTP, because its TFTP client is slow.
+        let is_ipxe_with_http = find(DhcpOptionIterator::new(&self.option(IPXE_FEATURES)), IPXE_HTTP).is_some();
+        if class == HTTP || is_ipxe_with_http {
             file = format!("http://{server_address}:{HTTP_PORT}/{file}");
         }
         let options = reply.set_opcode(Opcode::BootReply).set_flags(flags).set_fname_str(file).opts_mut();

@@ -1,4 +1,7 @@
 //! Tests of the ProxyDHCP exchange, without sockets. A DHCP option is written as `(code, value)`.
+//!
+//! `table` builds the server's state, in which the client [`MAC`] is allowed to boot. Its argument enables discovery,
+//! with which the server also answers machines that are not listed.
 
 use dhcproto::v4::borrowed::Message;
 
@@ -12,6 +15,7 @@ const RELAY_AGENT_INFORMATION: u8 = 82;
 const ARCHITECTURE: u8 = 93;
 const MACHINE_IDENTIFIER: u8 = 97;
 const IPXE_FEATURES: u8 = 175;
+
 const TRANSACTION_ID: u8 = 42;
 const SERVER_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 9, 0, 1);
 const FILE: &str = "02-00-00-00-00-0a/corten.efi";
@@ -23,6 +27,7 @@ pub const AMD64: (u8, &[u8]) = (ARCHITECTURE, &[0, 7]);
 
 /// Builds a request from [`MAC`], in the layout of RFC 2131.
 pub fn packet(kind: MessageType, options: &[(u8, &[u8])]) -> Vec<u8> {
+    // The fixed fields before the options take 236 bytes.
     let mut bytes = vec![0; 236];
     // The fields are op (request), htype (Ethernet), hlen, hops, xid, secs, and the broadcast flag.
     bytes[..11].copy_from_slice(&[1, 1, 6, 0, 0, 0, 0, TRANSACTION_ID, 0, 0, 0x80]);
@@ -52,6 +57,7 @@ fn broadcast(table: &mut Table, kind: MessageType, options: &[(u8, &[u8])]) -> O
 #[test]
 fn an_offer_names_the_file_and_no_address() {
     let url = format!("http://10.9.0.1:10269/{FILE}");
+    // Each row has the request's options, and the vendor class and the boot file that the offer must name.
     for (options, class, file) in [
         (vec![PXE, AMD64], "PXEClient", FILE),
         // Architecture 9 also means amd64, and 16 means amd64 with HTTP boot.
@@ -86,6 +92,7 @@ fn firmware_that_cannot_start_the_image_is_reported() {
 
 #[test]
 fn the_uuid_comes_in_the_order_of_smbios() {
+    // A UUID of all zeros and a truncated UUID are both ignored.
     for (value, expected) in [(UUID, Some("00112233-4455-6677-8899-aabbccddeeff")), (&[0; 17], None), (&[0], None)] {
         let mut table = table(false);
         broadcast(&mut table, MessageType::Discover, &[PXE, AMD64, (MACHINE_IDENTIFIER, value)]).unwrap();
@@ -94,10 +101,12 @@ fn the_uuid_comes_in_the_order_of_smbios() {
 }
 
 #[test]
-fn port_4011_answers_the_holder_of_an_offer_at_its_source_port() {
+fn port_4011_answers_only_a_client_that_got_an_offer_and_replies_to_its_source_port() {
     let (mut table, request) = (table(false), packet(MessageType::Request, &[PXE, AMD64]));
+    // The client has not received an offer yet.
     assert_eq!(exchange(&mut table, &request, Via::Pxe, "10.9.0.7:4011"), None);
     broadcast(&mut table, MessageType::Discover, &[PXE, AMD64]).unwrap();
+    // The server overhears which address the client requests from the network's DHCP server, and then ignores others.
     assert_eq!(broadcast(&mut table, MessageType::Request, &[PXE, AMD64, (REQUESTED_ADDRESS, &[10, 9, 0, 7])]), None);
     assert_eq!(exchange(&mut table, &request, Via::Pxe, "10.9.0.8:4011"), None);
     for peer in ["10.9.0.7:4011", "10.9.0.7:68"] {
@@ -110,6 +119,7 @@ fn port_4011_answers_the_holder_of_an_offer_at_its_source_port() {
 #[test]
 fn the_booted_system_gets_no_answer_but_its_address_is_noted() {
     let mut table = table(false);
+    // The client has downloaded the image, so its further requests come from the booted system.
     table.loaded(MAC);
     assert_eq!(broadcast(&mut table, MessageType::Discover, &[]), None);
     // The last three are not valid client addresses, so 10.9.0.8 remains.
@@ -121,7 +131,7 @@ fn the_booted_system_gets_no_answer_but_its_address_is_noted() {
 }
 
 #[test]
-fn only_named_relays_are_believed() {
+fn only_trusted_relays_get_an_answer() {
     let (mut table, relays) = (table(true), [Ipv4Addr::new(10, 9, 0, 254)]);
     let direct = packet(MessageType::Discover, &[PXE, AMD64, (RELAY_AGENT_INFORMATION, &[2, 1, 7, 1, 1, 9])]);
     let mut relayed = direct.clone();
@@ -136,6 +146,7 @@ fn only_named_relays_are_believed() {
     let (bytes, to) = exchange(&mut table, &relayed, via, "10.9.0.254:67").unwrap();
     let offer = Message::new(&bytes).unwrap();
     assert_eq!((to.as_str(), offer.giaddr().octets(), offer.flags().broadcast()), ("10.8.0.1:67", [10, 8, 0, 1], true));
+    // The relay agent information is echoed unchanged, as the last option.
     assert_eq!(offer.opts().last().unwrap().data(), [2, 1, 7, 1, 1, 9]);
 }
 

@@ -31,6 +31,7 @@ pub async fn serve(listener: UdpSocket, link: &Link, state: &Arc<State>) -> io::
     let mut buffer = [0; MAX_REQUEST_BYTES];
     loop {
         let (length, peer) = listener.recv_from(&mut buffer).await?;
+        // Free the tasks of finished transfers.
         while transfers.try_join_next().is_some() {}
         let Some(request) = Request::decode(&buffer[..length]) else { continue };
         let Some(mac) = state.update(|table| table.authorize_download(&request.file, peer.ip())) else {
@@ -40,6 +41,7 @@ pub async fn serve(listener: UdpSocket, link: &Link, state: &Arc<State>) -> io::
         // If the image cannot be opened now, send nothing. The client then retries, whereas an error packet would
         // make the client give up.
         let Some(image) = state.image(&mac, peer.ip()).await else { continue };
+        // Port 0 lets the kernel choose the port of this transfer.
         let socket = link.udp(link.address, 0)?;
         if socket.connect(peer).await.is_ok() {
             transfers.spawn(task::isolated(Transfer { socket, request, image }.run(mac, Arc::clone(state))));
@@ -65,6 +67,7 @@ impl Transfer {
     /// Sends the first packet and returns the block number that the client acknowledges. The packet is never
     /// retransmitted, because the request's source address may be forged.
     async fn begin(&self) -> io::Result<u64> {
+        // If there are no options to acknowledge, the first packet is block 1.
         let Some(options) = self.request.option_ack(self.image.size) else { return self.send_window(1..=1).await };
         self.socket.send(&options).await?;
         // The client acknowledges the options as block 0.
@@ -79,7 +82,10 @@ impl Transfer {
             let window = window_after(acknowledged);
             let is_last = window_after(*window.end()).is_empty();
             match with_timeout(RETRANSMIT_TIMEOUT, self.send_window(window)).await {
-                Ok(number) => (acknowledged, tries) = (number, 1),
+                Ok(number) => {
+                    acknowledged = number;
+                    tries = 1;
+                }
                 Err(error) if error.kind() == ErrorKind::TimedOut && tries < MAX_TRIES => tries += 1,
                 // The last ACK may be lost, and the firmware will not repeat it, because it is already booting the
                 // image.
@@ -94,6 +100,7 @@ impl Transfer {
 
     /// Sends a window of blocks, and returns the number of the last block that the client has acknowledged.
     async fn send_window(&self, window: RangeInclusive<u64>) -> io::Result<u64> {
+        // `extent` returns the offset and the length of a block in the image. The whole window is read at once.
         let (start, _) = self.request.extent(*window.start(), self.image.size);
         let (last_offset, last_length) = self.request.extent(*window.end(), self.image.size);
         let data = self.image.read(start, (last_offset - start) as usize + last_length).await?;
@@ -102,7 +109,8 @@ impl Transfer {
             let block = &data[(offset - start) as usize..][..length];
             self.socket.send(&[&DATA[..], &on_wire(number), block].concat()).await?;
         }
-        let (last, mut number) = (*window.end(), self.receive_ack(window).await?);
+        let last = *window.end();
+        let mut number = self.receive_ack(window).await?;
         // An ACK for a part of the window may only be the client's reaction to a duplicate block. Retransmitting at
         // once would create more duplicates, so wait briefly for a later ACK.
         while number < last

@@ -3,6 +3,7 @@
 
 use std::ops::RangeInclusive;
 
+// Every packet starts with an opcode of two bytes.
 const READ: [u8; 2] = [0, 1];
 pub const DATA: [u8; 2] = [0, 3];
 const OPTION_ACK: [u8; 2] = [0, 6];
@@ -25,6 +26,7 @@ pub struct Request {
     block: Option<u64>,
     /// The negotiated window size in blocks.
     window: Option<u64>,
+    /// True if the client has asked for the file's size with the option `tsize`.
     wants_size: bool,
 }
 
@@ -52,8 +54,8 @@ impl Request {
         (!text.is_empty()).then(|| [&OPTION_ACK, text.as_bytes()].concat())
     }
 
-    /// Returns the offset and length of a block. Blocks are numbered from 1. The last one is always shorter than the
-    /// block size, and may be empty.
+    /// Returns the offset and length of a block. Blocks are numbered from 1. The last block of a file of `size`
+    /// bytes is always shorter than the block size, and may be empty.
     pub fn extent(&self, number: u64, size: u64) -> (u64, usize) {
         let offset = (number - 1) * self.block_bytes();
         (offset, self.block_bytes().min(size - offset) as usize)
@@ -104,6 +106,7 @@ pub mod tests {
 
     #[test]
     fn options_are_bounded_and_only_those_asked_for_are_acknowledged() {
+        // Columns: the mode and options of a request for a file of 99 bytes, and the options that are acknowledged.
         for (asked, expected) in [
             ("octet", None),
             ("octet tsize 0 blksize 1468 windowsize 4", Some("tsize 99 blksize 1468 windowsize 4")),
@@ -135,6 +138,7 @@ pub mod tests {
     #[test]
     fn numbers_wrap_to_zero_and_repeated_acks_are_ignored() {
         // The blocks 65,535 to 65,538 are in flight, and are numbered 65,535, 0, 1 and 2 on the wire.
+        // Columns: the number in an ACK, and the block that it acknowledges.
         for (number, expected) in [(65_534, None), (65_535, Some(65_535)), (0, Some(65_536)), (3, None)] {
             let ack = [[0, ACK_OPCODE], u16::to_be_bytes(number)].concat();
             assert_eq!(Reply::decode(&ack, 65_535..=65_538), expected.map(Reply::Ack));
@@ -143,6 +147,7 @@ pub mod tests {
 
     #[test]
     fn fuzz_tftp() {
+        // The seeds are a read request and the ACK of block 1.
         fuzzing::check(5000, &[read("f octet tsize 0 blksize 1468 windowsize 4"), vec![0, 4, 0, 1]], |packet| {
             let Some(request) = Request::decode(packet) else { return Reply::decode(packet, 1..=4).is_some() };
             // No first reply is longer than its request, which prevents amplification attacks.
