@@ -4,6 +4,8 @@
 //! the node's current resource [`usage`], [`logs`] and [`alerts`]. The API server reads all of these through
 //! [`server`]. A *page* is the text that a metrics endpoint serves.
 //!
+//! The instances on the control plane elect a *leader*, which sends the alerts of the whole cluster.
+//!
 //! The service must keep working while the API server is down. It must never be needed for a pod to start, and never
 //! evaluate a query language. Start reading at [`run`], which connects the parts.
 
@@ -106,6 +108,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let pods = Arc::new(Pods::default());
     let directory = flags.data_dir.join("logs");
     let inputs = logs::Inputs::of_machine();
+    // `logs` is the handle for queries and metrics, and `logging` is the future that collects and ships the logs.
     let (logs, logging) = Logs::start(&directory, &inputs, node, &settings, pods.clone(), shutdown.clone()).await?;
     if flags.only_logs {
         return logging.await;
@@ -114,6 +117,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let mut tasks = JoinSet::new();
     tasks.spawn(task::lasting("pods", Arc::clone(&pods).follow(client.clone(), node.clone())));
     let logs = Arc::new(logs);
+    // This task is not in `tasks`, which are aborted at shutdown. It stops by itself, and is awaited at the end.
     let logging = tokio::spawn(task::lasting("logs", logging));
     let pages = Arc::new(Pages::new(&flags.kubeconfig, flags.controller_kubeconfig.as_deref())?);
     let meter = Arc::new(UsageMeter::new(Arc::clone(&pages)));
@@ -166,6 +170,7 @@ fn read_settings(path: &Path) -> std::io::Result<Settings> {
     std::fs::read(path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).map_err(with_path(path))
 }
 
+/// Opens the history. If it is disabled, deletes the data that an earlier run has left.
 fn open_history(directory: &Path, settings: &Settings) -> std::io::Result<Db> {
     if settings.history.is_none() {
         remove_directory(directory)?;
@@ -173,6 +178,7 @@ fn open_history(directory: &Path, settings: &Settings) -> std::io::Result<Db> {
     Ok(Db::open(settings.history.map(|retention| (directory, retention))))
 }
 
+/// Sets up alerting. If it is disabled, deletes the data that an earlier run has left, and returns `None`.
 fn open_alerts(flags: &Flags, settings: &Settings, history: &Arc<Db>) -> Result<Option<Arc<Alerts>>, daemon::Failure> {
     let directory = flags.data_dir.join("alerts");
     let Some(receivers) = &settings.alerts else {
@@ -183,7 +189,7 @@ fn open_alerts(flags: &Flags, settings: &Settings, history: &Arc<Db>) -> Result<
     Ok(Some(Arc::new(alerts)))
 }
 
-/// If VictoriaMetrics is enabled, starts the task that makes remote write send to its instances on the control plane.
+/// If VictoriaMetrics is enabled, starts the task that keeps its servers registered as remote write receivers.
 fn feed_victoria_metrics(
     flags: &Flags,
     settings: &Settings,

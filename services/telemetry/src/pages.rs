@@ -21,6 +21,7 @@ const MAX_PAGE_BYTES: usize = 256 << 20;
 /// A service whose metrics can be fetched over loopback.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Component {
+    /// The value of the Prometheus label `job`.
     pub job: &'static str,
     /// The name of the service in `node_services::SERVICES`.
     pub service: &'static str,
@@ -78,7 +79,8 @@ pub const PRIVATE: &[Component] = &[
 ];
 
 impl Component {
-    /// Returns true if the service is enabled on this machine. machined writes no arguments for a disabled service.
+    /// Returns true if the service is enabled on this machine. machined itself always runs, and it writes an arguments
+    /// file only for the services that are enabled.
     fn is_enabled(&self) -> bool {
         let spec = node_services::SERVICES.iter().find(|spec| spec.name == self.service);
         self.job == job::MACHINED || spec.is_some_and(|spec| Path::new(&spec.args_file()).exists())

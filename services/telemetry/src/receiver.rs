@@ -50,6 +50,7 @@ pub fn tls(endpoint: &Endpoint) -> Result<rustls::ClientConfig, InvalidEndpoint>
     let roots = match &endpoint.ca {
         Some(pem) => Roots::from_pem(pem.as_bytes()).map_err(|_| invalid(endpoint, "ca"))?,
         None if endpoint.url.starts_with("https:") || endpoint.url.starts_with("tls:") => daemon::tls::system_roots(),
+        // The endpoint does not use TLS, so no CA is needed.
         None => Roots::default(),
     };
     Ok(roots.client())
@@ -123,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_fault_of_the_body_is_final() {
+    fn failures_are_retried_unless_the_status_blames_the_request_body() {
         // The receiver asks for a delay of a day, which must be capped.
         let headers = HeaderMap::from_iter([(RETRY_AFTER, HeaderValue::from_static("86400"))]);
         for (status, want) in [

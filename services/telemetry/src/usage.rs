@@ -2,7 +2,7 @@
 //!
 //! That endpoint is read on demand, so reports are fresh and an idle node does little work. CPU usage is the average
 //! over a time *window*. The window begins at an earlier reading or, as in metrics-server, at the start of a container
-//! that is too new to have one.
+//! that is too new to have an earlier reading.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -123,7 +123,8 @@ impl Reading {
 /// Adds a reading. Drops those that no window needs any more, and those from before a step of the wall clock.
 fn remember(readings: &mut VecDeque<Reading>, new: Reading) {
     let age = |old: &Reading| (new.taken - old.taken).as_millis() as i64;
-    readings.retain(|old| age(old) <= LONGEST_WINDOW && (new.time - old.time - age(old)).abs() <= CLOCK_TOLERANCE);
+    let clock_drift = |old: &Reading| (new.time - old.time - age(old)).abs();
+    readings.retain(|old| age(old) <= LONGEST_WINDOW && clock_drift(old) <= CLOCK_TOLERANCE);
     // Of the readings that are old enough for the preferred window, keep only the newest.
     while readings.get(1).is_some_and(|second| age(second) >= PREFERRED_WINDOW) {
         readings.pop_front();
@@ -148,18 +149,19 @@ fn report(readings: &[Reading], query: &Query) -> Report {
 /// Computes the usage since the oldest suitable point among `earlier`. Points from before a container's restart do not
 /// qualify. Returns `None` if there is no window of a valid length.
 fn usage<'a>(point: &Point, earlier: impl Iterator<Item = &'a Point>) -> Option<Usage> {
-    let (time, seconds) = point.cpu?;
+    let (time, cpu_seconds) = point.cpu?;
     let same_run = earlier.filter(|old| old.started == point.started).filter_map(|old| old.cpu);
     // The last candidate is the container's start, when it had used no CPU time.
     let mut beginnings = same_run.chain(point.started.map(|started| (started, 0.0)));
-    let (since, before) = beginnings
-        .find(|(since, before)| (SHORTEST_WINDOW..=LONGEST_WINDOW).contains(&(time - since)) && *before <= seconds)?;
+    let (since, cpu_before) = beginnings.find(|(since, cpu_before)| {
+        (SHORTEST_WINDOW..=LONGEST_WINDOW).contains(&(time - since)) && *cpu_before <= cpu_seconds
+    })?;
     let window = time - since;
     Some(Usage {
         time: Timestamp::from_millisecond(time).ok()?,
         window_millis: window.unsigned_abs(),
         // 1e12 converts the window's milliseconds to seconds (1e3), and cores to nanocores (1e9).
-        nano_cores: ((seconds - before) * 1e12 / window as f64).round() as u64,
+        nano_cores: ((cpu_seconds - cpu_before) * 1e12 / window as f64).round() as u64,
         working_set_bytes: point.working_set? as u64,
         swap_bytes: point.swap.map(|bytes| bytes as u64),
     })
@@ -190,17 +192,20 @@ mod tests {
     }
 
     #[test]
-    fn windows_are_short_and_within_one_run() {
+    fn the_window_is_recent_and_never_spans_a_restart_or_a_clock_step() {
+        // Each row has a description, the readings, and the expected window in seconds and usage in millicores.
         let table: [(&str, &[Step], _); 8] = [
             ("a young container", &[(0, 1002, 1000, 1.0)], Some((2, 500))),
             ("one that has just started", &[(0, 1000, 1000, 0.1)], None),
             ("an old one, read once", &[(0, 2000, 1000, 9.0)], None),
+            // The window begins at second 30, because the reading at second 38 is too recent for the preferred length.
             (
                 "the latest long enough",
                 &[(0, 2000, 1, 0.0), (30, 2030, 1, 0.0), (38, 2038, 1, 8.0), (40, 2040, 1, 10.0)],
                 Some((10, 1000)),
             ),
             ("only a short one", &[(0, 2000, 1, 1.0), (2, 2002, 1, 1.5)], Some((2, 250))),
+            // The window begins at the container's new start time, 2020.
             ("a restart", &[(0, 2000, 1, 0.1), (30, 2030, 2020, 5.0)], Some((10, 500))),
             ("a step of the clock", &[(0, 2000, 1, 0.0), (30, 2010, 1, 30.0)], None),
             ("a long silence", &[(0, 2000, 1, 0.0), (600, 2600, 1, 30.0)], None),

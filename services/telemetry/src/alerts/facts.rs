@@ -27,7 +27,7 @@ pub struct Facts<'a> {
 pub struct Observed {
     /// The pods of this node.
     pub pods: Option<Vec<Arc<Pod>>>,
-    /// True if this control plane cannot read from any API server.
+    /// True if this control-plane machine cannot read from any API server.
     pub is_api_down: Option<bool>,
     pub nodes: Option<Vec<Arc<Node>>>,
     /// The nodes that did not respond when they were asked for their alerts.
@@ -127,8 +127,8 @@ impl Facts<'_> {
     /// Returns a metric's values over the last `steps` intervals of length `step`.
     pub fn recent(&self, job: &str, name: &str, step: SignedDuration, steps: i64) -> Option<Vec<Series>> {
         let end = self.now.as_millisecond();
-        let step = step.as_secs() * 1000;
-        self.query(job, name, Some(Range { start: end - steps * step, end, step }))
+        let step_millis = step.as_secs() * 1000;
+        self.query(job, name, Some(Range { start: end - steps * step_millis, end, step: step_millis }))
     }
 
     /// Returns by how much counters have grown in the last `minutes`.

@@ -1,8 +1,9 @@
 //! Sends the alerts of a control-plane node directly while there is no leader to send them.
 //!
-//! Leader election needs the API server, so there is no leader during an outage, when alerts matter most. Every
-//! control-plane node therefore probes the API server. Once the node's alert `KubeAPIDown` fires, the node sends its
-//! own alerts to the receivers. It records what it has sent in a *notification log* on its disk.
+//! Normally, one elected node (the leader) sends all alerts. Leader election needs the API server, so there is no
+//! leader during an outage, when alerts matter most. Every control-plane node therefore probes the API server. Once the
+//! node's alert `KubeAPIDown` fires, the node sends its own alerts to the receivers. The node records what it has sent
+//! in a *notification log* on its disk.
 
 use client::Client;
 use controller::{Action, All, Controller, Error};
@@ -41,6 +42,7 @@ async fn reconcile(alerts: &Alerts, client: &Client, state: &Mutex<State>) -> Re
     *alerts.is_api_down.lock() = Some(is_api_down);
     if let Ok(stored) = response {
         *sent_by_leader = stored;
+        // Keep only the alerts that this node evaluates itself.
         sent_by_leader
             .retain(|alert| alert.labels.get("node") == Some(&alerts.node) && !rules::is_cluster_rule(&alert.name));
     }
@@ -52,6 +54,7 @@ async fn reconcile(alerts: &Alerts, client: &Client, state: &Mutex<State>) -> Re
     if !notification_log.is_empty() {
         alerts.notifier.send(notification_log, has_changed, now).await;
     } else if !before.is_empty() {
+        // The log has just become empty, so earlier failures to send no longer matter.
         alerts.notifier.clear_failures();
     }
     if notification_log.differs_from(&before) {
@@ -60,8 +63,10 @@ async fn reconcile(alerts: &Alerts, client: &Client, state: &Mutex<State>) -> Re
     Ok(Action::Requeue(INTERVAL))
 }
 
-/// Updates this node's notification log. During an outage it holds all alerts of this node. Otherwise it holds only the
-/// alerts about the outage itself, which a leader never sends. Returns true if an alert has begun or ended.
+/// Updates this node's notification log. Returns true if an alert has begun or ended.
+///
+/// While the probe fails and `KubeAPIDown` fires, the log holds all alerts of this node. Otherwise the log holds only
+/// the alerts about an outage, such as `etcdNoLeader`, which a leader never sends.
 fn plan(
     notification_log: &mut NotificationLog,
     sent_by_leader: &mut NotificationLog,
@@ -76,7 +81,7 @@ fn plan(
         notification_log.retain(|alert| rules::is_outage_alert(&alert.name));
         firing.retain(|alert| rules::is_outage_alert(&alert.name));
     }
-    // A node always knows the state of its own alerts.
+    // `update` asks which alerts have an unknown state. A node always knows the state of its own alerts.
     let is_unknown = |_: &Alert| false;
     !notification_log.update(firing, is_unknown, now).changes.is_empty()
 }
@@ -87,27 +92,30 @@ mod tests {
     use crate::alerts::notify::notification_log::tests::alert;
 
     #[test]
-    fn a_control_plane_speaks_only_during_a_long_outage_and_repeats_nothing() {
+    fn a_node_sends_its_alerts_only_during_an_outage_and_without_duplicates() {
         let (mut notification_log, mut sent_by_leader) = (NotificationLog::default(), NotificationLog::default());
-        // The leader has already delivered the alert A of node 1 to the webhook.
+        // `alert("A1")` builds the alert named A of node 1. At time 0, the leader delivers it to the webhook "hook".
         sent_by_leader.update(vec![alert("A1")], |_| false, 0);
         sent_by_leader.mark_delivered("hook", "A", 0);
-        // Each row is one pass. Columns: the firing alerts, whether the probe fails, and the names of the alerts for
-        // which a message is due, because they have begun or ended.
+        // The rows are consecutive calls of `plan`, at time 1. Columns: the firing alerts, whether the probe fails, and
+        // the names of the alerts for which a message is due, because they have begun or ended.
         for (firing, is_down, expected) in [
             ("A", false, ""),
+            // A failed probe alone is not enough to send B.
             ("A B", true, ""),
             // An alert about the outage itself is always sent.
             ("A B etcdNoLeader", true, "etcdNoLeader"),
-            // With KubeAPIDown, all other alerts are sent too. For A, only its end is news.
+            // With KubeAPIDown, B is sent too. The leader has sent A, so A is due only when it ends.
             ("A B etcdNoLeader KubeAPIDown", true, "B KubeAPIDown"),
             ("B etcdNoLeader KubeAPIDown", true, "A"),
             // The API server is back, so C is left to the leader.
             ("C etcdNoLeader KubeAPIDown", false, ""),
+            // This node still reports the end of each alert about the outage.
             ("C KubeAPIDown", false, "etcdNoLeader"),
             ("C", false, "KubeAPIDown"),
             ("C", false, ""),
         ] {
+            // `alert("X1")` only supplies the other fields of an alert of node 1.
             let own = firing.split(' ').map(|name| Alert { name: name.into(), ..alert("X1") }).collect();
             plan(&mut notification_log, &mut sent_by_leader, own, is_down, 1);
             let names: Vec<_> =

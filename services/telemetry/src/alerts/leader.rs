@@ -80,6 +80,7 @@ impl Leader<'_> {
         let now = Timestamp::now().as_second();
         let (firing, is_unknown) = merge(&self.alerts.node, self.alerts.firing(), listed);
         let update = state.notification_log.update(firing, is_unknown, now);
+        // `left_out` counts the alerts that are not sent because too many fire.
         let previously_left_out = self.alerts.left_out.swap(update.left_out, Ordering::Relaxed);
         if update.left_out > previously_left_out {
             tracing::warn!(count = update.left_out, "too many alerts fire: some are not sent");
@@ -100,6 +101,7 @@ impl Leader<'_> {
         }
         let observed = Observed {
             nodes: self.nodes.is_synced().then(|| self.nodes.list()),
+            // The list's `left_out` has the nodes whose alerts the API server could not fetch.
             unresponsive_nodes: listed.map(|list| list.left_out.keys().cloned().collect()),
             volumes: state.volumes.clone(),
             ..Observed::default()
@@ -158,6 +160,7 @@ fn ok_or_warn<T>(what: &str, outcome: Result<T, Error>) -> Option<T> {
 /// Returns the alerts that fire, and a predicate for alerts whose state is unknown because their node has not
 /// responded. Such alerts must not be resolved.
 fn merge(leader: &str, local: Vec<Alert>, listed: Option<AlertList>) -> (Vec<Alert>, impl Fn(&Alert) -> bool) {
+    // The leader itself evaluates the cluster's rules and its own node's rules, so `local` is the fresher source.
     let is_local = move |alert: &Alert| {
         rules::is_cluster_rule(&alert.name) || alert.labels.get("node").is_none_or(|node| node == leader)
     };
@@ -199,6 +202,7 @@ mod tests {
                 let config_map = cluster.get::<objects::ConfigMap>("kube-system", "telemetry").unwrap_or_default();
                 config_map.notification_log().entries().filter(|entry| entry.resolved.is_none()).count()
             };
+            // `alert("A1")` is the alert A of node 1, which is this node.
             alerts.node_alerts.send_replace(vec![alert("A1")]);
             cluster.wait_until("the alert is recorded", || firing_in_config_map() == 1).await;
             alerts.node_alerts.send_replace(Vec::new());

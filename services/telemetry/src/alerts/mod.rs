@@ -66,7 +66,8 @@ pub struct Alerts {
     is_api_down: Mutex<Option<bool>>,
 }
 
-/// Does the leader's work until the future is dropped. If alerts are disabled, it only deletes their ConfigMap.
+/// Does the leader's work until the future is dropped. If alerts are disabled, it only deletes the ConfigMap that
+/// logs the sent notifications.
 pub async fn lead(alerts: Option<&Arc<Alerts>>, client: &Client) {
     if let Some(alerts) = alerts {
         return leader::run(alerts, client).await;

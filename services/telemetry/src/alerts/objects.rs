@@ -17,7 +17,7 @@ use super::facts::Volume;
 use super::notify::notification_log::NotificationLog;
 
 const NAMESPACE: &str = "kube-system";
-/// The ConfigMap in which the notification log, which records the alerts that were sent, passes between leaders.
+/// The ConfigMap that stores the notification log, so that a new leader knows which alerts have been sent already.
 const CONFIG_MAP: &str = "telemetry";
 const LOG_KEY: &str = "alerts.json";
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -127,7 +127,7 @@ pub async fn list_volumes(client: &Client) -> Result<Vec<Volume>, Error> {
     Ok(volumes)
 }
 
-/// Extracts what the rules read. Returns `None` for a volume that is still being created, or is being deleted.
+/// Extracts the alert rules' input. Returns `None` for a volume that is still being created, or is being deleted.
 fn volume(object: LocalVolume) -> Option<Volume> {
     let is_lost = object.is_lost();
     let LocalVolume { metadata, spec, status } = object;
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_volume_is_safe_until_its_last_backup_or_else_its_creation() {
+    fn a_volume_reports_its_last_backup_time_or_else_its_creation_time() {
         const CREATED: &str = "2026-01-01T00:00:00Z";
         let scheduled = Spec { scheduled_backups: true, ..Spec::default() };
         // The name of a backup ends in its time.

@@ -78,6 +78,7 @@ impl RuleState {
         let mut earlier = std::mem::take(&mut self.by_labels);
         for Finding { mut labels, description } in limit_per_namespace(findings) {
             labels.extend(common.clone());
+            // `since` is the wall-clock time that the alert displays. The time in `State` is monotonic.
             let (state, since) = match earlier.remove(&labels) {
                 Some(old) => (old.state, old.alert.since),
                 None => (State::Pending { since: now }, facts.now),
@@ -152,14 +153,14 @@ mod tests {
     use crate::alerts::facts::Observed;
     use crate::alerts::rules::NODE_RULES;
 
-    /// Evaluates once per letter, a minute apart. The API is down for `d`, up for `u` and unknown for `?`. Returns an
-    /// `x` for each minute in which an alert fired, and the alerts of the last minute.
+    /// Evaluates once per letter, a minute apart. The API is down for `d`, up for `u` and unknown for `?`. Returns one
+    /// mark per minute (`x` if an alert fired, otherwise `.`), and the alerts of the last minute.
     fn play(tracker: &mut Tracker, minutes: &str) -> (String, Vec<Alert>) {
         let start = Instant::now();
         let (mut marks, mut last) = (String::new(), Vec::new());
         for (minute, letter) in (0..).zip(minutes.chars()) {
             let observed = Observed { is_api_down: (letter != '?').then_some(letter == 'd'), ..Observed::default() };
-            // The wall clock jumps back and forth by years.
+            // The wall clock jumps back and forth by years, which must not affect the alerts.
             let now = Timestamp::from_second(100_000_000 * (minute % 2) as i64).unwrap();
             let facts = Facts { node: "a", now, history: &|_| None, observed: &observed };
             last = tracker.evaluate(&facts, start + Duration::from_mins(minute));
@@ -198,11 +199,11 @@ mod tests {
         let of = |namespace: &str, pod: usize| Finding::new(&[("namespace", namespace), ("pod", &pod.to_string())], "");
         let found =
             limit_per_namespace((0..100).map(|pod| of("loud", pod)).chain([of("quiet", 0), of("quiet", 0)]).collect());
-        // The two others are the deduplicated finding of `quiet` and the summary for `loud`.
+        // Besides the findings that `loud` may keep, there are the deduplicated finding of `quiet` and a summary.
         assert_eq!(found.len(), PER_NAMESPACE + 2);
         assert!(found.contains(&of("quiet", 0)));
-        let rest = &found[PER_NAMESPACE + 1];
-        assert_eq!(rest.description, "Namespace loud has 90 more of this kind.");
-        assert_eq!(expand_template("-n {namespace} logs {pod}.", &rest.labels), "-n loud logs POD.");
+        let summary = &found[PER_NAMESPACE + 1];
+        assert_eq!(summary.description, "Namespace loud has 90 more of this kind.");
+        assert_eq!(expand_template("-n {namespace} logs {pod}.", &summary.labels), "-n loud logs POD.");
     }
 }

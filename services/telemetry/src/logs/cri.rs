@@ -118,7 +118,8 @@ pub fn scan(
             None if is_last_chance => (rest, &[][..]),
             None => break,
         };
-        // Skip leading NUL bytes. Eviction leaves them when it punches a hole into a file, and so can a power cut.
+        // Skip leading NUL bytes. They appear where the store has freed old lines by punching a hole into the file, or
+        // after a power cut.
         while let [0, others @ ..] = line {
             line = others;
         }
@@ -201,19 +202,24 @@ mod tests {
 
     #[test]
     fn pieces_are_joined_per_channel() {
-        // The timeout applies in both directions, so a line is also overdue if its time lies in the future.
-        let (waiting, overdue) =
-            (AfterWindow::NotYet { now: 100, timeout: 9 }, AfterWindow::NotYet { now: 9, timeout: 9 });
+        // All lines have the time 100. The timeout applies in both directions, so a line is also overdue if its time
+        // lies that far in the future.
+        let waiting = AfterWindow::NotYet { now: 100, timeout: 9 };
+        let overdue = AfterWindow::NotYet { now: 9, timeout: 9 };
         // Columns: the file, what follows it, the expected lines, and the expected reason for stopping.
         for (file, after, want, stop) in [
             ("@out F a b\n@err F \n@out F\n", waiting, "a b||", Stop::Exhausted),
             ("@out P a\n@err P x\n@out P b\n@err F y\n@out F c\n@out F d\n", waiting, "abc|xy|d", Stop::Exhausted),
+            // Scanning stops at a line whose last piece may still arrive.
             ("@out F a\n@out P b\n@err F x\n", waiting, "a", Stop::Unfinished),
             ("@out F a\n@out P b\n@err F x\n", AfterWindow::More, "a", Stop::Unfinished),
+            // An incomplete line is returned if it is overdue, or if it fills the largest window.
             ("@out P a\n@err F x\n@out P b\n", overdue, "ab|x", Stop::Exhausted),
             ("@out P a\n@out P b\n", AfterWindow::MoreThanFits, "ab", Stop::Exhausted),
+            // A line without a newline is returned only if the file cannot grow.
             ("@out F a\n@out F b", waiting, "a", Stop::Exhausted),
             ("@out F a\n@out F b", AfterWindow::Nothing, "a|b", Stop::Exhausted),
+            // NUL bytes are skipped, and a malformed line is returned as plain text.
             ("\0\0@out F a\ntorn\n\0\0", AfterWindow::Nothing, "a|torn", Stop::Exhausted),
         ] {
             assert_eq!(lines(file, after), (want.to_owned(), stop), "{file:?}");

@@ -64,6 +64,7 @@ impl Logs {
             let shipping = join_all(shippers.into_iter().map(|shipper| shipper.run(shutdown.clone())));
             tokio::select! {
                 failed = collector.run() => Ok(failed?),
+                // Wait for the shutdown too, because `shipping` ends at once if there are no destinations.
                 _ = async { tokio::join!(shipping, shutdown.wait()) } => Ok(()),
             }
         };
@@ -77,6 +78,8 @@ impl Logs {
     }
 
     pub fn metrics(&self, page: &mut Page) {
+        // A stream is the log of one container or service, and its segments are its files. Only released segments, to
+        // which the store holds the only link, count against the size limit.
         let released_bytes =
             |stream: &Arc<store::Stream>| stream.segments.lock().iter().map(Segment::released_bytes).sum::<u64>();
         let kept: u64 = self.store.streams().iter().map(released_bytes).sum();

@@ -77,12 +77,14 @@ impl Reader {
             let Some(segment) = segment else { return Ok(Progress::Done) };
             // Skip any lines that have been evicted meanwhile.
             *position = Position::at(segment.id, segment.start).max(*position);
-            // A segment is complete if writing has moved on to the next one, or if the kubelet has removed its file
-            // (`released`) and `end` does not cut the file short.
+            // Writing has moved on to the next segment. In the mode `Follow`, late writes to this segment are awaited
+            // until `previous_complete_at`.
             let is_superseded =
                 next.is_some_and(|next| self.mode == Mode::Snapshot || next.previous_complete_at <= Instant::now());
-            let is_complete = is_superseded
-                || segment.released.is_some_and(|released| segment.id < end.segment || released.size <= end.offset);
+            // The kubelet has removed the file (`released`), and `end` does not cut the file short.
+            let is_removed =
+                segment.released.is_some_and(|released| segment.id < end.segment || released.size <= end.offset);
+            let is_complete = is_superseded || is_removed;
             let limit = if segment.id == end.segment { end.offset } else { u64::MAX };
             let progress = match File::open(stream.path(segment.id)) {
                 Ok(file) => self.read_file(&file, position, limit, is_complete, take)?,
@@ -120,6 +122,7 @@ impl Reader {
             let length = file.read_at(&mut self.buffer[..wanted], offset)?;
             // Charge a minimum for each read, so that the budget also limits the number of reads.
             self.budget = self.budget.saturating_sub(length.max(FIRST_WINDOW));
+            // Tell the parser what follows the window, so that it can decide whether to wait for the rest of a line.
             let after = if length == MAX_WINDOW {
                 AfterWindow::MoreThanFits
             } else if length == size {
@@ -130,6 +133,7 @@ impl Reader {
                 AfterWindow::NotYet { now, timeout }
             };
             let window = Window { bytes: &self.buffer[..length], after, default_time: now };
+            // A read that is shorter than the window has reached `limit` or the end of the file.
             match cri::scan(&window, position, &mut self.timestamps, take) {
                 Stop::Declined => return Ok(Progress::More),
                 Stop::Exhausted if length < size => return Ok(Progress::Done),

@@ -1,8 +1,9 @@
 //! The log store: the retained log files, and an in-memory index that is rebuilt from their names at startup.
 //!
 //! A stream is the log of one container or service. It consists of segments, each of which is a file that is named
-//! after its ID. A segment is "released" once it is complete and the store holds its only link. Only released segments
-//! take extra disk space, so only they count against the retention limits.
+//! after its ID. A segment is "released" once it is complete and the store holds the only hard link to the file.
+//! Until then, a container's file also belongs to the kubelet. Only released segments take extra disk space, so only
+//! they count against the retention limits.
 //!
 //! Only one task, the *collector*, changes the store. Other tasks notice changes of the set of streams through the
 //! *generation*, a counter that each such change increments.
@@ -276,11 +277,13 @@ impl Store {
         stream.described.store(index.generation, Ordering::SeqCst);
     }
 
-    /// Creates the stream's directory, and returns the ID for a new segment. An ID is the time in microseconds, so the
-    /// ID of a file that was lost in a power cut is not reused while a saved shipping position still refers to it.
+    /// Creates the stream's directory, and returns the ID for a new segment. An ID is the time in microseconds, and
+    /// not a plain counter. A counter could reuse the ID of a file that was lost in a power cut, while the saved
+    /// position of log shipping still refers to that ID.
     pub fn prepare_segment(&self, stream: &Stream) -> io::Result<u64> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(stream.directory())?;
         let mut index = self.index.lock();
+        // `time::now` is in nanoseconds.
         index.last_segment = (index.last_segment + 1).max(time::now().unsigned_abs() / 1000);
         Ok(index.last_segment)
     }
@@ -312,13 +315,13 @@ impl Store {
     }
 }
 
-/// Returns the number of bytes that eviction has punched out of the start of a file, including the zeroed part of the
-/// first remaining block.
+/// Returns the number of bytes that were evicted from the start of a file. Eviction punches a hole, which frees whole
+/// blocks and only zeroes the rest, so the leading zeros of the first remaining block are counted too.
 fn evicted_bytes(file: &File) -> io::Result<u64> {
-    let hole = lseek(file, 0, Whence::SeekData)?.unsigned_abs();
+    let hole_end = lseek(file, 0, Whence::SeekData)?.unsigned_abs();
     let mut block = [0; 4096];
-    let length = file.read_at(&mut block, hole)?;
-    Ok(hole + block[..length].iter().take_while(|byte| **byte == 0).count() as u64)
+    let length = file.read_at(&mut block, hole_end)?;
+    Ok(hole_end + block[..length].iter().take_while(|byte| **byte == 0).count() as u64)
 }
 
 /// Lists the entries of a directory with their names. A directory that cannot be read counts as empty.

@@ -17,8 +17,8 @@ pub fn now() -> i64 {
     nanos(SystemTime::now())
 }
 
-/// Parses and formats timestamps. Consecutive lines mostly fall into the same second, so it caches the last second and
-/// its text, and converts only the fraction.
+/// Parses and formats timestamps. Consecutive lines mostly fall into the same second, so the codec caches the last
+/// second and its text, and converts only the fraction.
 #[derive(Debug, Default)]
 pub struct TimestampCodec {
     second: i64,
@@ -36,7 +36,7 @@ impl TimestampCodec {
         }
         let time: Timestamp = str::from_utf8(text).ok()?.parse().ok()?;
         let time = i64::try_from(time.as_nanosecond()).ok().filter(|time| *time >= 0)?;
-        // Cache only a time with a fraction and `Z`. With another offset, the same text would mean another second.
+        // Cache only times that end in a fraction and `Z`. The cached text omits the time zone, so it must be in UTC.
         if fraction.is_some() {
             self.second = time / SECOND;
             whole.clone_into(&mut self.text);
@@ -98,6 +98,7 @@ mod tests {
         ] {
             assert_eq!(timestamps.parse(text.as_bytes()), want, "{text}");
         }
+        // The first time is written with six decimal places, and the second with nine.
         let mut out = Vec::new();
         TimestampCodec::default().write(123_456_789, 6, &mut out);
         timestamps.write(61_000_000_007, 9, &mut out);

@@ -59,7 +59,7 @@ impl HungMounts {
         }
         let (sender, measurement) = mpsc::channel();
         let target = path.to_owned();
-        // If no thread can be started, the sender is dropped, which is handled below.
+        // If no thread can be started, the sender is dropped, and `recv_timeout` returns `Disconnected`.
         let _ = std::thread::Builder::new().spawn(task::isolated_blocking(move || sender.send(usage(&target))));
         match measurement.recv_timeout(timeout) {
             Ok(usage) => usage,
@@ -179,6 +179,8 @@ mod tests {
         let (hung, other) = (Path::new("/hung"), Path::new("/other"));
         let outage = SERVER.lock();
         assert_eq!(hung_mounts.measure(hung, remote, Duration::from_millis(1)), Err(Errno::ETIMEDOUT));
+        // While the first call hangs, that mount fails at once, but other mounts are measured. The sizes only tell the
+        // calls apart.
         assert_eq!(hung_mounts.measure(hung, |_| Ok(of_size(2)), LONG), Err(Errno::ETIMEDOUT));
         assert_eq!(hung_mounts.measure(other, |_| Ok(of_size(3)), LONG), Ok(of_size(3)));
         drop(outage);

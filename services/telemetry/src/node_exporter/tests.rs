@@ -1,4 +1,4 @@
-//! Compares our page with that of Debian's node exporter. Both read the same copy of /proc and /sys.
+//! Compares our metrics page with the page of Debian's node exporter. Both read the same copy of /proc and /sys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -35,7 +35,7 @@ const MADE_UP: &[(&str, &str)] = &[
     ("sys/class/net/bond9/operstate", "up\n"),
     ("sys/devices/system/cpu/cpu0/online", "1\n"),
 ];
-/// Lines that are appended to the copied files.
+/// Lines that are appended to the copied files: a bond, a pod's veth, a disk and a partition, with arbitrary counters.
 const ADDED: &[(&str, &str)] = &[
     ("proc/net/dev", " bond9: 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16\nveth9: 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16\n"),
     ("proc/diskstats", " 8 240 sdz 1 2 3 4 5 6 7 8 9 10 11\n 8 241 sdz1 1 2 3 4 5 6 7 8 9 10 11\n"),
@@ -79,6 +79,7 @@ fn machine() -> tempfile::TempDir {
 }
 
 fn upstream_page(root: &Path) -> String {
+    // `timeout` ends the exporter after 120 s, in case the test panics before it stops the exporter.
     let mut command = Command::new("timeout");
     command.args(["120", PROGRAM, "--web.listen-address=127.0.0.1:0", "--collector.disable-defaults"]);
     command.args(COLLECTORS.split(' ').map(|name| format!("--collector.{name}")));
@@ -133,7 +134,7 @@ fn the_page_agrees_with_the_node_exporter() {
     };
     assert_eq!((keys_only_in_first(&ours, &theirs), keys_only_in_first(&theirs, &ours)), (vec![], vec![]));
     for (key, value) in ours.iter().filter(|((name, _), _)| !CHANGING.iter().any(|part| name.contains(part))) {
-        // The two pages are rendered at different times. All other values may differ only by rounding.
+        // The clock differs because the pages are rendered at different times. Other values differ only by rounding.
         let tolerance = if key.0 == "node_time_seconds" { 120.0 } else { value.abs() * 1e-12 };
         assert!((value - theirs[key]).abs() <= tolerance, "{key:?}: {value}, not {}", theirs[key]);
     }

@@ -11,10 +11,10 @@ use telemetry_api::series::Labels;
 use super::{Crash, Pod};
 
 const SCRAPE_PREFIX: &str = "prometheus.io/";
-/// Labels and owners need limits here, because they are stored with a pod's logs, and the API limits them only by the
-/// size of the whole object.
+/// The maximum number of labels kept for a pod. Labels are stored with a pod's logs, and the API limits them only by
+/// the size of the whole object.
 const MAX_LABELS: usize = 64;
-/// The length of the longest valid `kind/name`.
+/// The maximum length of a pod's owner, written as `kind/name`: 63 characters, a slash and 253 characters.
 const MAX_OWNER: usize = 63 + 1 + 253;
 /// The annotation of a mirror pod that holds the UID of its static pod.
 const MIRROR: &str = "kubernetes.io/config.mirror";
@@ -120,8 +120,9 @@ impl PodObject {
 
     /// Returns the UID that the kubelet uses in the name of the pod's log directory.
     ///
-    /// For a static pod, this is the hash in the mirror annotation. A value with a dash is ignored, because a hash has
-    /// none and the UIDs of ordinary pods do. A tenant therefore cannot use the annotation to claim such a pod's logs.
+    /// For a static pod, this is the hash in the mirror annotation. A hash never contains a dash, while the UID of an
+    /// ordinary pod always does. Values with a dash are ignored, so that a tenant cannot claim another pod's logs by
+    /// putting that pod's UID in the annotation.
     fn kubelet_uid(&self) -> &str {
         let is_static = self.controller().is_some_and(|owner| owner.kind == "Node");
         match self.metadata.annotation(MIRROR) {
@@ -185,7 +186,8 @@ fn copy_with_prefix(map: &Labels, prefix: &str) -> Labels {
     entries.take(MAX_LABELS).map(|(key, value)| (key.clone(), value.clone())).collect()
 }
 
-/// Derives the Deployment or CronJob from the name of a pod's owner. A node is not authorized to read the owner itself.
+/// Derives the Deployment or CronJob from the name of a pod's owner. Only the name is available, because a node is not
+/// authorized to read the owner object.
 fn workload(owner: &str, template_hash: Option<&str>) -> String {
     let parent = owner.split_once('/').and_then(|(kind, name)| Some((kind, name.rsplit_once('-')?)));
     match parent {

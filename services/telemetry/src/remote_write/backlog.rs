@@ -3,9 +3,9 @@
 //! The backlog is a queue whose older part is in files and whose newer part is in memory. While the receiver keeps up,
 //! nothing is written to disk.
 //!
-//! A namespace may add requests only while its own usage is less than the space that all namespaces together leave
-//! free, like the dynamic buffer thresholds of network switches. A single namespace thus gets at most half of the
-//! space, and cannot displace the samples of others. In the code, a namespace is called a *tenant*.
+//! A namespace may add requests only while it uses less disk space than is still free. The free space is the limit
+//! minus the usage of all namespaces. A single namespace thus gets at most half of the space, and cannot
+//! displace the samples of others. In the code, a namespace is called a *tenant*.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, DirBuilder, File};
@@ -23,14 +23,16 @@ const SPILL_BYTES: usize = 1 << 20;
 const SPILL_MILLIS: i64 = 15_000;
 /// The limit on the batches in memory while the disk fails. Beyond it, the oldest are dropped.
 const MEMORY_BYTES: usize = 2 << 20;
-/// Together with the time that batches spend in memory, this makes a power cut lose about a minute of a backlog.
+/// How often the file is synced. A power cut loses the batches that are unsynced or in memory: about a minute's worth.
 const SYNC_INTERVAL: Duration = Duration::from_secs(30);
-/// The number of files in a full backlog. When it overflows, the oldest file is deleted as a whole.
+/// The number of files in a full backlog. When the backlog overflows, the oldest file is deleted as a whole.
 const FILES: u64 = 128;
 /// The file with the number of the first batch that is still to be sent.
 const CURSOR: &str = "cursor";
-/// The size of that file: the header of one frame, and the number.
+/// The size of the cursor file: an 8-byte header with a length and a checksum, and the 8-byte number.
 const CURSOR_FILE_BYTES: u64 = 16;
+/// The tenant of the machine's own metrics, which have no limit.
+const MACHINE_TENANT: u32 = 0;
 
 /// One request, with samples of one scrape.
 #[derive(Debug, Clone)]
@@ -39,7 +41,7 @@ pub struct Batch {
     pub number: u64,
     /// A checksum of the target's labels.
     pub target: u32,
-    /// A checksum of the pod's namespace, or 0 for the machine's own metrics, which have no limit.
+    /// A checksum of the pod's namespace, or 0 ([`MACHINE_TENANT`]) for the machine's own metrics.
     pub tenant: u32,
     /// The time of the scrape in Unix milliseconds.
     pub time: i64,
@@ -60,6 +62,7 @@ impl Batch {
         ])
     }
 
+    /// Reads the batch at `offset`, and advances `offset` past it. Returns `None` at `end` or at a damaged frame.
     fn read(file: &File, offset: &mut u64, end: u64) -> Option<Batch> {
         let mut body = Bytes::from(frame::read(file, offset, end).ok()??);
         Some(Batch {
@@ -78,6 +81,7 @@ struct Segment {
     path: PathBuf,
     start: u64,
     end: u64,
+    /// The number of samples that have not been accepted yet.
     samples: u64,
     /// The bytes that each tenant has in the file.
     tenants: BTreeMap<u32, u64>,
@@ -90,7 +94,7 @@ impl Segment {
 
     fn count(&mut self, batch: &Batch) {
         self.samples += u64::from(batch.samples);
-        if batch.tenant != 0 {
+        if batch.tenant != MACHINE_TENANT {
             *self.tenants.entry(batch.tenant).or_default() += batch.body.len() as u64;
         }
     }
@@ -179,7 +183,7 @@ impl Backlog {
     }
 
     fn has_space_for(&self, tenant: u32) -> bool {
-        if tenant == 0 {
+        if tenant == MACHINE_TENANT {
             return true;
         }
         let used_by_tenant: u64 = self.segments.iter().filter_map(|segment| segment.tenants.get(&tenant)).sum();
@@ -242,6 +246,7 @@ impl Backlog {
     }
 
     fn write(&mut self, batch: &Batch) -> io::Result<()> {
+        // Start a new file if none is open, or if the current file has reached its share of the limit.
         if self.writer.is_none() || self.segments.back().is_none_or(|last| last.end >= self.limit / FILES) {
             self.sync()?;
             DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
@@ -303,6 +308,7 @@ impl Backlog {
         while self.memory.front().is_some_and(|batch| batch.number <= number) {
             self.pop_memory();
         }
+        // The cursor is needed only for batches in files, since batches in memory do not survive a restart.
         // The cursor is not synced. If it is lost, some requests are merely sent again.
         if had_files && let Err(error) = self.write_cursor(number + 1) {
             self.warn_about_disk(&error);

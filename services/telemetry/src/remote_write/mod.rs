@@ -53,9 +53,11 @@ pub struct RemoteWrite {
     has_receivers: AtomicBool,
     /// The series in the previous scrape of each target, for staleness markers.
     previous_series: Mutex<BTreeMap<Labels, PreviousSeries>>,
+    /// The time of the latest scrape, in Unix milliseconds.
     highest_time: AtomicI64,
 }
 
+/// The queue of one receiver, and the task that sends the queued requests.
 struct Remote {
     queue: Arc<Queue>,
     sender: AbortHandle,
@@ -86,6 +88,7 @@ impl RemoteWrite {
         };
         let receivers = settings.remote_write.iter().map(Receiver::new).collect::<Result<_, _>>()?;
         writer.set_receivers(Group::Configured, receivers);
+        // If VictoriaMetrics is disabled, delete any backlogs that remain from when it was enabled.
         if !settings.victoria_metrics {
             writer.set_receivers(Group::VictoriaMetrics, Vec::new());
         }
@@ -140,7 +143,7 @@ impl RemoteWrite {
     }
 
     /// Queues one whole scrape of a target. Series that were in its previous scrape and are now missing get a staleness
-    /// marker, so an empty scrape ends the target.
+    /// marker, so an empty scrape marks all of the target's series as stale.
     pub fn append(&self, target: &Labels, time: i64, samples: &[Sample]) {
         let mut previous_series = self.previous_series.lock().remove(target).unwrap_or_default();
         let queues = self.queues();
@@ -151,12 +154,13 @@ impl RemoteWrite {
         // scraped, so that no pod can pose as another cluster.
         let all = self.external_labels.iter().chain(target).filter(|(_, value)| !value.is_empty());
         let all: Labels = all.map(|(name, value)| (name.clone(), value.clone())).collect();
+        // A batch identifies its target and its tenant (the pod's namespace) by checksums.
         let mut checksum = crc32fast::Hasher::new();
         for value in target.values() {
             checksum.update(value.as_bytes());
         }
         let checksum = checksum.finalize();
-        // The tenant 0 is reserved for the machine's own metrics.
+        // The tenant 0 is reserved for the machine's own metrics, so a namespace gets at least 1.
         let tenant = target.get("namespace").map_or(0, |namespace| crc32fast::hash(namespace.as_bytes()).max(1));
         // Each backlog assigns its own number.
         let batch = |(samples, body)| Batch { number: 0, target: checksum, tenant, time, samples, body };

@@ -1,4 +1,4 @@
-//! Sends the backlog of one remote write receiver, oldest first, with retries.
+//! Sends the pending requests (the *backlog*) to one Prometheus remote write receiver, oldest first, with retries.
 //!
 //! Each request, called a *batch*, holds samples of a single scrape. That has three benefits:
 //!
@@ -19,7 +19,8 @@ use tokio::sync::Notify;
 use super::backlog::{Backlog, Batch};
 use crate::receiver::{Receiver, SendError};
 
-/// The headers of protocol version 1.0. Older receivers respond to version 2.0 with success, but store nothing.
+/// The headers of protocol version 1.0, which calls itself "0.1.0" in its header. Version 2.0 is not used, because
+/// older receivers respond to it with success, but store nothing.
 const HEADERS: &[(&str, &str)] = &[
     ("content-type", "application/x-protobuf"),
     ("content-encoding", "snappy"),
@@ -39,7 +40,9 @@ pub struct QueueStats {
     pub retried: u64,
     /// The latest timestamp that the receiver has accepted.
     pub highest_time: i64,
+    /// True if the last request has failed with a retryable error.
     is_down: bool,
+    /// The time of the last warning about refused samples.
     warned: Option<Instant>,
 }
 
@@ -73,8 +76,10 @@ impl Queue {
         let mut acknowledged = None;
         loop {
             let queue = Arc::clone(&self);
+            // The window holds the oldest batches that can be sent concurrently.
             let mut window = blocking(move || queue.advance(acknowledged)).await;
             window.truncate(concurrent_prefix_len(&window));
+            // Forget the finished batches that have left the backlog.
             finished.retain(|number| window.first().is_some_and(|first| *number >= first.number));
             if window.is_empty() {
                 acknowledged = None;
@@ -85,6 +90,7 @@ impl Queue {
             let concurrency = if self.stats.lock().is_down { 1 } else { MAX_CONCURRENT_REQUESTS };
             let unfinished = window.iter().filter(|batch| !finished.contains(&batch.number)).take(concurrency);
             let attempts: Vec<_> = unfinished.map(|batch| self.send(batch)).collect();
+            // The longest delay that a failed request has asked for, or `None` if no request must be retried.
             let mut pause = None;
             for outcome in join_all(attempts).await {
                 match outcome {
@@ -101,7 +107,7 @@ impl Queue {
         }
     }
 
-    /// Removes the batches up to the number `acknowledged`, and returns the next ones to send. Blocks.
+    /// Removes the batches up to the number `acknowledged`, and returns the next batches. This does blocking I/O.
     fn advance(&self, acknowledged: Option<u64>) -> Vec<Batch> {
         let is_down = self.stats.lock().is_down;
         let mut backlog = self.backlog.lock();
@@ -109,6 +115,7 @@ impl Queue {
             backlog.acknowledge(number);
         }
         if is_down {
+            // Move the batches from memory to disk, because they may have to wait for a long time.
             backlog.spill();
         }
         backlog.oldest(MAX_CONCURRENT_REQUESTS)

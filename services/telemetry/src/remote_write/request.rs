@@ -34,7 +34,8 @@ pub struct PreviousSeries {
 }
 
 impl PreviousSeries {
-    /// Stores the series of a new scrape. Returns the previous ones if they differ, and otherwise nothing.
+    /// Stores the series of a new scrape. Returns the compressed previous series, or an empty list if the series have
+    /// not changed.
     fn replace(&mut self, samples: &[Sample]) -> Vec<Box<[u8]>> {
         let mut hasher = DefaultHasher::new();
         for sample in samples {
@@ -99,6 +100,7 @@ impl Encoder {
             field(out, LABEL_NAME, name.as_bytes());
             field(out, LABEL_VALUE, value.as_bytes());
         }
+        // So far `out` holds only the labels, so its hash identifies the series. Skip a series that was already sent.
         if !self.seen.insert(self.hasher.hash_one(&out)) {
             return;
         }
@@ -186,6 +188,8 @@ mod tests {
     #[test]
     fn labels_are_those_that_prometheus_3_would_store() {
         let target = Labels::from([("job".into(), "j".into())]);
+        // Each row has a scraped series and its expected labels in order. Empty labels are dropped, a name that is
+        // taken gets a prefix, and numbers are normalized in `quantile` and in the `le` of a bucket.
         for (series, want) in [
             (r#"a{z="1",B="2",e=""}"#, "B=2 __name__=a job=j z=1"),
             (r#"a{job="x",job="y"}"#, "__name__=a exported_exported_job=y exported_job=x job=j"),

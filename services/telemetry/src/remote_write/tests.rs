@@ -25,6 +25,7 @@ const START: i64 = 1_800_000_000_000;
 const INTERVAL: i64 = 30_000;
 const DEADLINE: Duration = Duration::from_secs(120);
 
+/// This message and the next two have the field numbers of Prometheus's remote write protocol.
 #[derive(prost::Message)]
 struct WriteRequest {
     #[prost(message, repeated, tag = "1")]
@@ -52,7 +53,9 @@ struct Label {
 struct Store {
     /// If set, every request gets this status.
     failure: Option<u16>,
+    /// The HTTP status of each response so far.
     statuses: Vec<u16>,
+    /// The samples of each series. The key is its labels, such as `__name__=a job=j`.
     series: HashMap<String, Vec<Point>>,
 }
 
@@ -142,8 +145,8 @@ impl Fixture {
         tokio::time::timeout(DEADLINE, self.store.subscribe().wait_for(condition)).await.unwrap().unwrap();
     }
 
-    /// Waits until everything appended so far has been sent. It appends two scrapes of one more target, with one sample
-    /// each, and waits for the second, which is sent only after all earlier requests.
+    /// Waits until everything appended so far has been sent. It appends two scrapes of a new job `name`, with one
+    /// sample each, and waits for the second scrape, which is sent only after all earlier requests.
     async fn drain(&self, writer: &RemoteWrite, name: &str) {
         scrape(writer, name, START, "last 1");
         scrape(writer, name, START + 1, "last 1");
@@ -151,6 +154,7 @@ impl Fixture {
             .await;
     }
 
+    /// Lists the files of the backlog, the queue of requests that the receiver has not accepted yet.
     fn files(&self) -> Vec<PathBuf> {
         let list =
             |directory: PathBuf| fs::read_dir(directory).into_iter().flatten().map(|entry| entry.unwrap().path());
@@ -160,6 +164,7 @@ impl Fixture {
     }
 }
 
+/// Appends one scrape of a job. `page` is the scraped text in the Prometheus exposition format.
 fn scrape(writer: &RemoteWrite, job: &str, time: i64, page: &str) {
     let samples: Vec<_> = exposition::samples(page).map(Result::unwrap).collect();
     writer.append(&[("job".to_owned(), job.to_owned())].into(), time, &samples);
@@ -175,6 +180,7 @@ fn scrape_rounds(writer: &RemoteWrite, rounds: std::ops::Range<i64>) {
     }
 }
 
+/// Returns the value of the writer's own metric `prometheus_remote_storage_samples_{name}`.
 fn metric(writer: &RemoteWrite, name: &str) -> usize {
     let mut page = Page::default();
     writer.metrics(&mut page);
@@ -183,7 +189,7 @@ fn metric(writer: &RemoteWrite, name: &str) -> usize {
 }
 
 #[tokio::test]
-async fn series_arrive_once_with_external_labels_and_end_with_a_marker() {
+async fn series_arrive_once_with_external_labels_and_end_with_a_staleness_marker() {
     let mut fixture = Fixture::new(None).await;
     fixture.settings.external_labels = [("cluster".into(), "c".into()), ("job".into(), "other".into())].into();
     let writer = fixture.start();
@@ -193,6 +199,7 @@ async fn series_arrive_once_with_external_labels_and_end_with_a_marker() {
     scrape(&writer, "j", START + 1, "a{y=\"2\",x=\"1\"} NaN");
     scrape(&writer, "j", START + 2, "");
     fixture.until(|store| store.statuses == [204; 3]).await;
+    // Returns the samples of a series as (milliseconds since `START`, bits of the value).
     let points = |name: &str| -> Vec<_> {
         fixture.store.borrow().series[name]
             .iter()
@@ -203,6 +210,7 @@ async fn series_arrive_once_with_external_labels_and_end_with_a_marker() {
         points("__name__=a cluster=c job=j x=1 y=2"),
         [(0, 1_f64.to_bits()), (1, f64::NAN.to_bits()), (2, STALE)]
     );
+    // The scraped label `cluster` conflicts with an external label, so it is renamed to `exported_cluster`.
     assert_eq!(points("__name__=b cluster=c exported_cluster=d job=j"), [(0, 0), (1, STALE)]);
     assert!(fixture.files().is_empty() && writer.previous_series.lock().is_empty());
 }
@@ -213,12 +221,14 @@ async fn an_hour_without_a_receiver_and_a_restart_lose_nothing() {
         let fixture = Fixture::new(Some(status)).await;
         let writer = fixture.start();
         scrape_rounds(&writer, 0..1);
+        // A round has three requests, so a fourth response shows that the writer retries.
         fixture.until(|store| store.statuses.len() > 3).await;
         scrape_rounds(&writer, 1..60);
         assert!(metric(&writer, "retried_total") > 0);
         // Simulate a crash, by not calling `close`.
         drop(writer);
         let writer = fixture.start();
+        // The 60 rounds of 30 samples have survived.
         assert_eq!(metric(&writer, "pending"), 1800);
         scrape_rounds(&writer, 60..120);
         fixture.recover();
@@ -232,6 +242,7 @@ async fn an_hour_without_a_receiver_and_a_restart_lose_nothing() {
 #[tokio::test]
 async fn a_slow_receiver_blocks_no_scrape_and_the_oldest_samples_go_first() {
     let fixture = Fixture::new(None).await;
+    // The backlog is limited to 32 KiB, which is too small for the 120 rounds below.
     let writer =
         RemoteWrite::with_limit(&fixture.directory.path().join("remote-write"), &fixture.settings, 32 << 10).unwrap();
     let blocked = fixture.gate.write().await;
@@ -251,7 +262,7 @@ async fn a_slow_receiver_blocks_no_scrape_and_the_oldest_samples_go_first() {
 }
 
 #[tokio::test]
-async fn a_refused_request_is_counted_and_neither_repeated_nor_harmful() {
+async fn a_rejected_request_is_counted_and_not_retried_and_later_requests_arrive() {
     let fixture = Fixture::new(None).await;
     let writer = fixture.start();
     scrape(&writer, "tenant", START, "poison 1\ngood 1");
@@ -277,13 +288,16 @@ async fn a_large_page_takes_several_requests() {
 }
 
 #[tokio::test]
-async fn receivers_come_and_go_with_their_files() {
+async fn receivers_are_independent_and_their_files_are_removed_with_them() {
     let (fixture, other) = (Fixture::new(Some(503)).await, Fixture::new(None).await);
     let writer = fixture.start();
+    // A second receiver gets the two samples of `drain` while the first receiver is down.
     writer.set_receivers(Group::VictoriaMetrics, vec![Receiver::new(&other.settings.remote_write[0]).unwrap()]);
     other.drain(&writer, "while the first is down").await;
     writer.close();
+    // After a restart, those two samples are still pending for the first receiver.
     assert_eq!(metric(&fixture.start(), "pending"), 2);
+    // A start without any receiver removes all files.
     let writer = RemoteWrite::start(&fixture.directory.path().join("remote-write"), &Settings::default()).unwrap();
     assert!(!writer.has_receivers());
     assert_eq!(fs::read_dir(fixture.directory.path()).unwrap().count(), 0);
@@ -301,11 +315,13 @@ fn batch(bytes: usize) -> Batch {
 fn a_restart_repeats_nothing_and_survives_a_torn_file() {
     let directory = tempfile::tempdir().unwrap();
     let open = || Backlog::open(directory.path(), BACKLOG_BYTES);
+    // Lists the numbers of the pending batches. The limit of 9 is more than this test ever has.
     let numbers = |backlog: &mut Backlog| backlog.oldest(9).iter().map(|batch| batch.number).collect::<Vec<_>>();
     let mut backlog = open();
     for _ in 0..5 {
         backlog.push(batch(100), RECEIVER_DOWN);
     }
+    // This acknowledges the batches 0 and 1.
     backlog.acknowledge(1);
     assert_eq!(numbers(&mut open()), [2, 3, 4]);
     let path = directory.path().join(format!("{:020}", 0));
@@ -314,6 +330,7 @@ fn a_restart_repeats_nothing_and_survives_a_torn_file() {
     fs::write(&path, [&whole[..whole.len() - 50], &[0; 4096]].concat()).unwrap();
     let mut backlog = open();
     backlog.push(batch(100), RECEIVER_DOWN);
+    // The new batch is pending too, but it is in a second file, and `oldest` returns only those of the first.
     assert_eq!((numbers(&mut backlog), backlog.pending_samples()), (vec![2, 3], 3));
     // Destroying the first file drops the batches 2 and 3.
     fs::write(&path, "damaged while it waits").unwrap();
@@ -321,13 +338,14 @@ fn a_restart_repeats_nothing_and_survives_a_torn_file() {
 }
 
 #[test]
-fn a_loud_namespace_pushes_nobody_out_even_over_a_restart() {
+fn a_namespace_with_many_samples_displaces_no_others_even_across_a_restart() {
     let directory = tempfile::tempdir().unwrap();
     let mut backlog = Backlog::open(directory.path(), 1 << 20);
     for round in 0..300 {
         if round == 150 {
             backlog = Backlog::open(directory.path(), 1 << 20);
         }
+        // A tenant is a namespace, except that tenant 0 stands for the machine's own metrics.
         for (tenant, bytes) in [(0, 200), (1, 10_000), (2, 200)] {
             backlog.push(Batch { tenant, ..batch(bytes) }, RECEIVER_DOWN);
         }

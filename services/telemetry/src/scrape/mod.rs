@@ -129,7 +129,8 @@ impl Sinks {
     }
 }
 
-/// Parses a page. A series `up` without labels is dropped, because it would collide with the one that is added here.
+/// Parses a page. A series `up` without labels is dropped, because it would collide with the `up` that
+/// [`Sinks::record`] adds.
 fn parse(page: &str, limit: Option<usize>) -> Result<Vec<Sample<'_>>, ScrapeError> {
     let mut samples = Vec::new();
     for sample in exposition::samples(page) {
@@ -153,8 +154,8 @@ fn parse(page: &str, limit: Option<usize>) -> Result<Vec<Sample<'_>>, ScrapeErro
     Ok(samples)
 }
 
-/// Returns false if a series has too many labels, or the same label twice. Duplicates are renamed with one more
-/// `exported_` prefix each, so a short line could otherwise take much memory.
+/// Returns false if a series has too many labels, or the same label twice. Each repetition of a label would be renamed
+/// with one more `exported_` prefix, so a short line could take much memory.
 fn has_valid_labels(series: &str) -> bool {
     let mut seen = [""; MAX_LABELS];
     for (index, (name, _)) in exposition::labels(series).enumerate() {
@@ -177,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_history_has_controller_metrics_only_from_pods() {
+    fn the_filter_for_controller_metrics_omits_them_and_keeps_other_series() {
         let mut page = daemon::metrics::Page::default();
         controller::metrics::write(&mut page);
         let page = page.into_text() + "workqueue_depth{name=\"a\"} 0\n";
@@ -194,6 +195,7 @@ mod tests {
         for (page, limit, want) in [
             ("a 1\nb 2", Some(2), "2"),
             ("a 1\nb 2\nc 3", Some(2), "the page has more than 2 series"),
+            // `up` and `up{}` are dropped, and do not count against the limit.
             ("a 1\nup 1\nup{} 1\nup{of=\"db\"} 1", Some(2), "2"),
             ("a 1\n<html>", None, "line 2 is not a sample in Prometheus's text format"),
             (&long, Some(2), "a series has more than 2048 bytes of labels"),

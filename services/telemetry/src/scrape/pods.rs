@@ -27,7 +27,8 @@ const POD_SERIES: usize = 5000;
 const NAMESPACE_SERIES: usize = 20_000;
 /// How many pages of one namespace are fetched at the same time.
 const CONCURRENCY: usize = 4;
-/// An Event is recorded after this many consecutive failures. One is tolerated, as a new pod may not be listening yet.
+/// An Event is recorded after this many consecutive failures. The first failure is tolerated, because a new pod may not
+/// be listening yet.
 const FIRST_REPORTED_FAILURE: u32 = 2;
 /// The Event is repeated after this many scrapes, which take half an hour. Events expire after an hour.
 const REPORT_INTERVAL: u32 = 180;
@@ -112,7 +113,7 @@ impl Scraper {
         let mut ticks = ticks(FAST_INTERVAL);
         loop {
             ticks.tick().await;
-            // Sort by name, so that the same pods exceed the namespace's limit in every round.
+            // The map sorts the pods by name, so that the same pods exceed the namespace's limit in every round.
             let pods = self.pods.all().into_iter().filter(|pod| pod.namespace == namespace && wants_scraping(pod));
             let pods: BTreeMap<_, _> = pods.map(|pod| (pod.name.clone(), pod)).collect();
             let gone: Vec<(_, PodState)> = known.extract_if(|name, _| !pods.contains_key(name)).collect();
@@ -129,6 +130,7 @@ impl Scraper {
     /// Scrapes each of a namespace's pods once. `known` has the state of the pods by name.
     async fn round(&self, pods: Vec<Arc<Pod>>, known: &mut HashMap<String, PodState>) {
         let read = |pod: Arc<Pod>| async move {
+            // The outer error is an invalid annotation. The inner error is a failed fetch, which sets `up` to 0.
             let page = match url(&pod) {
                 Ok(url) => Ok(fetch(&self.client, &url, MAX_PAGE_BYTES, TIMEOUT).await),
                 Err(error) => Err(error),
@@ -143,7 +145,7 @@ impl Scraper {
             let target = Target { sample_limit: Some(series_left.min(POD_SERIES)), ..scraped.target.clone() };
             let outcome = match page {
                 Ok(page) => self.sinks.record(target, page).await.map_err(|error| match error {
-                    // A limit below the pod's own means that the namespace's limit was the lower one.
+                    // A limit below `POD_SERIES` was what remained of the namespace's limit.
                     ScrapeError::TooMany(limit) if limit < POD_SERIES => PodScrapeError::NamespaceLimit,
                     error => PodScrapeError::Scrape(error),
                 }),
@@ -187,6 +189,7 @@ mod tests {
 
     #[test]
     fn annotations_choose_the_page_but_not_the_host() {
+        // Each row has annotations as `NAME=VALUE` without the prefix `prometheus.io/`, and the URL or the error.
         for (annotations, want) in [
             ("", "http://[fd00::1]:8080/metrics"),
             ("port=9102 path=/stats?a=b", "http://[fd00::1]:9102/stats?a=b"),

@@ -34,15 +34,18 @@ impl Access {
         let user = self.auth.authenticate(certificate, bearer_token(&request.headers)).await;
         let user = user.ok_or_else(|| error_response(StatusCode::UNAUTHORIZED, "Unauthorized"))?;
         let (attributes, object) = match proxy::purpose(request.uri.path()) {
-            // Only the certificate is checked, so that samples keep arriving while the API server is down.
+            // A node writes samples to VictoriaMetrics. Only its certificate is checked, so that samples keep arriving
+            // while the API server is down.
             Some(Purpose::Write) if certificate.identity().is_some_and(|identity| is_node(&identity)) => return Ok(()),
             Some(Purpose::Write) => {
                 return Err(error_response(StatusCode::FORBIDDEN, "forbidden: only nodes can write"));
             }
+            // A user queries VictoriaMetrics.
             Some(Purpose::Read) => (Attributes::NonResource { verb: "get", path: PREFIX }, format!("path {PREFIX:?}")),
+            // The request is not for the VictoriaMetrics proxy.
             None => {
-                let is_page = request.uri.path().split('/').nth(1) == Some("metrics");
-                let subresource = if is_page { "metrics" } else { "proxy" };
+                let is_metrics_page = request.uri.path().split('/').nth(1) == Some("metrics");
+                let subresource = if is_metrics_page { "metrics" } else { "proxy" };
                 (Attributes::Node { verb: "get", name: self.node.clone(), subresource }, format!("nodes/{subresource}"))
             }
         };

@@ -23,6 +23,8 @@ pub use routes::Routes;
 type Response = http::Response<Body>;
 
 /// Serves the HTTPS port until `shutdown`. Each request is authenticated and authorized.
+///
+/// The `1` in the type of `tls` is the number of client CAs. A connection has one `certificate` result for each CA.
 pub async fn serve_port(
     listener: TcpListener,
     tls: SecureServing<1>,
@@ -34,6 +36,7 @@ pub async fn serve_port(
     tls.accept(listener, shutdown, move |stream, _, [certificate]| {
         let access = Arc::clone(&access);
         let routes = Arc::clone(&routes);
+        // The listener limits the resources of a connection until its client has been authorized.
         let pre_auth_limits = stream.get_ref().0.pre_auth_limits();
         serve(stream, move |request| {
             let access = Arc::clone(&access);

@@ -90,6 +90,7 @@ impl Routes {
         } else {
             let (job, subpath) = name.split_at(name.find('/').unwrap_or(name.len()));
             let path = format!("/metrics{subpath}");
+            // `PRIVATE` lists the services that listen only on loopback. Not all of them run on every machine.
             let component =
                 PRIVATE.iter().find(|component| component.job == job && component.paths.contains(&path.as_str()));
             let component = component.filter(|component| self.pages.is_expected(component)).ok_or_else(not_found)?;

@@ -1,4 +1,4 @@
-//! Discovers the control planes, and registers their VictoriaMetrics servers as receivers of remote write.
+//! Discovers the control-plane nodes, and sends metrics to their VictoriaMetrics servers with Prometheus remote write.
 //!
 //! The control planes are the Endpoints of the Service `kubernetes`. Nodes may get that object but not watch it, so the
 //! object is polled.
@@ -30,6 +30,7 @@ use super::{PREFIX, WRITE};
 use crate::receiver::Receiver;
 use crate::remote_write::{Group, RemoteWrite};
 
+/// The interval at which the Endpoints are polled, which is also the timeout of each request.
 const INTERVAL: Duration = Duration::from_secs(60);
 /// A control plane that is down disappears from the Endpoints. Samples are still queued for it for this long.
 const GRACE_PERIOD: Duration = Duration::from_secs(3 * 3600);
@@ -81,7 +82,7 @@ struct Reconciler {
 
 struct State {
     seen: LastSeen,
-    /// The addresses and the generation of the credentials that remote write uses now.
+    /// The addresses that remote write uses now, and the generation of its credentials, which changes on a reload.
     applied: Option<(Vec<IpAddr>, u64)>,
 }
 
@@ -103,7 +104,8 @@ impl Reconciler {
         self.apply_changes(&mut state).await;
         let request = self.endpoints.get("default", "kubernetes");
         let response = tokio::time::timeout(INTERVAL, request).await.map_err(Failure::from)?;
-        if !update(&mut state.seen, &response?.unwrap_or_default(), Instant::now()) {
+        let has_endpoints = update(&mut state.seen, &response?.unwrap_or_default(), Instant::now());
+        if !has_endpoints {
             return Err(Error::Object("the Service kubernetes has no endpoints yet".to_owned()));
         }
         self.apply_changes(&mut state).await;

@@ -20,9 +20,10 @@ fn time(seconds: i64) -> String {
 
 /// Builds Alertmanager's `PostableAlert`. `external` has the configured labels that are added to every alert.
 ///
-/// The remedy is part of the description, because the usual notification templates show only the annotations
-/// that kube-prometheus uses.
+/// The alert's remedy (its advice to the administrator) is appended to the description, because the usual notification
+/// templates show only the annotations that kube-prometheus uses.
 fn postable(Entry { alert, resolved, .. }: &Entry, external: &Labels, now: i64) -> Value {
+    // The alert's own labels come last, so they override external labels of the same name.
     let mut labels = json!(external.iter().chain(&alert.labels).collect::<std::collections::BTreeMap<_, _>>());
     labels["alertname"] = json!(alert.name);
     labels["severity"] = json!(alert.severity);
@@ -61,6 +62,7 @@ pub fn for_webhook(group: &Group<'_>, external: &Labels, now: i64) -> Value {
         "version": "4",
         "receiver": "corten",
         "status": status(group.entries.values().any(|entry| entry.resolved.is_none())),
+        // Alertmanager's group key is the route's matchers (here none) and the group's labels.
         "groupKey": format!("{{}}:{{alertname={name:?}}}"),
         "groupLabels": {"alertname": name},
         "commonLabels": common("labels"),
@@ -78,11 +80,13 @@ mod tests {
     use crate::alerts::notify::notification_log::tests::alert;
 
     #[test]
-    fn an_alert_has_its_own_labels_first_and_never_ends_before_it_starts() {
+    fn an_alert_overrides_external_labels_and_never_ends_before_it_starts() {
         let external = Labels::from([("cluster".into(), "c".into()), ("node".into(), "other".into())]);
         let mut notification_log = NotificationLog::default();
-        // The alert A of node 1 claims to have started at second 60, which is later than the current time of 10.
-        notification_log.update(vec![alert("A1")], |_| false, 10);
+        // The state of every alert is known, so an alert that is missing from an update counts as resolved.
+        let is_unknown = false;
+        // "A1" is the alert A of node 1. It claims to have started at second 60, although the current time is 10.
+        notification_log.update(vec![alert("A1")], |_| is_unknown, 10);
         let expected = json!([{
             "labels": {"alertname": "A", "severity": "warning", "node": "1", "cluster": "c"},
             "annotations": {"summary": "It is full.", "description": "It is full. Empty it."},
@@ -93,7 +97,7 @@ mod tests {
 
         notification_log.mark_delivered("hook", "A", 10);
         // At second 100 (00:01:40), A has ended on node 1 and fires on node 2.
-        notification_log.update(vec![alert("A2")], |_| false, 100);
+        notification_log.update(vec![alert("A2")], |_| is_unknown, 100);
         let message = for_webhook(&notification_log.due_groups("hook", 100)[0], &external, 100);
         assert_eq!(message["commonLabels"], json!({"alertname": "A", "severity": "warning", "cluster": "c"}));
         assert_eq!([&message["status"], &message["groupKey"]], ["firing", r#"{}:{alertname="A"}"#]);

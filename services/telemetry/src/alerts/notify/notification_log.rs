@@ -19,6 +19,8 @@ const REPEAT_INTERVAL: i64 = 4 * 3600;
 const RESOLVED_KEPT: i64 = 5 * 60;
 /// How long a resolved alert is kept for a webhook that has not accepted the message yet.
 const UNDELIVERED_KEPT: i64 = 24 * 3600;
+const FNV_OFFSET_BASIS: u64 = 0xCBF2_9CE4_8422_2325;
+const FNV_PRIME: u64 = 0x100_0000_01B3;
 
 /// The firing and recently resolved alerts, by fingerprint.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,7 +56,7 @@ pub struct Update {
 pub fn fingerprint<'a>(parts: impl IntoIterator<Item = &'a String>) -> String {
     // 0xFF separates the parts, since it never occurs in UTF-8.
     let bytes = parts.into_iter().flat_map(|part| part.bytes().chain([0xFF]));
-    let hash = bytes.fold(0xCBF2_9CE4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01B3));
+    let hash = bytes.fold(FNV_OFFSET_BASIS, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(FNV_PRIME));
     format!("{hash:016x}")
 }
 
@@ -94,8 +96,8 @@ impl NotificationLog {
             })
     }
 
-    /// Records the alerts that are `firing`. Any other alert in the log is resolved, unless `is_unknown` returns true
-    /// for it.
+    /// Records the alerts that are `firing`. Any other alert in the log is resolved, unless `is_unknown` says that
+    /// its state is unknown, for example because its node does not respond.
     pub fn update(&mut self, mut firing: Vec<Alert>, is_unknown: impl Fn(&Alert) -> bool, now: i64) -> Update {
         let mut update = Update::default();
         let keys: BTreeSet<String> = firing.iter().map(key).collect();
@@ -157,6 +159,7 @@ impl NotificationLog {
     pub fn due_groups(&self, webhook: &str, now: i64) -> Vec<Group<'_>> {
         let mut groups = BTreeMap::<&str, BTreeMap<&str, &Entry>>::new();
         for (key, entry) in &self.0 {
+            // A resolved alert is sent only to a webhook that was told that the alert fires.
             if entry.resolved.is_none() || entry.notified_at.contains_key(webhook) {
                 groups.entry(&entry.alert.name).or_default().insert(key, entry);
             }
@@ -184,7 +187,8 @@ impl NotificationLog {
 /// Returns the key of the entry to evict for a new alert of `namespace`.
 ///
 /// The entry that was resolved first is preferred. If none is resolved, the newest alert of the namespace with the most
-/// alerts is chosen, but only if that namespace has at least two more alerts than `namespace`.
+/// alerts is chosen, but only if that namespace has at least two more alerts than `namespace`. With a difference
+/// of one, two namespaces would evict each other's alerts forever.
 fn choose_eviction<'a>(entries: &[(&'a String, &'a Entry)], namespace: Option<&String>) -> Option<&'a String> {
     if let Some((_, key)) = entries.iter().filter_map(|(key, entry)| Some((entry.resolved?, *key))).min() {
         return Some(key);
@@ -208,7 +212,7 @@ pub mod tests {
 
     use super::*;
 
-    /// `A1` is the alert `A` of node `1`.
+    /// Builds an alert from a one-letter name followed by a node: `A1` is the alert `A` of node `1`.
     pub fn alert(text: &str) -> Alert {
         let (name, node) = text.split_at(1);
         Alert {
@@ -249,6 +253,7 @@ pub mod tests {
             // B1 is resolved and fires again while the webhook is down, so the webhook needs no message.
             (241, "A2", "", false, "B1-", "B1-"),
             (242, "A2 B1", "", true, "B1+", ""),
+            // The webhook is down when both alerts are resolved, so the messages stay due until it is back.
             (243, "", "", false, "A2- B1-", "A2- | B1-"),
             (600, "", "", true, "", "A2- | B1-"),
             (601, "", "", true, "", ""),
@@ -292,6 +297,7 @@ pub mod tests {
 
     #[test]
     fn tenants_leave_room_for_machines_and_all_fits_a_config_map() {
+        // 200 bytes are left for the other fields, so that the alert is just within the size limit.
         let large = |text: String| Alert { description: "x".repeat(MAX_ALERT_BYTES - 200), ..alert(&text) };
         let of_tenant = |mut alert: Alert| {
             alert.labels.insert("namespace".into(), "shop".into());
@@ -310,7 +316,7 @@ pub mod tests {
     }
 
     #[test]
-    fn a_namespace_with_many_alerts_gives_way_to_others_and_then_all_is_quiet() {
+    fn a_namespace_with_many_alerts_gives_way_to_others_and_the_result_is_stable() {
         let of = |namespace: &'static str, count| {
             (0..count).map(move |index| {
                 let mut alert = alert(&format!("A{index}"));

@@ -2,6 +2,9 @@
 //!
 //! These rules do not run on each node, because a node either cannot report the condition about itself, or would report
 //! the same as all other nodes. Names, severities and durations are in the table of the parent module.
+//!
+//! A *finding* is one subject, such as a Node, for which a condition holds. A rule returns `None` if its data is not
+//! available.
 
 use apimachinery::time::rfc3339;
 use telemetry_api::job::MACHINED;
@@ -75,7 +78,8 @@ pub fn failing_backups(facts: &Facts) -> Findings {
     each_volume(facts, |volume| Some(format!("cannot be backed up: {}", volume.backup_failure.as_ref()?)))
 }
 
-/// Finds volumes whose last backup is too old. machined reports the time since which every volume should have a backup.
+/// Finds volumes whose last backup is too old. machined reports a cutoff time, and a volume is overdue if its last
+/// backup, or its creation if it has no backup, is before that time.
 pub fn overdue_backups(facts: &Facts) -> Findings {
     let due = facts.latest(MACHINED, "corten_volume_backups_due_timestamp_seconds")?;
     each_volume(facts, |volume| {

@@ -9,8 +9,10 @@ use crate::alerts::facts::{Facts, Findings, Sample, findings_for, percent};
 
 const MOUNT: &[&str] = &["mountpoint"];
 const AVAILABLE: &str = "node_filesystem_avail_bytes";
-/// The fraction of free space or inodes below which an alert fires. The kubelet evicts pods at this much free space.
+/// The fraction of free space or inodes below which an alert fires. It equals the kubelet's eviction threshold.
 const LOW: f64 = 0.1;
+/// The fraction of a disk's rated endurance at which an alert fires.
+const WORN: f64 = 0.9;
 const HOUR_MS: f64 = 3_600_000.0;
 /// The minimum length of history from which a trend is computed.
 const SHORTEST_TREND_MS: i64 = 45 * 60_000;
@@ -29,9 +31,9 @@ pub fn filling_up(facts: &Facts) -> Findings {
     // 36 steps of five minutes cover three hours.
     let past = facts.recent(NODE, AVAILABLE, SignedDuration::from_mins(5), 36)?;
     findings_for(present, MOUNT, |free| {
-        let loss = steady_loss(past.iter().find(|series| series.labels == free.labels)?)?;
-        let hours = free.value / loss;
-        let mebibytes = loss / f64::from(1 << 20);
+        let bytes_per_hour = steady_loss(past.iter().find(|series| series.labels == free.labels)?)?;
+        let hours = free.value / bytes_per_hour;
+        let mebibytes = bytes_per_hour / f64::from(1 << 20);
         let mount = free.label("mountpoint");
         (hours < 24.0).then(|| format!("{mount} loses {mebibytes:.0} MiB an hour, and is full in {hours:.1} hours."))
     })
@@ -88,6 +90,6 @@ pub fn failing(facts: &Facts) -> Findings {
 pub fn worn(facts: &Facts) -> Findings {
     findings_for(facts.latest(MACHINED, "corten_disk_wear_ratio"), &["device"], |disk| {
         let used = percent(disk.value);
-        (disk.value >= 0.9).then(|| format!("{} has used {used} of its rated endurance.", disk.label("device")))
+        (disk.value >= WORN).then(|| format!("{} has used {used} of its rated endurance.", disk.label("device")))
     })
 }

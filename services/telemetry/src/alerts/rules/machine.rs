@@ -1,6 +1,10 @@
 //! The conditions of the alert rules about this machine: its memory, clock, certificates and services, its member of
 //! the store (etcd), and the data that `telemetry` has failed to deliver. Names, severities and durations are in the
 //! table of the parent module.
+//!
+//! Each rule returns one finding per problem, or `None` if its data is unavailable, which neither raises nor resolves
+//! an alert. `findings_for(samples, labels, describe)` makes a finding of each sample for which `describe` returns a
+//! text, and copies the named labels to the finding.
 
 use apimachinery::time::rfc3339;
 use jiff::Timestamp;
@@ -41,8 +45,8 @@ fn when_zero(facts: &Facts, name: &str, description: &str) -> Findings {
     findings_for(facts.latest(MACHINED, name), &[], |state| (state.value == 0.0).then(|| description.to_owned()))
 }
 
-/// Finds the certificate that expires first, if that is within 90 days. `cortenctl health` uses the same threshold. By
-/// then, renewal has been failing for a month.
+/// Finds the certificate that expires first, if that is within 90 days. `cortenctl health` uses the same threshold. A
+/// certificate gets that close to its expiry only if its renewal has been failing for a month.
 pub fn certificates(facts: &Facts) -> Findings {
     let all = facts.latest(MACHINED, "corten_certificate_expiration_timestamp_seconds")?;
     let first = all.into_iter().min_by(|a, b| a.value.total_cmp(&b.value));

@@ -28,8 +28,8 @@ pub struct Rule {
     pub remedy: &'static str,
 }
 
-/// The default interval. Evaluations are triggered every 30 seconds, and this is a little shorter so that none of them
-/// is skipped.
+/// The default interval. Evaluations are triggered every 30 seconds, and this interval is a little shorter, so that a
+/// rule does not skip an evaluation that is triggered slightly early.
 const INTERVAL: Duration = Duration::from_secs(25);
 
 const fn rule(

@@ -1,4 +1,5 @@
-//! Tests the alert rules against made-up metrics in a real history, and checks the texts of their remedies.
+//! Tests the alert rules against made-up metrics in a real time series database, and checks the texts of their
+//! remedies. A *finding* is one subject for which a rule's condition holds, and a *remedy* is the alert's advice.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -33,13 +34,14 @@ fn history(job: &str, minutes: i64, directory: &std::path::Path, page: impl Fn(i
     db
 }
 
-/// Lists the findings of all rules as `Name: description`.
+/// Lists the findings of all rules as `Name: description`, one per line. The first three arguments are those of
+/// [`history`]. `observed` holds the inputs that are not metrics, such as Nodes and pods.
 fn findings(job: &str, minutes: i64, page: impl Fn(i64) -> String, observed: &Observed) -> String {
     let directory = tempfile::tempdir().unwrap();
     let db = history(job, minutes, directory.path(), page);
     let history = |query: &Query| Some(db.query(query, NOW * 1000).unwrap());
     let facts = Facts { node: "a", now: ago(0), history: &history, observed };
-    let of = |rule: &Rule| {
+    let findings_of = |rule: &Rule| {
         let found = (rule.check)(&facts).unwrap_or_default().into_iter().map(|finding| {
             // Every `{label}` in the remedy must be a label of the finding. The label `node` is added later.
             let mut wanted = rule.remedy.split(['{', '}']).skip(1).step_by(2);
@@ -48,7 +50,7 @@ fn findings(job: &str, minutes: i64, page: impl Fn(i64) -> String, observed: &Ob
         });
         found.collect::<Vec<_>>()
     };
-    NODE_RULES.iter().chain(CLUSTER_RULES).flat_map(of).collect::<Vec<_>>().join("\n")
+    NODE_RULES.iter().chain(CLUSTER_RULES).flat_map(findings_of).collect::<Vec<_>>().join("\n")
 }
 
 /// Asserts that `found` starts with `expected` and has no further findings.
@@ -129,9 +131,11 @@ fn only_a_steady_loss_of_space_is_a_trend() {
     // Columns: the minutes of history, the free MiB as a function of a sample's age in minutes, and the finding.
     type Free = fn(i64) -> i64;
     let table: [(i64, Free, &str); 8] = [
+        // A steady loss of 10 MiB a minute fills the disk in 20 hours.
         (180, |age| 12_000 + 10 * age, &format!("{FULL} 600 MiB an hour, and is full in 20.0 hours")),
         // The disk is full only in 25 hours.
         (180, |age| 15_000 + 10 * age, ""),
+        // One hour of history is enough for a trend.
         (60, |age| 1000 + 10 * age, FULL),
         // The history is too short for a trend.
         (30, |age| 1000 + 100 * age, ""),
@@ -158,13 +162,17 @@ fn only_recent_growth_of_a_counter_counts() {
     type Count = fn(i64) -> i64;
     // Columns: the job, the series, its value as a function of a sample's age in minutes, and the finding.
     let table: [(&str, &str, Count, &str); 6] = [
+        // The service restarts once a minute.
         (MACHINED, RESTARTS, |age| 20 - age, "NodeServiceCrashLooping: kubelet has ended 10 times"),
         // The restarts are older than the window of ten minutes.
         (MACHINED, RESTARTS, |age| if age > 12 { 0 } else { 9 }, ""),
         // A reboot resets the counter, and one restart follows.
         (MACHINED, RESTARTS, |age| if age > 3 { 50 } else { 1 }, ""),
+        // One sample was dropped three minutes ago.
         (TELEMETRY, SAMPLES, |age| i64::from(age < 3), "TelemetrySamplesDropped: Remote write has lost 1 samples"),
+        // Seven lines were refused three minutes ago.
         (TELEMETRY, LINES, |age| 7 * i64::from(age < 3), "TelemetryLogsDropped: Log shipping has lost 7 lines"),
+        // The counter has not grown.
         (TELEMETRY, LINES, |_| 7, ""),
     ];
     for (job, series, count, expected) in table {
@@ -173,7 +181,9 @@ fn only_recent_growth_of_a_counter_counts() {
 }
 
 #[test]
-fn a_page_that_cannot_be_read_resolves_nothing() {
+fn rules_return_no_result_without_a_successful_scrape() {
+    // The scrape of machined has failed, and node-exporter was never scraped. The rules that need their metrics return
+    // `None`, which does not resolve an alert. Only the failed scrape itself is reported.
     let db = Db::open(None);
     for (job, value) in [(MACHINED, 0.0), (KUBELET, 1.0)] {
         let up = exposition::Sample { series: "up", value, time: None };
@@ -241,9 +251,11 @@ fn names_are_unique_and_remedies_name_what_exists() {
     let mut names = BTreeSet::new();
     for Rule { name, remedy, .. } in NODE_RULES.iter().chain(CLUSTER_RULES) {
         assert!(names.insert(name), "{name}");
+        // Each `cortenctl COMMAND` in a remedy must appear in cortenctl's help.
         for command in remedy.split("`cortenctl ").skip(1).filter_map(|rest| rest.split([' ', '`']).next()) {
             assert!(commands.contains(&format!("{command:?}")), "{name}: {command}");
         }
+        // A path below docs/ must exist, and text in double quotes must be a heading of that document.
         let document =
             remedy.split(' ').find(|word| word.starts_with("docs/")).map(|path| read(path.trim_end_matches('.')));
         if let Some(heading) = remedy.split('"').nth(1) {

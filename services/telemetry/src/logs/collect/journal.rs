@@ -4,8 +4,9 @@
 //! The logs of pods are hard-linked instead. That is impossible for the kernel's log, which is not a file, and for the
 //! logs of services, which belong to another XFS quota project.
 //!
-//! Lines are written in the CRI log format, with the tags `F:SEVERITY:SOURCE:OFFSET`. The last two are the position in
-//! the source after that line. Copying therefore resumes exactly where the journal ends, however much a crash has lost.
+//! Lines are written in the CRI log format, with the tags `F:SEVERITY:SOURCE:OFFSET`. `F` marks a full line, and
+//! `SOURCE:OFFSET` is the [`SourcePosition`] after that line. Copying therefore resumes exactly where the journal ends,
+//! even if a crash has lost the journal's last lines.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -65,6 +66,7 @@ impl Journal {
         let journal = Journal { stream: store.stream(&Origin::Service(name.into())), open: None };
         let segments = journal.stream.segments();
         let last = segments.iter().rev().find_map(|segment| Some((segment.id, journal.last_line(segment)?)));
+        // If no segment has a line, all segments may be evicted.
         journal.release_before(last.as_ref().map_or(u64::MAX, |(id, _)| *id));
         (journal, last.map(|(_, line)| line))
     }
@@ -82,6 +84,7 @@ impl Journal {
             if let (Some(source), Some(offset)) = (number(), number()) {
                 last = Some((SourcePosition { source, offset }, entry.text.to_vec()));
             }
+            // Continue reading.
             true
         };
         let end = Position::at(segment.id, size);
@@ -109,6 +112,7 @@ impl Journal {
         };
         let (file, size) = self.open.insert((file, size));
         if let Err(error) = file.write_all_at(&lines.bytes, *size) {
+            // Remove whatever part of the lines was written.
             let _ = file.set_len(*size);
             return Err(with_path(&self.stream.directory())(error));
         }

@@ -42,7 +42,8 @@ impl KernelLog {
 
     fn new(store: &Store, device: OwnedFd, boot: u64) -> io::Result<Self> {
         let (journal, last) = Journal::open(store, KERNEL);
-        // Resume after the last copied record if that record is from this boot.
+        // Each stored line has a position whose `source` is the boot and whose `offset` is the next sequence number.
+        // Resume after the last stored line if that line is from this boot.
         let next = match last {
             Some((position, _)) if position.source == boot => position.offset,
             _ => 0,
@@ -66,6 +67,7 @@ impl KernelLog {
         Ok(())
     }
 
+    /// Copies new records into the store. If it stops at [`ROUND_BYTES`], [`Self::is_behind`] stays true.
     pub fn copy(&mut self, store: &Store) -> io::Result<()> {
         // Records have times since boot. The boot time is computed on each call, since the clock may have been stepped.
         let booted = time::now() - linux::clock::since_boot().as_nanos() as i64;
@@ -82,6 +84,7 @@ impl KernelLog {
                 Err(errno) => return Err(errno.into()),
                 Ok(length) => {
                     let record = Record::parse(&String::from_utf8_lossy(&buffer[..length]));
+                    // Skip malformed records, and records that were copied before a restart or a rewind.
                     let Some(record) = record.filter(|record| record.sequence >= next) else { continue };
                     missed += record.sequence - next;
                     next = record.sequence + 1;
@@ -96,7 +99,7 @@ impl KernelLog {
             }
         }
         if let Err(error) = self.journal.append(store, &lines) {
-            // Rewind, so that the next round reads these records again.
+            // Rewind, so that the next call reads these records again.
             self.is_behind = true;
             let _ = lseek(self.device.get_ref(), 0, Whence::SeekSet);
             return Err(error);
@@ -170,6 +173,7 @@ mod tests {
             );
             read.unwrap();
         }
+        // Each line starts with its severity, which is 3 for the priority 27. The second boot logs `first` again.
         let first = "6 [    5.140900] config=https://REDACTED quiet";
         assert_eq!(lines, [first, "3 [    6.000000] two", first]);
     }

@@ -32,8 +32,8 @@ impl Links {
         Links { root, described: HashMap::new() }
     }
 
-    /// Links new files, and marks those that the kubelet has removed as released. It continues after an error, and
-    /// returns the first error at the end.
+    /// Links new files, and marks those that the kubelet has removed as released. It also adds each directory to
+    /// `watcher`. The scan continues after an error, and returns the first error at the end.
     pub fn scan(&self, store: &Store, watcher: &Watcher) -> io::Result<()> {
         let mut first_error = None;
         let mut record_error = |result: io::Result<()>, path: &Path| {
@@ -67,6 +67,7 @@ impl Links {
 
     /// Stores the labels and owners of the current pods next to their logs, for queries after the pods are gone.
     pub fn describe(&mut self, store: &Store, pods: &Pods) -> io::Result<()> {
+        // Forget the pod versions that have been replaced or deleted.
         self.described.retain(|_, pod| pod.strong_count() > 0);
         for stream in store.streams() {
             let Origin::Container { uid, .. } = &*stream.origin else { continue };
@@ -108,6 +109,7 @@ fn release_removed_files(store: &Store, present_inodes: &HashSet<u64>) {
                 // The kubelet still has a link. A listing can miss a file that is being renamed.
                 Ok(metadata) if metadata.nlink() > 1 => {}
                 Ok(metadata) => stream.update(segment.id, |known| known.released = Some(Released::of(&metadata))),
+                // The store's own link cannot be read, so forget the segment.
                 Err(_) => stream.segments.lock().retain(|known| known.id != segment.id),
             }
         }
@@ -123,7 +125,8 @@ fn link(store: &Store, stream: &Stream, path: &Path, inode: u64) -> io::Result<(
     let link_path = stream.path(id);
     std::fs::hard_link(path, &link_path)?;
     if link_path.metadata()?.ino() != inode {
-        // The file was rotated after the listing. The next scan links both files in the right order.
+        // The file was rotated after the listing, so the link points to its successor. `scan` ignores NotFound, and the
+        // next scan links both files in the right order.
         std::fs::remove_file(link_path)?;
         return Err(io::ErrorKind::NotFound.into());
     }

@@ -1,4 +1,4 @@
-//! The collector, which is the only task that changes the log store.
+//! The log collector, which is the only task that changes the node's log store.
 //!
 //! It works in rounds, each on a blocking thread. A round hard-links new log files of pods ([`links`]), copies new
 //! lines of [`services`] and of the [`kernel`], and evicts old data ([`retention`]).
@@ -59,7 +59,7 @@ pub struct Collector {
     services: Vec<ServiceLog>,
     kernel: Option<KernelLog>,
     warning: ThrottledWarning,
-    /// True if some work has failed, and no round with `scans` has succeeded since.
+    /// True if some work has failed, and no round that scans the directories has succeeded since.
     has_failed: bool,
 }
 
@@ -129,14 +129,14 @@ impl Collector {
                 && (self.services.iter().any(ServiceLog::is_behind)
                     || self.kernel.as_ref().is_some_and(KernelLog::is_behind));
             tokio::select! {
-                // A short-lived pod's file must be linked before anything else is done.
+                // Directory changes come first, so that a short-lived pod's file is linked before it is deleted.
                 biased;
                 changed = self.directories.changed() => { changed?; round.scans = true }
                 Ok(()) = pods.changed() => round.describes = true,
                 written = self.store.writes.next() => written?,
                 Ok(()) = kernel_readable(self.kernel.as_mut()) => {}
                 () = std::future::ready(()), if is_behind => {}
-                // A scan retries the work that has failed.
+                // It is time to apply retention. After a failure, the round also scans, which retries the failed work.
                 () = sleep_until(next_sweep) => round.scans = self.has_failed,
             }
             // Also handle pending writes, which the biased `select!` could otherwise starve.
@@ -187,7 +187,7 @@ impl Collector {
         if let Some(error) = failure {
             self.warning.warn(format_args!("some lines cannot be kept or shipped for now: {error}"));
         }
-        // Wake the queries and the shippers.
+        // Wake the queries, and the tasks that ship logs to external destinations.
         store.changes.send_replace(());
     }
 }

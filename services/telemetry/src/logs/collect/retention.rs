@@ -24,8 +24,8 @@ use crate::logs::shipping::Destination;
 use crate::logs::store::{Segment, Store, Stream};
 use crate::logs::time;
 
-/// A stream's *charge* is the size with which it counts against the limit. It is at least the limit divided by this
-/// number, which bounds the number of streams and so the memory of the index.
+/// A stream's *charge* is the size with which it counts against the size limit. Even a tiny stream is charged the limit
+/// divided by this number, so at most this many streams are kept. That bounds the memory that the store needs.
 const MAX_STREAMS: u64 = 2000;
 /// Another lower bound on a stream's charge: the disk blocks of its directories, its pod's metadata and one file.
 const MIN_CHARGE: u64 = 16 << 10;
@@ -56,6 +56,7 @@ pub fn sweep(store: &Store, retention: Option<Retention>, destinations: &[Arc<De
     enforce_size_limit(&streams, retention.unwrap_or(Retention::LOGS).bytes, destinations)?;
     for stream in &streams {
         let is_empty = stream.segments.lock().is_empty();
+        // Forget the streams of containers that have no files left.
         if is_empty && stream.origin.source() == LogSource::Pods {
             store.remove(stream);
         }
@@ -67,13 +68,15 @@ pub fn sweep(store: &Store, retention: Option<Retention>, destinations: &[Arc<De
 fn enforce_size_limit(streams: &[Arc<Stream>], max_bytes: u64, destinations: &[Arc<Destination>]) -> io::Result<()> {
     let (streams, usages): (Vec<_>, Vec<_>) =
         streams.iter().filter_map(|stream| Some((stream, StreamUsage::of(stream)?))).unzip();
+    // All streams are on one file system, so any of them serves to measure its free space.
     let Some(first) = streams.first() else { return Ok(()) };
     #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
     let disk = statvfs(&first.directory())?;
     let bytes = |blocks| blocks * disk.fragment_size();
     let used = usages.iter().map(|usage| usage.bytes).sum();
     let limit = size_limit(max_bytes, used, bytes(disk.blocks_available()), bytes(disk.blocks()));
-    for ((stream, usage), allowed) in streams.iter().zip(&usages).zip(allocate(&usages, limit)) {
+    let allowances = allocate(&usages, limit);
+    for ((stream, usage), allowed) in streams.iter().zip(&usages).zip(allowances) {
         evict(stream, usage.bytes - allowed, destinations)?;
     }
     Ok(())
@@ -145,6 +148,7 @@ fn evict(stream: &Stream, mut bytes: u64, destinations: &[Arc<Destination>]) -> 
         if bytes == 0 {
             break;
         }
+        // Trim the segment if only a part of it has to go. Remove it if all of it has to go, or if trimming fails.
         let end = if bytes < segment.released_bytes()
             && let Ok(new_start) = trim(stream, segment, segment.start + bytes)
         {
@@ -162,7 +166,7 @@ fn evict(stream: &Stream, mut bytes: u64, destinations: &[Arc<Destination>]) -> 
 }
 
 /// Frees the lines before `offset`, and returns the new start. It punches a hole, so all offsets in the file stay
-/// valid.
+/// valid. Fails if no line would remain.
 fn trim(stream: &Stream, segment: &Segment, offset: u64) -> io::Result<u64> {
     let file = File::options().read(true).write(true).open(stream.path(segment.id))?;
     let start = line_start(&file, offset)?;
@@ -202,6 +206,7 @@ mod tests {
             let usage = |(tenant, size): &(&'static str, u64)| StreamUsage { tenant, bytes: size * MIB, time: 0 };
             let kept = allocate(&usages.iter().map(usage).collect::<Vec<_>>(), bound * MIB);
             assert!(kept.iter().sum::<u64>() <= bound * MIB, "{what}");
+            // `allocate` takes up to an eighth at a time, so the result may be off by that much.
             let is_near = |(kept, want): (&u64, &u64)| kept.abs_diff(want * MIB) <= want * MIB / 8;
             assert!(kept.iter().zip(want).all(is_near), "{what}: {kept:?}");
         }
@@ -219,6 +224,7 @@ mod tests {
     #[test]
     fn files_are_evicted_before_the_disk_is_under_pressure() {
         // Sizes are in MiB. Of the disk's 10,000, the reserve of 15 % and the margin of 256 must stay free: 1756.
+        // Each row has the size of the logs, the free space, and the expected limit. The configured limit is 512.
         for (held, free, want) in [(0, 9000, 512), (512, 1500, 256), (300, 1756, 300), (512, 100, 16)] {
             assert_eq!(size_limit(512 * MIB, held * MIB, free * MIB, 10_000 * MIB), want * MIB, "{held} {free}");
         }

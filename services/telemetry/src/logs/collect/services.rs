@@ -28,11 +28,11 @@ pub struct ServiceLog {
     path: PathBuf,
     /// The copy in the log store.
     journal: Journal,
-    /// The position up to which the file has been copied.
+    /// The position up to which the file has been copied. Its `source` is the file's inode number.
     position: Option<SourcePosition>,
-    /// Incremented when the file is written to.
+    /// A counter that the store's file watcher increments when the log file is written to.
     version: Version,
-    /// The version that has been copied completely.
+    /// The value of `version` up to which all lines have been copied.
     copied: Option<u64>,
 }
 
@@ -175,8 +175,8 @@ fn is_rotated(file: &str, service: &str) -> bool {
     rest == b".log.1" || matches!(rest, [b'-', b'0'..=b'9', .., b'.', b'l', b'o', b'g'])
 }
 
-/// Converts lines that begin at `position`. A line without a time gets that of the line before it, or else `written`,
-/// the modification time of the file.
+/// Converts lines that begin at `position`. A line without a timestamp gets the time of the previous line. If there is
+/// no previous line, it gets `written`, the modification time of the file.
 fn to_cri_lines(bytes: &[u8], mut position: SourcePosition, written: i64) -> Lines {
     let mut lines = Lines::default();
     let mut timestamps = TimestampCodec::default();
@@ -191,7 +191,8 @@ fn to_cri_lines(bytes: &[u8], mut position: SourcePosition, written: i64) -> Lin
     lines
 }
 
-/// Finds the time and the severity in a line of our services, of containerd or of the audit log.
+/// Finds the time and the severity in a line of Corten's services (`TIME LEVEL …`), of containerd (`time="TIME"
+/// level=LEVEL …`) or of the audit log (JSON).
 fn time_and_severity(line: &[u8]) -> (&[u8], u8) {
     const STAGE: &[u8] = br#""stageTimestamp":""#;
     let line = match line.first() {
@@ -221,9 +222,10 @@ mod tests {
         let file = "no time\n1970-01-01T00:00:01.000002Z  WARN kubelet: x\n  continued\n\
             time=\"1970-01-01T00:00:02.5Z\" level=error msg=y\n\
             {\"a\":1,\"stageTimestamp\":\"1970-01-01T00:00:03.000000Z\"}\n";
+        // The text begins at offset 8 of inode 10, and the file was modified 7 ns after the epoch.
         let lines = String::from_utf8(to_cri_lines(file.as_bytes(), SourcePosition { source: 10, offset: 8 }, 7).bytes)
             .unwrap();
-        // Bytes 17 to 41 of a line run from the seconds to the severity. The first line gets the file's time of 7 ns.
+        // Bytes 17 to 41 of a line run from the seconds to the severity, which follows `F:`.
         let heads: Vec<_> = lines.lines().map(|line| &line[17..41]).collect();
         let want = ["00.000000007Z stdout F:6", "01.000002000Z stdout F:4", "01.000002000Z stdout F:6"];
         assert_eq!(heads, [&want[..], &["02.500000000Z stdout F:3", "03.000000000Z stdout F:6"]].concat());

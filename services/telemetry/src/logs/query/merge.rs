@@ -52,13 +52,15 @@ struct Input {
     stream: Arc<Stream>,
     position: Position,
     end: Position,
-    /// The version of the stream that this round covers. `None` makes the next round read it again in any case.
+    /// The stream's version, which changes when it is written, at the start of this round. `None` makes the next round
+    /// read the stream again in any case.
     version: Option<u64>,
 }
 
 impl Merge {
     pub fn new(store: Arc<Store>, node: String, query: Query, selector: Option<LabelSelector>) -> Self {
         let contains = query.contains.as_ref().map(|text| Finder::new(text).into_owned());
+        // The surplus starts at minus `tail`. `step` adds the lines of each input once it has counted them.
         let surplus = -query.tail.map_or(0, |lines| i64::try_from(lines).unwrap_or(i64::MAX));
         Merge {
             store,
@@ -87,6 +89,7 @@ impl Merge {
             (since..=until).contains(&entry.time)
                 && self.contains.as_ref().is_none_or(|text| text.find(entry.text).is_some())
         };
+        // For a query with `tail`, first find where the last lines of each input begin.
         while let Some((id, tail)) = self.tails.last_mut() {
             let Some(input) = self.inputs.get_mut(id) else { break };
             let Some((start, lines)) = tail.search(&mut reader, &input.stream, &matches) else { return Progress::More };
@@ -94,11 +97,13 @@ impl Merge {
             self.surplus += lines as i64;
             self.tails.pop();
         }
+        // Take the input with the earliest next line, and read it until another input has an earlier line.
         while !reader.is_budget_used_up() && out.len() < STEP_WRITES {
             let Some(Reverse((mut time, id))) = self.heap.pop() else { break };
             let Some(input) = self.inputs.get_mut(&id) else { continue };
             let next_of_other_inputs = self.heap.peek().map_or(i64::MAX, |Reverse((time, _))| *time);
             let origin = &input.stream.origin;
+            // The callback returns true to consume a line, or false to stop and leave the line for later.
             let read = reader.read(&input.stream, &mut input.position, input.end, &mut |entry| {
                 if !matches(entry) {
                     return true;
@@ -116,6 +121,7 @@ impl Merge {
             });
             match read {
                 Ok(Progress::More) => self.heap.push(Reverse((time, id))),
+                // A line or a rotation is incomplete, so the next round must read this stream again.
                 Ok(Progress::Soon) => input.version = None,
                 Ok(Progress::Done) => {}
                 Err(error) => {
@@ -138,7 +144,8 @@ impl Merge {
         if let Some(streams) = self.store.streams_since(&mut self.generation) {
             let present: HashSet<_> = streams.iter().map(|stream| stream.id).collect();
             self.inputs.retain(|id, _| present.contains(id));
-            // Only streams that are new, or whose pod metadata has changed, can have become selected.
+            // Only streams that are new, or whose pod metadata has changed, can have become selected. `described` is
+            // the store's generation at the latest of these events.
             for stream in
                 streams.into_iter().filter(|stream| stream.described.load(Ordering::SeqCst) > previous_generation)
             {
@@ -151,10 +158,11 @@ impl Merge {
         for (id, input) in &mut self.inputs {
             let version = Some(input.stream.version.get());
             if input.version != version {
-                // Without a watch on the file, the version would not change, so the stream has to be polled.
+                // Without an inotify watch on the file, the version would not change, so polling is needed.
                 let must_poll = self.query.follow && !self.store.watch(&input.stream);
                 input.version = if must_poll { None } else { version };
                 input.end = input.stream.end();
+                // The time of the next line is not known yet, so the lowest possible bound is used.
                 self.heap.push(Reverse((i64::MIN, *id)));
             }
         }
@@ -190,7 +198,7 @@ impl Merge {
     }
 }
 
-/// Returns the start of the first segment that can have lines from `since` on, judging by modification times.
+/// Returns the start of the first segment (log file) that was modified late enough to have lines from `since` on.
 fn first_after(stream: &Stream, since: i64) -> Position {
     let end = stream.end();
     // Allow a margin of one second, because modification times come from a coarse clock.

@@ -38,8 +38,8 @@ pub enum QueryError {
     TooMany,
 }
 
-/// The queries of one namespace take turns on this lock before they compete for the worker. Each namespace therefore
-/// has at most one step waiting for the worker, however many queries it has open.
+/// The queries of one namespace take turns on this lock before they compete for the single permit to run a step
+/// (`Queries::worker`). Each namespace therefore has at most one step waiting, however many queries it has open.
 type Queue = tokio::sync::Mutex<()>;
 
 #[derive(Debug)]
@@ -96,7 +96,7 @@ struct QueryResponse {
     queue: Arc<Queue>,
     worker: Arc<Semaphore>,
     changes: watch::Receiver<()>,
-    /// If the query follows new lines, the time at which it ends.
+    /// If the query follows new lines, the time at which it ends, in Unix nanoseconds.
     follows_until: Option<i64>,
     progress: Progress,
 }
@@ -108,6 +108,7 @@ impl QueryResponse {
             if self.progress != Progress::More {
                 // All existing lines are sent. Go on only if the query has `follow` and its `until` is in the future.
                 let left = u64::try_from(self.follows_until?.saturating_sub(time::now())).ok()?;
+                // `Soon` means that the stream must be polled. Otherwise, wait for the next write or for the end time.
                 let max_wait = if self.progress == Progress::Soon { POLL_DELAY } else { Duration::from_nanos(left) };
                 let _ = tokio::time::timeout(max_wait, self.changes.changed()).await;
             }
@@ -121,8 +122,10 @@ impl QueryResponse {
                 drop((namespace_guard, worker_permit));
                 (merge, lines, progress)
             };
-            let lines;
-            (merge, lines, self.progress) = tokio::task::spawn_blocking(task::isolated_blocking(step)).await.ok()?;
+            let finished_step = tokio::task::spawn_blocking(task::isolated_blocking(step)).await.ok()?;
+            let (returned_merge, lines, progress) = finished_step;
+            merge = returned_merge;
+            self.progress = progress;
             if !lines.is_empty() {
                 return Some((lines.into(), (self, merge)));
             }

@@ -16,6 +16,7 @@ const USUAL_LINE: u64 = 128;
 const EXTRA_LINES: usize = 2;
 
 pub struct Tail {
+    /// N, the number of matching lines that the query asks for.
     wanted: usize,
     /// The search stays between this position and `end`.
     first: Position,
@@ -58,6 +59,7 @@ impl Tail {
             });
             let read = reader.read(stream, counted_up_to, self.end, &mut |entry| {
                 *lines += usize::from(matches(entry));
+                // Keep reading.
                 true
             });
             match read {
@@ -76,7 +78,8 @@ impl Tail {
     }
 }
 
-/// Returns the start of a line about `bytes` before `end`, or the start of the stream if the stream is shorter.
+/// Returns the start of a line about `bytes` before `end`, or the start of the stream if the stream is shorter. A
+/// stream is stored as a sequence of files, called segments.
 fn before(stream: &Stream, end: Position, mut bytes: u64) -> Position {
     for segment in stream.segments().iter().rev().filter(|segment| segment.id <= end.segment) {
         let size = if segment.id == end.segment { end.offset } else { stream.size(segment) };

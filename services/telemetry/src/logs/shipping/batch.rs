@@ -75,6 +75,7 @@ impl Encoding {
         };
         match self.format {
             LogFormat::JsonLines => SharedFields::Json(["stdout", "stderr"].map(|channel| {
+                // Only containers, which have a UID, get the field `stream`.
                 let mut fields = object([Some(("host", &self.node)), uid.map(|_| ("stream", channel))]);
                 // Remove the closing brace, since each line appends its time and text.
                 fields.pop();
@@ -231,8 +232,13 @@ mod tests {
 
     use super::*;
 
+    /// 1970-01-01T00:16:40.123456789Z, in nanoseconds.
     const TIME: i64 = 1_000_123_456_789;
 
+    const OCTET_COUNTING: bool = true;
+    const NO_OCTET_COUNTING: bool = false;
+
+    /// The container `app` of the pod `shop/web-0`, whose UID is `u1`.
     fn pod() -> Origin {
         Origin::container("shop_web-0_u1", "app").unwrap()
     }
@@ -243,6 +249,7 @@ mod tests {
         let mut batch = Batch::new(Arc::new(Encoding::new(&destination, "n1", &labels)));
         for (origin, texts) in streams {
             let is_stderr = matches!(origin, Origin::Container { .. });
+            // In the CRI log format, `F` marks a full line. A service's line also has its severity and source position.
             let tags: &[u8] = if is_stderr { b"F" } else { b"F:4:1:1" };
             batch.begin(origin);
             for text in *texts {
@@ -262,8 +269,8 @@ mod tests {
     }
 
     #[test]
-    fn json_lines_have_a_field_for_each_fact() {
-        let text = String::from_utf8(sample(LogFormat::JsonLines, false)).unwrap();
+    fn json_lines_have_the_time_origin_labels_and_text() {
+        let text = String::from_utf8(sample(LogFormat::JsonLines, NO_OCTET_COUNTING)).unwrap();
         let records: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
         let time = "1970-01-01T00:16:40.123456789Z";
         let service = json!({"time": time, "host": "n1", "service": "kubelet", "site": "a\"]", "msg": "b"});
@@ -280,17 +287,21 @@ mod tests {
         let service =
             r#"<28>1 1970-01-01T00:16:40.123456Z n1 kubelet - - [corten@32473 service="kubelet" site="a\"\]"] b"#;
         let text = |uses_octet_counting| String::from_utf8(sample(LogFormat::Syslog, uses_octet_counting)).unwrap();
-        assert_eq!(text(false), format!("{pod}\n{service}\n{service}\n"));
-        assert_eq!(text(true), [pod, service, service].map(|message| format!("{} {message}", message.len())).concat());
+        assert_eq!(text(NO_OCTET_COUNTING), format!("{pod}\n{service}\n{service}\n"));
+        assert_eq!(
+            text(OCTET_COUNTING),
+            [pod, service, service].map(|message| format!("{} {message}", message.len())).concat()
+        );
         // The fourth field, APP-NAME, is limited to 48 characters.
         let long = Origin::container("a_b_c", &"x".repeat(63)).unwrap();
-        let message = String::from_utf8(encode(LogFormat::Syslog, false, Labels::new(), &[(long, &[b""])])).unwrap();
+        let message =
+            String::from_utf8(encode(LogFormat::Syslog, NO_OCTET_COUNTING, Labels::new(), &[(long, &[b""])])).unwrap();
         assert_eq!(message.split(' ').nth(3).unwrap().len(), 48);
     }
 
     #[test]
-    fn loki_gets_at_most_its_labels_and_no_equal_entries() {
-        let body: Value = serde_json::from_slice(&sample(LogFormat::Loki, false)).unwrap();
+    fn loki_gets_distinct_timestamps_and_a_limited_number_of_labels() {
+        let body: Value = serde_json::from_slice(&sample(LogFormat::Loki, NO_OCTET_COUNTING)).unwrap();
         let pod_labels = json!({"node": "n1", "namespace": "shop", "pod": "web-0", "pod_uid": "u1", "container": "app",
             "site": "a\"]"});
         let want = json!({"streams": [
@@ -300,7 +311,8 @@ mod tests {
         ]});
         assert_eq!(body, want);
         let many = (0..20).map(|index| (format!("l{index}"), "v".into())).collect();
-        let body: Value = serde_json::from_slice(&encode(LogFormat::Loki, false, many, &[(pod(), &[b""])])).unwrap();
+        let body: Value =
+            serde_json::from_slice(&encode(LogFormat::Loki, NO_OCTET_COUNTING, many, &[(pod(), &[b""])])).unwrap();
         // The pod's five labels and nine external labels remain.
         assert_eq!(body["streams"][0]["stream"].as_object().unwrap().len(), 14);
     }
@@ -314,6 +326,7 @@ mod tests {
             let length = match kind {
                 WireType::LengthDelimited => decode_varint(&mut message).unwrap() as usize,
                 WireType::SixtyFourBit => 8,
+                // The varints in these tests fit into one byte.
                 _ => 1,
             };
             fields.push((number, message.split_off(..length).unwrap()));
@@ -329,7 +342,7 @@ mod tests {
 
     #[test]
     fn otlp_has_the_attributes_that_loki_indexes() {
-        let request = sample(LogFormat::Otlp, false);
+        let request = sample(LogFormat::Otlp, NO_OCTET_COUNTING);
         let texts = |path: &[u32]| String::from_utf8(at(&request, path).join(&b' ')).unwrap();
         let pod = "service.name service.instance.id k8s.namespace.name k8s.pod.name k8s.pod.uid k8s.container.name";
         let service = "service.name service.instance.id";
@@ -348,11 +361,12 @@ mod tests {
     }
 
     #[test]
-    fn a_long_line_is_cut_with_its_header_to_what_receivers_take() {
+    fn a_long_line_is_truncated_so_that_the_encoded_message_fits_the_limit() {
         // Loki's limit here includes 200 bytes for the labels and the JSON around the entry.
         for (format, limit) in [(LogFormat::JsonLines, 8000), (LogFormat::Syslog, 8000), (LogFormat::Loki, 250_200)] {
+            // The first text has multi-byte characters, and the second grows when it is escaped.
             for text in ["é".repeat(130_000), "\x01".repeat(260_000)] {
-                let length = encode(format, true, Labels::new(), &[(pod(), &[text.as_bytes()])]).len();
+                let length = encode(format, OCTET_COUNTING, Labels::new(), &[(pod(), &[text.as_bytes()])]).len();
                 assert!((limit - 300..=limit).contains(&length), "{format:?}: {length}");
             }
         }

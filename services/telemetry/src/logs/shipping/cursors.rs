@@ -1,8 +1,9 @@
 //! The positions up to which one log destination has received each *stream*, which is the log of one container or
 //! service. The unsent lines stay in the log store, so these positions are all the state that shipping needs.
 //!
-//! Over HTTP, a successful response confirms a batch. Plain TCP and UDP have no acknowledgements. There, lines count as
-//! confirmed once the connection has survived a whole checkpoint interval after they were sent.
+//! Over HTTP, a successful response confirms a batch. Plain TCP and UDP have no acknowledgements, so a periodic
+//! *checkpoint* confirms the lines that were sent before the previous checkpoint, provided that the connection has
+//! survived since.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -101,6 +102,7 @@ impl Cursors {
     pub fn due(&self) -> Vec<Cursor> {
         let due = self.by_stream.values().filter(|cursor| cursor.version != Some(cursor.stream.version.get()));
         let mut due: Vec<_> = due.collect();
+        // Within a tenant, the stream that has waited longest comes first.
         due.sort_by_key(|cursor| cursor.last_batch);
         // For each tenant, find the number of the last batch that included any of its streams.
         let mut last_served = HashMap::<_, u64>::new();
@@ -108,7 +110,8 @@ impl Cursors {
             let batch = last_served.entry(cursor.stream.origin.tenant()).or_default();
             *batch = cursor.last_batch.max(*batch);
         }
-        // The first stream of every tenant comes before the second stream of any.
+        // The first stream of every tenant comes before the second stream of any. Among streams of equal rank, the
+        // tenant that has waited longest comes first.
         let mut streams_seen = HashMap::<_, usize>::new();
         let mut ranked = Vec::new();
         for cursor in due {

@@ -1,8 +1,8 @@
 //! Ships log lines to external servers, called destinations. Delivery is at least once, and in order within each
 //! *stream*, which is the log of one container or service. A stream consists of files, called *segments*.
 //!
-//! Each destination has a [`shipper`] task. The task reads lines from the log store at its [`cursors`], encodes them as
-//! a [`batch`], and sends the batch over its [`transport`].
+//! Each destination has a [`shipper`] task. The task reads lines from the log store at its [`cursors`] (its position in
+//! each stream), encodes them as a [`batch`], and sends the batch over its [`transport`].
 
 mod batch;
 mod cursors;
@@ -28,7 +28,7 @@ use super::cri::Position;
 use super::store::{Store, Stream, entries};
 use super::throttled_warning::ThrottledWarning;
 
-/// The state of one destination, which its shipper shares with eviction and with the metrics page.
+/// The state of one destination, shared by its shipper, the eviction of old logs, and the metrics page.
 #[derive(Debug)]
 pub struct Destination {
     /// The URL, followed by a number if an earlier destination has the same URL.
@@ -107,10 +107,10 @@ impl Destination {
     /// Returns how many bytes in a range of a segment are still to be sent.
     fn unsent(&self, stream: &Stream, segment: u64, bytes: Range<u64>) -> u64 {
         let sent = self.cursors.lock().by_stream.get(&stream.id).map(|cursor| cursor.sent).unwrap_or_default();
-        // If `sent` is in a later segment, then so is `first`, and the whole range has been sent.
-        let first = Position::at(segment, bytes.start).max(sent);
-        let is_wanted = first.segment == segment && self.wants(stream.origin.source());
-        if is_wanted { bytes.end.saturating_sub(first.offset) } else { 0 }
+        let first_unsent = Position::at(segment, bytes.start).max(sent);
+        // If the first unsent byte is in a later segment, the whole range has been sent.
+        let is_pending = first_unsent.segment == segment && self.wants(stream.origin.source());
+        if is_pending { bytes.end.saturating_sub(first_unsent.offset) } else { 0 }
     }
 
     fn backlog(&self, store: &Store) -> u64 {
@@ -121,7 +121,7 @@ impl Destination {
         store.streams().iter().filter(|stream| self.wants(stream.origin.source())).map(|stream| of_stream(stream)).sum()
     }
 
-    /// Writes the cursors to disk. Blocks.
+    /// Writes the cursors to disk. This call blocks the thread.
     #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
     fn save(&self) -> io::Result<()> {
         let saved = self.cursors.lock().save();

@@ -45,8 +45,9 @@ pub struct SharedFields {
 impl SharedFields {
     pub fn new<'a>(node: &'a str, origin: &'a Origin, labels: impl Iterator<Item = (&'a str, &'a str)>) -> Self {
         // Loki indexes `service.instance.id`, but neither the node nor the UID. Without that attribute, machines or
-        // pods with the same service name would share one Loki stream, and Loki could reject one's backlog as too old.
-        let mut own = match origin {
+        // pods with the same service name would share one Loki stream, and Loki could reject the backlog of one of them
+        // as too old.
+        let mut identity = match origin {
             Origin::Container { namespace, pod, uid, container } => vec![
                 ("service.name", container.as_str()),
                 ("service.instance.id", uid),
@@ -57,9 +58,12 @@ impl SharedFields {
             ],
             Origin::Service(service) => vec![("service.name", service.as_str()), ("service.instance.id", node)],
         };
-        own.push(("k8s.node.name", node));
-        let resource: Vec<u8> =
-            own.into_iter().chain(labels).flat_map(|(key, value)| attribute(RESOURCE_ATTRIBUTES, key, value)).collect();
+        identity.push(("k8s.node.name", node));
+        let resource: Vec<u8> = identity
+            .into_iter()
+            .chain(labels)
+            .flat_map(|(key, value)| attribute(RESOURCE_ATTRIBUTES, key, value))
+            .collect();
         let attributes = match origin {
             Origin::Container { .. } => {
                 ["stdout", "stderr"].map(|channel| attribute(RECORD_ATTRIBUTES, "log.iostream", channel))
@@ -73,17 +77,17 @@ impl SharedFields {
     pub fn write(&self, entry: &Entry<'_>, text: &str, out: &mut Vec<u8>) {
         let severity = entry.severity().map(|severity| SEVERITIES[usize::from(severity)]);
         let attributes = &self.attributes[usize::from(entry.is_stderr)];
-        let body = field_length(text.len());
+        let body_length = field_length(text.len());
         // The time takes 9 bytes and the severity 2, each including one byte for its key.
         let fixed_fields = if severity.is_some() { 9 + 2 } else { 9 };
-        open(SCOPE_LOGS_LOG_RECORDS, fixed_fields + field_length(body) + attributes.len(), out);
+        open(SCOPE_LOGS_LOG_RECORDS, fixed_fields + field_length(body_length) + attributes.len(), out);
         encode_key(RECORD_TIME_UNIX_NANO, WireType::SixtyFourBit, out);
         out.extend_from_slice(&entry.time.to_le_bytes());
         if let Some(severity) = severity {
             encode_key(RECORD_SEVERITY_NUMBER, WireType::Varint, out);
             out.push(severity);
         }
-        open(RECORD_BODY, body, out);
+        open(RECORD_BODY, body_length, out);
         open(ANY_VALUE_STRING, text.len(), out);
         out.extend_from_slice(text.as_bytes());
         out.extend_from_slice(attributes);

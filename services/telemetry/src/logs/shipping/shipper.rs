@@ -110,6 +110,7 @@ impl Shipper {
             if progress == Progress::More {
                 continue;
             }
+            // `Progress::Soon` asks for another read after a short delay. Otherwise only a checkpoint needs a timer.
             let poll_at = (progress == Progress::Soon).then(|| Instant::now() + POLL_DELAY);
             let wake_at = self.checkpoint.into_iter().chain(poll_at).min();
             tokio::select! {
@@ -120,7 +121,7 @@ impl Shipper {
         }
     }
 
-    /// Reads and sends one batch, which gets the number `batch_number`.
+    /// Reads and sends one batch, which gets the number `batch_number`. The result says when to read again.
     async fn send_next(&mut self, batch_number: u64) -> Progress {
         let due = {
             let mut cursors = self.destination.cursors.lock();
@@ -167,6 +168,7 @@ impl Shipper {
         if !stored.is_confirmed() {
             self.checkpoint.get_or_insert_with(|| Instant::now() + CHECKPOINT_INTERVAL);
         }
+        // Over HTTP, the response has confirmed the batch, so there is no need to wait for a checkpoint.
         if self.transport.acknowledges() {
             self.backoff.reset();
             stored.confirm_all();
@@ -199,7 +201,7 @@ impl Shipper {
     }
 }
 
-/// Reads a share of lines from each stream in order, until the batch is full. Blocks.
+/// Reads a share of lines from each stream in order, until the batch is full. This does blocking I/O.
 fn fill(store: &Store, mut batch: Batch, mut cursors: Vec<Cursor>) -> Filled {
     let share = (BATCH_BYTES / cursors.len()).max(MIN_SHARE_BYTES);
     let mut reader = Reader::new(Mode::Follow, READ_BYTES_PER_BATCH);
@@ -212,6 +214,7 @@ fn fill(store: &Store, mut batch: Batch, mut cursors: Vec<Cursor>) -> Filled {
             break;
         }
         served += 1;
+        // The version counts the writes to the stream. Storing it in the cursor marks these writes as read.
         let version = cursor.stream.version.get();
         let is_watched = store.watch(&cursor.stream);
         let limit = batch.len() + share;

@@ -11,6 +11,7 @@ use crate::logs::time::TimestampCodec;
 /// The ID of the structured data element. 32473 is the enterprise number for examples (RFC 5612), since Corten has none
 /// of its own.
 const ELEMENT: &str = "corten@32473";
+/// RFC 5424's limits on the lengths of APP-NAME and PARAM-NAME.
 const MAX_APP_NAME: usize = 48;
 const MAX_PARAMETER_NAME: usize = 32;
 const MICROSECOND_DIGITS: usize = 6;
@@ -39,6 +40,7 @@ impl SharedFields {
             Origin::Container { container, .. } => (container, ["stdout", "stderr"]),
             Origin::Service(service) => (service, ["-"; 2]),
         };
+        // RFC 5424 requires escaping `\`, `"` and `]`. A newline or NUL byte could end the message early.
         let parameter = |(name, value): (&str, &str)| {
             let value = value.replace('\\', "\\\\").replace('"', "\\\"").replace(']', "\\]").replace(['\n', '\0'], " ");
             format!(" {name:.MAX_PARAMETER_NAME$}=\"{value}\"")
@@ -46,6 +48,7 @@ impl SharedFields {
         let data: String = parameters.map(parameter).collect();
         SharedFields {
             facility,
+            // The fields are HOSTNAME, APP-NAME, PROCID (always a dash), MSGID and STRUCTURED-DATA.
             fields: ids.map(|id| format!(" {host} {name:.MAX_APP_NAME$} - {id} [{ELEMENT}{data}] ")),
         }
     }
@@ -60,10 +63,12 @@ impl SharedFields {
         timestamps: &mut TimestampCodec,
         out: &mut Vec<u8>,
     ) {
+        // A message starts with `<PRIORITY>1 `, where 1 is the version. RFC 5424 defines this formula.
         let priority = self.facility * 8 + entry.severity().unwrap_or(INFO);
         // Format the priority by hand, which is faster than `write!`: compute three digits, and skip leading zeros.
         let digits = [100, 10, 1].map(|unit| b'0' + priority / unit % 10);
-        let digits = &digits[usize::from(priority < 100) + usize::from(priority < 10)..];
+        let leading_zeros = usize::from(priority < 100) + usize::from(priority < 10);
+        let digits = &digits[leading_zeros..];
         let fields = &self.fields[usize::from(entry.is_stderr)];
         if uses_octet_counting {
             let _ = write!(out, "{} ", "<>1 ".len() + digits.len() + TIME_LENGTH + fields.len() + text.len());
@@ -75,7 +80,7 @@ impl SharedFields {
         out.extend_from_slice(fields.as_bytes());
         let start = out.len();
         out.extend_from_slice(text.as_bytes());
-        // Replace NUL bytes. Some servers end a message at one, which would let a pod forge messages of other pods.
+        // Replace NUL bytes. Some servers end a message at a NUL, which would let a pod forge messages of other pods.
         for nul in memchr::memchr_iter(0, text.as_bytes()) {
             out[start + nul] = b' ';
         }

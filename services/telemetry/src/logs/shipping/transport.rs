@@ -41,7 +41,7 @@ pub struct Peer {
     port: u16,
     is_udp: bool,
     tls: Option<TlsConnector>,
-    /// Whether a datagram ends with its line's newline.
+    /// True if each UDP datagram includes the newline that ends its log line.
     keeps_newline: bool,
 }
 
@@ -113,8 +113,8 @@ impl Transport {
 
     /// Returns `None` when the peer closes the connection, or the error when the connection fails.
     ///
-    /// Without this check, the next write would still succeed, and its lines would be lost. Never resolves while there
-    /// is no connection.
+    /// The first write after the peer has closed still succeeds, so without this check its lines would be lost. The
+    /// future never resolves while there is no connection.
     pub async fn peer_closed(&mut self) -> Option<io::Error> {
         let Transport::Socket { connection: Some(connection), .. } = self else { return std::future::pending().await };
         let mut ignored = [0; 512];
@@ -142,6 +142,7 @@ impl Transport {
         match (connection.take(), error) {
             (_, Some(error)) => Err(error),
             (Some(Connection::Stream { socket, .. }), None) => {
+                // Give a reset time to arrive. It then shows up as the socket's error.
                 sleep(REACTION_TIMEOUT).await;
                 match getsockopt(&socket, sockopt::SocketError)? {
                     0 => Ok(()),
@@ -182,6 +183,7 @@ impl Peer {
                 stream.flush().await?;
             }
             Connection::Udp(socket) => {
+                // Send each line as a separate datagram.
                 let mut start = 0;
                 for (index, end) in memchr::memchr_iter(b'\n', batch).enumerate() {
                     socket.send(&batch[start..end + usize::from(self.keeps_newline)]).await?;

@@ -51,7 +51,8 @@ impl Node {
         File::options().create(true).append(true).open(path).unwrap().write_all(text.as_bytes()).unwrap();
     }
 
-    /// Appends lines to the log of the pod `NAMESPACE_POD`. Each line has a time in Unix seconds and a text.
+    /// Appends lines to a pod's log. `pod` has the form `NAMESPACE_NAME`. Each line has a time in Unix seconds and a
+    /// text.
     ///
     /// `pod` also serves as the UID, so the directory of `a_web` is `pods/a_web_a_web`.
     fn log<T: std::fmt::Display>(&self, pod: &str, lines: impl IntoIterator<Item = (i64, T)>) {
@@ -59,6 +60,7 @@ impl Node {
         self.append(&format!("pods/{pod}_{pod}/app/0.log"), &lines.into_iter().map(line).collect::<String>());
     }
 
+    /// Renames a pod's log as the kubelet does. `number` takes the place of the time of day in the new name.
     fn rotate(&self, pod: &str, number: u32) {
         let log = format!("pods/{pod}_{pod}/app/0.log");
         fs::rename(self.path(&log), self.path(&format!("{log}.20260101-{number:06}"))).unwrap();
@@ -93,7 +95,7 @@ impl Service {
         within(lines(&self.logs, query).map(|line| line.text).collect()).await
     }
 
-    /// Waits for a round of the collector after which the condition holds.
+    /// Waits until the condition holds, and checks it again after each change of the log store.
     async fn until(&self, condition: impl AsyncFn() -> bool) {
         let mut changes = self.logs.store.changes.subscribe();
         within(async {
@@ -104,6 +106,7 @@ impl Service {
         .await;
     }
 
+    /// Returns the value of the first metric whose name begins with `telemetry_log_` and `name`.
     fn metric(&self, name: &str) -> u64 {
         let mut page = Page::default();
         self.logs.metrics(&mut page);

@@ -1,6 +1,8 @@
 //! Tests the collection of logs and the queries of them: selection, ordering, tails, following and limits.
 //!
-//! A pod is written as `NAMESPACE_NAME`, and a line as `(SECOND, TEXT)`.
+//! A pod is written as `NAMESPACE_NAME`, which is also its UID, and a line as `(SECOND, TEXT)`. `node.log` writes lines
+//! for the pod's container `app`. `node.append` writes raw text to a file, such as `pods/NAMESPACE_NAME_UID/app/0.log`.
+//! In the CRI log format, the tag `P` marks a partial line and `F` the final piece.
 
 use serde_json::{from_value, json};
 use telemetry_api::settings::Retention;
@@ -8,6 +10,7 @@ use telemetry_api::settings::Retention;
 use super::*;
 use crate::pods::Pod;
 
+/// Builds the metadata of a pod that has the label `app=web` and belongs to the Deployment `web`.
 fn web(uid: &str) -> Pod {
     let (owner, workload) = (Some("replicaset/web-1".into()), Some("deployment/web".into()));
     Pod { uid: uid.into(), labels: [("app".into(), "web".into())].into(), owner, workload, ..Pod::default() }
@@ -41,6 +44,7 @@ async fn lines_are_selected_and_merged_in_order() {
         (json!({"pods": {}, "since": 4 * time::SECOND, "until": 5 * time::SECOND, "follow": true}), "w4|s5"),
         (json!({"pods": {}, "until": 4 * time::SECOND, "tail": 2}), "other|w4"),
         (json!({"pods": {}, "since": i64::MAX}), ""),
+        // The audit log is never returned, even if the query names it.
         (json!({"pods": {"namespace": "b"}, "services": ["*", "audit"]}), &format!("other|{kubelet}")),
     ] {
         assert_eq!(service.texts(from_value(query.clone()).unwrap()).await.join("|"), want, "{query}");
@@ -54,17 +58,20 @@ async fn a_tail_is_found_far_back_and_long_lines_are_whole() {
     let node = Node::new();
     node.log("a_p", (0..60_000).map(|second| (second, format!("line {second}."))));
     node.rotate("a_p", 1);
-    let piece = format!("1970-01-02T00:00:00Z stdout P {}\n", "x".repeat(16 << 10));
+    let piece_bytes: usize = 16 << 10;
+    let piece = format!("1970-01-02T00:00:00Z stdout P {}\n", "x".repeat(piece_bytes));
     node.append("pods/a_p_a_p/app/0.log", &piece.repeat(20));
+    // This line, which is later than the partial pieces, completes them.
     node.log("a_p", [(90_000, "x")]);
     let service = node.start(&Settings::default()).await;
+    // Asks for the last `lines` lines that contain `text`.
     let tail = |lines, text: &str| Query { tail: Some(lines), contains: Some(text.into()), ..of_namespace("a") };
     assert_eq!(service.texts(tail(2, " 17")).await, ["line 17998.", "line 17999."]);
     assert_eq!(service.texts(tail(5, " 3.")).await, ["line 3."]);
     let lengths: Vec<_> = service.texts(tail(9, "x")).await.iter().map(String::len).collect();
-    // The line has 20 pieces of 16 KiB (1 << 14) and a final "x". Only 14 pieces fit into the reader's largest buffer,
+    // The line has 20 pieces of 16 KiB and a final "x". Only 14 pieces fit into the reader's largest buffer,
     // so the line is returned in two parts.
-    assert_eq!(lengths, [14 << 14, (6 << 14) + 1]);
+    assert_eq!(lengths, [14 * piece_bytes, 6 * piece_bytes + 1]);
 }
 
 #[tokio::test]
@@ -102,6 +109,7 @@ async fn following_sees_rotations_restarts_and_later_pods() {
 
 #[tokio::test]
 async fn a_deleted_pod_stays_until_it_expires_or_retention_is_off() {
+    // The last start of the service either disables retention or lets logs expire at once.
     for final_retention in [None, Some(Retention { seconds: 0, ..Retention::LOGS })] {
         let node = Node::new();
         let service = node.start(&Settings::default()).await;
@@ -148,6 +156,7 @@ async fn a_tenant_cannot_use_up_the_queries_of_others() {
     assert_eq!(held.len(), 16);
     // Twenty more namespaces try to open twenty queries each.
     held.extend((0..400).filter_map(|index| open(&format!("n{}", index / 20))));
+    // The total stays near 128, and both a new namespace and a query without a namespace are still admitted.
     assert!(held.len() < 150 && open("modest").is_some() && service.logs.query(Query::default()).is_ok());
     held.clear();
     assert!(open("greedy").is_some());

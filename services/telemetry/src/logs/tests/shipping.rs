@@ -1,6 +1,7 @@
 //! Tests the shipping of logs to a fake Loki and to syslog servers, with failures, restarts and noisy pods.
 //!
-//! A pod is written as `NAMESPACE_NAME`, and a line as `(SECOND, TEXT)`.
+//! A pod is written as `NAMESPACE_NAME`, and a line as `(SECOND, TEXT)`. The service keeps a pod's logs in
+//! `store/pods/NAMESPACE_NAME_UID`, and the tests use `NAMESPACE_NAME` as the UID too.
 
 use std::convert::Infallible;
 use std::os::unix::fs::MetadataExt as _;
@@ -94,8 +95,10 @@ fn numbered(seconds: std::ops::Range<i64>) -> Vec<(i64, String)> {
 }
 
 #[tokio::test]
-async fn an_hour_of_backlog_outlives_its_pod_a_crash_and_the_retention() {
-    let (node, (mut loki, mut settings)) = (Node::new(), Loki::start().await);
+async fn unsent_lines_survive_pod_deletion_and_a_crash_even_without_retention() {
+    let node = Node::new();
+    let (mut loki, mut settings) = Loki::start().await;
+    // Without retention, the service keeps lines only until they are shipped.
     settings.logs = None;
     let service = node.start(&settings).await;
     node.log("a_p", numbered(0..1800));
@@ -106,10 +109,12 @@ async fn an_hour_of_backlog_outlives_its_pod_a_crash_and_the_retention() {
     node.log("a_p", jumps.clone());
     // After a retryable error, sending starts again with the first line.
     for status in [503, 429] {
-        assert_eq!(loki.reply(status).await[0].0, 0);
+        let (first_second, _) = loki.reply(status).await[0];
+        assert_eq!(first_second, 0);
     }
     let unanswered = loki.next_push().await;
     node.delete("a_p");
+    // Wait until the service has taken over the deleted pod's 3,600 lines of 100 bytes. All are still unsent.
     service.until(async || service.metric("kept_bytes") > 3600 * 100).await;
     assert_eq!(service.metric("backlog_bytes"), service.metric("kept_bytes"));
     assert_eq!(service.metric("send_failures_total"), 2);
@@ -117,7 +122,7 @@ async fn an_hour_of_backlog_outlives_its_pod_a_crash_and_the_retention() {
     drop(unanswered);
     let service = node.start(&settings).await;
     assert_eq!(loki.take_until("behind").await, [numbered(0..3600), jumps.to_vec()].concat());
-    // The deleted pod's files go once they are shipped. A request that is unanswered at shutdown is sent again.
+    // The deleted pod's files are removed once shipped. A request that is unanswered at shutdown is sent again.
     node.log("a_q", [(1, "next")]);
     let unanswered = loki.next_push().await;
     service.until(async || !node.path("store/pods/a_p_a_p").exists()).await;
@@ -129,7 +134,8 @@ async fn an_hour_of_backlog_outlives_its_pod_a_crash_and_the_retention() {
 
 #[tokio::test]
 async fn a_refused_batch_is_counted_and_not_repeated() {
-    let (node, (mut loki, settings)) = (Node::new(), Loki::start().await);
+    let node = Node::new();
+    let (mut loki, settings) = Loki::start().await;
     let service = node.start(&settings).await;
     node.log("a_p", [(1, "a"), (2, "b")]);
     loki.reply(400).await;
@@ -137,23 +143,27 @@ async fn a_refused_batch_is_counted_and_not_repeated() {
     node.append("services/audit.log", &format!("{event}\n"));
     assert_eq!(loki.reply(204).await, [(3, event.into())]);
     assert_eq!(service.metric("refused_lines_total"), 2);
+    // Audit events are shipped, but queries never return them.
     assert!(service.texts(Query { services: vec!["audit".into(), "*".into()], ..Query::default() }).await.is_empty());
     service.stop().await;
     node.start(&Settings::default()).await.stop().await;
+    // A run without destinations has removed the shipping positions (cursors) and the audit events.
     assert!(!node.path("store/cursors").exists() && !node.path("store/services/audit").exists());
 }
 
 #[tokio::test]
 async fn a_new_destination_starts_with_the_next_line_and_a_restart_repeats_none() {
-    let (node, (mut loki, settings)) = (Node::new(), Loki::start().await);
+    let node = Node::new();
+    let (mut loki, settings) = Loki::start().await;
     node.log("a_p", [(1, "old")]);
     node.start(&Settings::default()).await.stop().await;
     for second in [2, 4] {
         let service = node.start(&settings).await;
         node.log("a_p", [(second, "answered")]);
         let lines = loki.take_until("answered").await;
-        // The old line 1 is never sent. The second round repeats only line 3, which was unanswered at shutdown.
-        assert_eq!(lines.iter().map(|line| line.0).collect::<Vec<_>>(), if second == 2 { vec![2] } else { vec![3, 4] });
+        // The old line (second 1) is never sent. The restart repeats only the unanswered line (second 3).
+        let expected_seconds = if second == 2 { vec![2] } else { vec![3, 4] };
+        assert_eq!(lines.iter().map(|(second, _)| *second).collect::<Vec<_>>(), expected_seconds);
         node.log("a_p", [(second + 1, "unanswered")]);
         let _unanswered = loki.next_push().await;
         service.stop().await;
@@ -162,7 +172,8 @@ async fn a_new_destination_starts_with_the_next_line_and_a_restart_repeats_none(
 
 #[tokio::test]
 async fn loud_pods_do_not_delay_others_at_a_slow_receiver() {
-    let (node, (mut loki, settings)) = (Node::new(), Loki::start().await);
+    let node = Node::new();
+    let (mut loki, settings) = Loki::start().await;
     for pod in 0..40 {
         node.log(&format!("loud_p{pod}"), numbered(0..1000));
     }
@@ -170,13 +181,15 @@ async fn loud_pods_do_not_delay_others_at_a_slow_receiver() {
     let first = loki.next_push().await;
     node.log("quiet_p", [(1, "whisper")]);
     service.until(async || !service.texts(of_namespace("quiet")).await.is_empty()).await;
+    // The quiet pod's line must be in the very next request, although thousands of other lines are waiting.
     first.status.send(204).unwrap();
     assert!(loki.reply(204).await.contains(&(1, "whisper".into())));
 }
 
 #[tokio::test]
 async fn a_loud_pod_loses_its_own_oldest_lines_and_they_are_counted() {
-    let (node, (mut loki, mut settings)) = (Node::new(), Loki::start().await);
+    let node = Node::new();
+    let (mut loki, mut settings) = Loki::start().await;
     settings.logs = Some(Retention { bytes: 1 << 20, ..Retention::LOGS });
     node.log("a_loud", numbered(0..30_000));
     node.log("a_quiet", [(1, "whisper")]);
@@ -188,6 +201,7 @@ async fn a_loud_pod_loses_its_own_oldest_lines_and_they_are_counted() {
     service.until(async || service.metric("dropped_bytes_total") > 0).await;
     // All lines have the same length, so the dropped bytes give the number of dropped lines.
     let dropped = (service.metric("dropped_bytes_total") / (written / 30_000)) as i64;
+    // The kept lines nearly fill the retention of 1 MiB.
     assert!((1_000_000..=1 << 20).contains(&service.metric("kept_bytes")));
     // The evicted lines must really be gone from the disk. `blocks` counts units of 512 bytes.
     let files = store::entries(&node.path("store/pods/a_loud_a_loud/app"));
@@ -206,7 +220,8 @@ async fn first_line(stream: impl AsyncRead + Unpin) -> String {
 
 #[tokio::test]
 async fn lines_are_repeated_after_a_reset_but_not_after_an_orderly_close() {
-    let (node, (listener, settings)) = (Node::new(), listen("tcp", LogFormat::Syslog).await);
+    let node = Node::new();
+    let (listener, settings) = listen("tcp", LogFormat::Syslog).await;
     let _service = node.start(&settings).await;
     let accept = async || within(listener.accept()).await.unwrap().0;
     node.log("a_p", [(1, "one")]);
@@ -219,12 +234,14 @@ async fn lines_are_repeated_after_a_reset_but_not_after_an_orderly_close() {
 
 #[tokio::test]
 async fn each_line_is_a_datagram() {
-    let (node, server) = (Node::new(), UdpSocket::bind("127.0.0.1:0").await.unwrap());
+    let node = Node::new();
+    let server = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let mut settings = settings_for(format!("udp://{}", server.local_addr().unwrap()), LogFormat::Syslog);
     settings.log_destinations[0].octet_counting = true;
     let _service = node.start(&settings).await;
     node.log("a_p", [(1, "one"), (2, &"x".repeat(9000))]);
     // A datagram has no length prefix despite `octet_counting`, and the long line is cut to 8000 bytes.
+    // Each starts with `<14>1 `, which is the syslog priority (user, informational) and the protocol version.
     for end in ["] one", "xxx"] {
         let mut datagram = vec![0; 65_536];
         let length = within(server.recv(&mut datagram)).await.unwrap();
