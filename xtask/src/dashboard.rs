@@ -14,7 +14,7 @@ use image::workspace_root;
 const WEB: &str = "services/dashboard/web";
 const WORK_DIRECTORY: &str = ".corten/cache/dashboard";
 const MACHINE_PROTO: &str = "lib/machine/machine-api/proto/machine.proto";
-/// The scripts of the scenario `ui`, which are formatted like the dashboard's own.
+/// The browser scripts of the end-to-end test `ui`, which are formatted like the dashboard's own.
 const BROWSER_TESTS: &str = "tests/src/scenarios/operations/ui/browser/*.mjs";
 /// The files and directories in [`WEB`] that the checks read.
 const INPUTS: &[&str] = &["src", "bundle.mjs", "machine-types.mjs", "biome.jsonc", "tsconfig.json"];

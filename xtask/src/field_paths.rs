@@ -115,11 +115,14 @@ fn token_length(text: &str) -> usize {
     let through = |from: usize, end: &str| text[from..].find(end).map_or(text.len(), |at| from + at + end.len());
     match text.as_bytes() {
         [b'/', b'/', ..] => through(2, "\n"),
+        // Raw byte strings and raw strings.
         [b'b', b'r', b'#' | b'"', ..] => 1 + token_length(&text[1..]),
         [b'r', b'#', b'"', ..] => through(3, "\"#"),
         [b'r', b'"', ..] => through(2, "\""),
+        // Character literals, with and without an escape.
         [b'\'', b'\\', ..] => through(3, "'"),
         [b'\'', _, b'\'', ..] => 3,
+        // An ordinary string, in which a backslash escapes the next byte.
         bytes @ [b'"', ..] => {
             let mut at = 1;
             while bytes[at] != b'"' {
@@ -127,6 +130,7 @@ fn token_length(text: &str) -> usize {
             }
             at + 1
         }
+        // A word, or else a single character.
         _ => match text.find(|c| !is_word_character(c)) {
             Some(0) => text.chars().next().map_or(1, char::len_utf8),
             end => end.unwrap_or(text.len()),
@@ -193,7 +197,8 @@ fn index_chain<'a>(mut tokens: &[&'a str]) -> FieldPath<'a> {
     path
 }
 
-/// Reads the field path of the expression that `tokens[1]` begins or continues, if it has one.
+/// Reads the field path of an index chain, `pointer` call or accessor call that starts at `tokens[1]`. `tokens[0]` is
+/// the preceding token, which tells these forms from similar syntax.
 fn path_at<'a>(tokens: &[&'a str]) -> Option<FieldPath<'a>> {
     match tokens {
         // After a keyword, a bracket starts an array or a pattern instead of an index.
@@ -224,7 +229,7 @@ fn paths(code: &str) -> BTreeSet<FieldPath<'_>> {
     (0..tokens.len()).filter_map(|at| path_at(&tokens[at..])).collect()
 }
 
-/// Returns the shapes that one step of a path can lead to.
+/// Returns the shapes (the schema's types of values) that one step of a path can lead to.
 fn children<'a>(shape: Shape<'a>, name: Option<&str>) -> Vec<Shape<'a>> {
     match (shape, name) {
         (Shape::Struct(of), Some(name)) => of.field(name).map(|field| field.shape()).into_iter().collect(),
@@ -275,6 +280,7 @@ fn literal_field_paths_exist_in_the_schema() {
         let groups = EXCEPTIONS.iter().map(|(_, names)| names).chain(local.map(|(.., names)| names));
         let excepted: BTreeSet<&str> = groups.flat_map(|names| names.split_whitespace()).collect();
         let text = std::fs::read_to_string(&file).expect("source files are readable");
+        // Only the code before the file's test module is checked.
         for path in paths(text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default()) {
             checked += 1;
             if let Some(name) = unknown_field(&path).filter(|name| !excepted.contains(name)) {

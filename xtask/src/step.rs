@@ -36,13 +36,13 @@ pub struct Outcome {
     pub skipped: usize,
     /// The failed tests, each with its report.
     pub failures: Vec<String>,
-    /// Whether the lines being read belong to the last failure.
+    /// Whether the lines being read belong to the report of the last entry in `failures`.
     pub is_in_report: bool,
     /// The skipped tests, as `NAME: REASON`.
     pub skips: Vec<String>,
     /// What the tests could not cover because the host's kernel lacks it, such as SCTP.
     pub gaps: Vec<String>,
-    /// The checks and scenarios, each with its seconds.
+    /// The tests that have reported a duration, each with that duration in seconds.
     pub timed_tests: Vec<(String, f64)>,
 }
 
@@ -68,6 +68,7 @@ impl Outcome {
         } else if let Some(gap) = line.strip_prefix("not covered: ") {
             self.gaps.push(gap.to_owned());
         } else if let Some(name) = line.strip_prefix("---- ").and_then(|rest| rest.strip_suffix(" ----")) {
+            // This line starts the report of a failed test, which lasts until the line `failures:`.
             self.failures.push(format!("{}:", name.trim_end_matches(" stdout")));
             self.is_in_report = true;
         } else if line == "failures:" {
@@ -105,6 +106,7 @@ impl Outcome {
                     self.read(&line);
                 }
                 Err(RecvTimeoutError::Timeout) if !has_ended => {}
+                // The pipe is closed, or the command has ended and no more output has arrived.
                 Err(_) => break,
             }
         }
@@ -164,6 +166,7 @@ pub fn summary(outcomes: &[Outcome]) -> String {
     for Outcome { name, succeeded, seconds, passed, failed, skipped, failures, skips, gaps, .. } in outcomes {
         let result = if *succeeded { "ok" } else { "FAILED" };
         lines.push(format!("{result:6} {seconds:7} {passed:6} {failed:6} {skipped:7}  {name}"));
+        // `{:40}` indents the details, so that they appear below the step's name.
         lines.extend(failures.iter().map(|failure| format!("{:40}failed {}", "", abridged(failure))));
         lines.extend(skips.iter().map(|skip| format!("{:40}skipped {skip}", "")));
         lines.extend(gaps.iter().map(|gap| format!("{:40}not covered: {gap}", "")));
@@ -178,7 +181,7 @@ pub fn summary(outcomes: &[Outcome]) -> String {
     lines.join("\n")
 }
 
-/// Lists the `count` slowest parts: single checks and scenarios, and the steps that have none, such as the build.
+/// Lists the `count` slowest parts: single timed tests, and whole steps without timed tests, such as the build.
 pub fn slowest(outcomes: &[Outcome], count: usize) -> String {
     let mut parts = Vec::new();
     for step in outcomes {
@@ -205,12 +208,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_summary_has_the_cause_behind_a_long_log() {
+    fn the_summary_keeps_the_cause_at_the_end_of_a_long_report() {
         let mut outcome = Outcome::default();
         for line in ["---- a ----", &"log ".repeat(1000), "the cause"] {
             outcome.read(line);
         }
         let summary = summary(&[outcome]);
+        // Of the report's 4,000 bytes, only two excerpts of `FAILURE_LENGTH` remain, plus the table.
         assert!(summary.contains("failed a: log") && summary.contains("the cause") && summary.len() < 1100);
     }
 
@@ -227,6 +231,7 @@ mod tests {
 
     #[test]
     fn a_suite_must_run_a_test_and_skip_none() {
+        // Each row has a line of output, and whether the step then counts as successful.
         for (line, expected) in [
             ("the output of a benchmark", true),
             ("test result: ok. 1 passed; 0 failed; 0 ignored;", true),
@@ -250,7 +255,8 @@ mod tests {
     #[test]
     fn a_process_group_is_stopped_as_a_whole() {
         let folder = tempfile::tempdir().unwrap();
-        // The pipe ends when the last process that has inherited it is gone.
+        // Reading the pipe waits for all processes that have inherited it. If the subshell outlived the kill, the pipe
+        // would deliver `survived`.
         let (reader, writer) = io::pipe().unwrap();
         let mut command = Command::new("sh");
         command.args(["-c", "(touch started; sleep 30; echo survived >&2) & wait"]);

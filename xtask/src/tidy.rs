@@ -82,6 +82,7 @@ fn lines_where(files: &[(String, String)], hit: impl Fn(&str) -> bool) -> Vec<St
     files.iter().flat_map(of).collect()
 }
 
+/// Returns the strings of a JSON array.
 fn names(value: &Value) -> BTreeSet<&str> {
     value.as_array().into_iter().flatten().filter_map(Value::as_str).collect()
 }
@@ -106,7 +107,7 @@ fn crates_depend_only_downwards() {
             continue;
         };
         for dependency in package["dependencies"].as_array().into_iter().flatten() {
-            // The tests of any layer may use the harness, which also checks CustomResourceDefinitions.
+            // The test harness `controller-testing` is exempt from the layers, but only as a dev-dependency.
             if dependency["name"] == "controller-testing" {
                 if dependency["kind"] != "dev" {
                     violations.push(format!("{name} may use controller-testing only in its tests"));
@@ -267,6 +268,7 @@ fn services_say_how_each_task_is_supervised() {
     for (name, text) in &sources {
         let mut exempt = test_modules.iter().map(String::as_str).chain(UNSUPERVISED);
         if !name.ends_with("tests.rs") && !exempt.any(|prefix| name.starts_with(prefix)) {
+            // Leave out the unit tests at the end of the file.
             let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
             violations.extend(bare_spawns(text).map(|line| format!("{name}:{line}")));
         }
@@ -281,6 +283,7 @@ fn bare_spawns(text: &str) -> impl Iterator<Item = usize> {
     let calls =
         ["::spawn(", ".spawn(", "spawn_local(", "spawn_on("].into_iter().flat_map(|call| text.match_indices(call));
     calls.filter_map(|(at, call)| {
+        // Find the call's argument, which ends at the matching closing parenthesis.
         let mut depth = 1;
         let is_end = |c: char| {
             depth += i32::from(c == '(') - i32::from(c == ')');
@@ -292,7 +295,7 @@ fn bare_spawns(text: &str) -> impl Iterator<Item = usize> {
                 || argument.starts_with(&format!("task::local::{wrapper}("))
                 || argument.contains(&format!("block_on(task::local::{wrapper}("))
         });
-        // Without an argument, it starts a child process.
+        // A `spawn()` without an argument starts a child process, not a task.
         (!is_wrapped && !argument.is_empty()).then(|| text[..at].matches('\n').count() + 1)
     })
 }
@@ -314,12 +317,12 @@ fn no_todo_or_debug_macros() {
 }
 
 #[test]
-fn tests_leave_nothing_out_in_silence() {
+fn tests_are_never_skipped_silently() {
     let sources: Vec<_> = sources().into_iter().filter(|(name, _)| name != file!()).collect();
     let notices = lines_where(&sources, |line| line.contains("println!(") && line.contains("skipped: "));
     assert!(notices.is_empty(), "fail, or call runner::skip:\n{}", notices.join("\n"));
-    // `cargo verify` skips every test whose name contains one of the two words below, so such a test must be ignored
-    // explicitly.
+    // `cargo verify` skips every test whose name contains one of the two words below, so such a test must be marked
+    // as ignored, which makes the omission visible.
     for (name, text) in &sources {
         for (above, line) in text.lines().zip(text.lines().skip(1)) {
             let is_filtered = line.contains("fn ") && (line.contains("soak_") || line.contains("bless_"));
@@ -360,6 +363,7 @@ fn documents_name_only_paths_that_exist() {
     let mut missing = Vec::new();
     for page in ["ARCHITECTURE.md", "CONTRIBUTING.md"] {
         let text = std::fs::read_to_string(root().join(page)).expect(page);
+        // Every second part lies between backticks.
         let quoted = text.split('`').skip(1).step_by(2);
         let paths = quoted.filter(|text| {
             ["services/", "lib/", "tests/src/", "bench/", "xtask/", "init/"].iter().any(|top| text.starts_with(top))
@@ -373,7 +377,7 @@ fn documents_name_only_paths_that_exist() {
 type File<'a> = (&'a str, &'a str);
 
 #[test]
-fn structure_only_improves() {
+fn each_crate_has_exactly_its_allowed_number_of_faults() {
     let metadata = metadata();
     let sources = sources();
     let test_modules = test_modules(&sources);
@@ -411,20 +415,21 @@ fn structure_only_improves() {
 
 /// Finds the places of each of the [`FAULTS`] in the files of a crate. Test code is checked only for long comments.
 fn faults(files: &[File<'_>], test_modules: &[String]) -> [Vec<String>; 3] {
-    let mut found: [Vec<String>; 3] = Default::default();
+    let mut long_comments: Vec<String> = Vec::new();
+    let mut untyped_errors: Vec<String> = Vec::new();
     let mut production = Vec::new();
     for &(name, text) in files {
         let long = |line: &str| line.trim_start().starts_with("//") && line.chars().count() > 120;
-        found[0].extend((1..).zip(text.lines()).filter(|(_, l)| long(l)).map(|(number, _)| format!("{name}:{number}")));
+        long_comments
+            .extend((1..).zip(text.lines()).filter(|(_, l)| long(l)).map(|(number, _)| format!("{name}:{number}")));
         if !name.ends_with("tests.rs") && !test_modules.iter().any(|module| name.starts_with(module)) {
             let text = text.split_once("#[cfg(test)]\nmod tests {").map_or(text, |(before, _)| before);
             production.push((name, text));
             let untyped = (1..).zip(text.lines()).filter(|(_, line)| returns_text_as_error(line));
-            found[1].extend(untyped.map(|(number, _)| format!("{name}:{number}")));
+            untyped_errors.extend(untyped.map(|(number, _)| format!("{name}:{number}")));
         }
     }
-    found[2] = import_cycles(&production);
-    found
+    [long_comments, untyped_errors, import_cycles(&production)]
 }
 
 /// Returns the path prefixes of the files of all modules that are compiled only for tests.
@@ -468,6 +473,7 @@ fn import_cycles(files: &[File<'_>]) -> Vec<String> {
         texts.keys().copied().filter(|other| *other != module && names.contains(other)).collect()
     };
     let graph: BTreeMap<&str, BTreeSet<&str>> = texts.keys().map(|module| (*module, imports(module))).collect();
+    // A module is in a cycle if following its imports leads back to it.
     let in_cycle = |module: &&&str| {
         let mut reached = BTreeSet::new();
         let mut next: Vec<&str> = graph[**module].iter().copied().collect();
@@ -488,6 +494,7 @@ fn imported(text: &str) -> Vec<&str> {
         |path: &'_ str| path.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(path.len());
     let mut names = Vec::new();
     for path in text.split("crate::").skip(1) {
+        // The path is either a group, such as `{a::B, c}`, or a single path.
         match path.strip_prefix('{').and_then(|group| group.split_once("};")) {
             Some((group, _)) => {
                 names.extend(group.split(',').map(str::trim_start).map(|path| &path[..first_segment_length(path)]))

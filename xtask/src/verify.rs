@@ -147,8 +147,10 @@ mod tests {
         const HELM: &str = "helm: needs micromamba";
         assert_eq!(verdict(&[passed(0, &[])], WITH_MICROMAMBA).unwrap(), "all checks passed");
         assert!(verdict(&[passed(1, &[HELM])], WITHOUT_MICROMAMBA).unwrap().contains("in part: helm."));
+        // A failed step is always an error.
         assert!(verdict(&[failed(0, &[])], WITH_MICROMAMBA).is_err());
         assert!(verdict(&[failed(1, &[HELM])], WITHOUT_MICROMAMBA).is_err());
+        // A skip is an error if micromamba is installed, if the skip has another reason, or if it has no reason.
         assert!(verdict(&[passed(1, &[HELM])], WITH_MICROMAMBA).is_err());
         assert!(verdict(&[passed(2, &[HELM, "dns: no dig"])], WITHOUT_MICROMAMBA).is_err());
         assert!(verdict(&[passed(1, &[])], WITHOUT_MICROMAMBA).is_err());

@@ -60,9 +60,10 @@ impl<'a> Executor<'a> {
     /// Performs the runs that fit into the budget, at most `jobs` at a time, and continues after a failure.
     ///
     /// # Errors
-    /// Code has been changed meanwhile, or the record cannot be written.
+    /// The source code in the checkout has changed during the runs, or the results cannot be written.
     pub fn run_all(&self, runs: &[Run], jobs: u8) -> Result<Vec<Outcome>> {
         let mut outcomes = Vec::new();
+        // A batch is a group of runs that may execute concurrently.
         for batch in plan::batches(runs) {
             let earlier_clusters = interrupt::test_clusters(self.checkout);
             let queue = Mutex::new(batch.iter());
@@ -95,7 +96,8 @@ impl<'a> Executor<'a> {
         Ok(outcomes)
     }
 
-    /// Records the result at once, so that it outlasts an interruption. Returns `None` if this run was interrupted.
+    /// Executes one run and records its result at once, so that a later interruption does not lose the result. Returns
+    /// `None` if this run was interrupted.
     fn run_one(&self, run: &Run, lane: u8) -> Result<Option<Outcome>> {
         let lock_checkout = || self.checkout_lock.lock().unwrap_or_else(PoisonError::into_inner);
         let commit = {
@@ -112,7 +114,8 @@ impl<'a> Executor<'a> {
         // In a process group of its own, the run can be killed together with the servers that it has started.
         command.process_group(0).stdin(Stdio::null());
         let outcome = step::run_command(&run.command, &prefix, command, &should_stop).without_skips();
-        // A signal to all processes can end the run before this code kills it, so that also counts as killed.
+        // A signal that is sent to all processes can end the run before this code kills it. A run that has failed
+        // during an interruption therefore counts as killed too.
         if outcome.was_killed || (self.is_interrupted() && !outcome.succeeded) {
             self.has_killed_run.store(true, Ordering::SeqCst);
             if self.is_interrupted() {

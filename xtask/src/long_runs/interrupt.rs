@@ -1,5 +1,5 @@
 //! Handles the interruption of `cargo long-runs`. The machines of a test cluster are daemons that outlive a killed
-//! test, so this module also finds and removes the clusters that the killed runs have left behind.
+//! test, so this module also finds and removes the clusters that killed tests have left behind.
 
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _};
@@ -23,9 +23,9 @@ pub fn catch_signals() -> Result<Arc<AtomicBool>> {
         signal_hook::flag::register_conditional_default(signal, Arc::clone(&received))?;
         signal_hook::flag::register(signal, Arc::clone(&received))?;
     }
-    // SIGHUP must set the flag too, because it does not reach the runs, which have their own process groups. It never
-    // ends the process, since one hangup may be delivered twice. Under `nohup`, stderr is not a terminal, and the
-    // signal must stay ignored.
+    // SIGHUP must set the flag too, because the tests have their own process groups and do not receive it. A second
+    // SIGHUP does not end the process, since one hangup may be delivered twice. If stderr is not a terminal, as under
+    // `nohup`, no handler is installed, so that the signal stays ignored.
     if io::stderr().is_terminal() {
         signal_hook::flag::register(SIGHUP, Arc::clone(&received))?;
     }
@@ -35,7 +35,8 @@ pub fn catch_signals() -> Result<Arc<AtomicBool>> {
 /// Removes the test clusters that have appeared since [`test_clusters`] returned `earlier`.
 pub fn remove_test_clusters_except(checkout: &Path, earlier: &BTreeSet<String>) {
     for name in test_clusters(checkout).difference(earlier) {
-        step::run("down", "", &format!("down --name {name}"));
+        let output_prefix = "";
+        step::run("down", output_prefix, &format!("down --name {name}"));
     }
 }
 

@@ -70,6 +70,7 @@ pub fn run(options: &Options) -> Result<()> {
         println!("{}", describe(&runs, &record));
         return Ok(());
     }
+    // Without a filter or a time limit, only the due runs are started.
     if options.filter.is_empty() && options.budget.is_none() {
         runs = due(&runs, &record);
     }
@@ -132,6 +133,7 @@ fn due(runs: &[Run], record: &Record) -> Vec<Run> {
     runs.iter().filter(is_due).cloned().collect()
 }
 
+/// Formats a line for each run: its status, the end time, duration and commit of its last result, and its command.
 fn describe(runs: &[Run], record: &Record) -> String {
     let line = |Run { command, .. }: &Run| {
         let last = record.get(command);
@@ -155,6 +157,7 @@ mod tests {
             commit: "1a2b3c".to_owned(),
         };
         let runs = [Run { command: "api twin".to_owned(), mode: table::Mode::Alone }];
+        // Each row has a last result that blocks a release, and the status that the error must name.
         for (last, status) in [
             (None, "never run"),
             (Some(entry(false, 0)), "failed"),
@@ -166,6 +169,7 @@ mod tests {
             let error = ensure_none_due(&runs, &record).unwrap_err().to_string();
             assert!(error.contains(status) && error.ends_with("cargo api twin"), "{error}");
         }
+        // A pass from 13 days ago is recent enough, and the failure of a run that no longer exists is ignored.
         let record = [("api twin", entry(true, 13)), ("a run that was removed", entry(false, 0))];
         ensure_none_due(&runs, &record.map(|(run, last)| (run.to_owned(), last)).into()).unwrap();
     }

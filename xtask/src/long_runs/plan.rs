@@ -6,12 +6,12 @@ use jiff::{SignedDuration, Timestamp};
 use super::record::{Entry, Record};
 use super::table::{Mode, Run};
 
-/// How long a pass counts for a release.
+/// How long a successful run (a *pass*) counts for a release.
 const MAX_AGE: SignedDuration = SignedDuration::from_hours(14 * 24);
 /// A pass that lies further in the future was recorded with a wrong clock, so its age is unknown.
 const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_hours(1);
-/// The pause before a failed run that takes longer than the whole time budget is tried again. Without the pause, a run
-/// that hangs would use up the budget of every call.
+/// The pause before a failed run is tried again, if the run takes longer than the whole *budget* (the time that one
+/// invocation may spend on runs). Without the pause, a run that hangs would use up the budget of every invocation.
 const RETRY_DELAY: SignedDuration = SignedDuration::from_hours(3 * 24);
 
 /// What the record says about a run, the most urgent first.
@@ -93,6 +93,8 @@ mod tests {
 
     #[test]
     fn failed_runs_come_first_and_recent_passes_last() {
+        // Columns: the run's name, its last result, and its status. The rows are in the order of urgency, and the
+        // runs are inserted in reverse.
         let expected = [
             ("a", Some(entry(false, 20, 1)), Status::Failed),
             ("b", Some(entry(false, 0, 1)), Status::Failed),
@@ -132,9 +134,12 @@ mod tests {
             (Some(entry(true, 1, 10)), 49, true),
             (Some(entry(false, 1, 10)), 51, false),
             // The remaining runs take longer than the whole budget.
+            // This one has passed within a week.
             (Some(entry(true, 1, 90)), 0, false),
             (Some(entry(true, 8, 90)), 30, true),
+            // No budget is left.
             (Some(entry(true, 15, 90)), 60, false),
+            // This one has failed within three days.
             (Some(entry(false, 1, 150)), 0, false),
             (Some(entry(false, 4, 150)), 0, true),
         ] {

@@ -12,7 +12,7 @@ use jiff::{SignedDuration, Timestamp};
 pub const FILE: &str = "tests/long-runs.tsv";
 const HEADER: &str = "# The last result of each long run: time, result, seconds, commit, arguments of cargo. Written by `cargo long-runs`.";
 
-/// The last results, by the arguments of cargo that start the run.
+/// The last result of each run. The key is the cargo command line that starts the run.
 pub type Record = BTreeMap<String, Entry>;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -107,6 +107,7 @@ pub(super) mod tests {
         fs::create_dir(checkout.join("tests")).unwrap();
         let line = "2027-01-03T02:00:00Z\tfailed\t61\t1a2b3c\tapi twin --thorough";
         fs::write(checkout.join(FILE), line.replace("failed", "passed")).unwrap();
+        // The file has a pass of the same run, which inserting the failure must replace.
         let (run, entry) = parse(line).unwrap();
         insert(checkout, &run, entry.clone()).unwrap();
         assert_eq!(fs::read_to_string(checkout.join(FILE)).unwrap(), format!("{HEADER}\n{line}\n"));
@@ -116,6 +117,7 @@ pub(super) mod tests {
             fs::write(checkout.join(FILE), format!("{HEADER}\n{}\n", line.replace(good, bad))).unwrap();
             assert_eq!(read(checkout).unwrap_err().to_string(), format!("{FILE}:2"));
         }
+        // Two lines for the same run are rejected.
         fs::write(checkout.join(FILE), format!("{line}\n{}\n", line.replace("failed", "passed"))).unwrap();
         assert!(read(checkout).unwrap_err().to_string().contains("has a result already"));
     }

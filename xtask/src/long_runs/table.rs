@@ -9,7 +9,7 @@ use crate::step;
 /// A test that `cargo verify` leaves out.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Run {
-    /// The arguments of cargo that start the run. They are also its name in the record.
+    /// The arguments of cargo that start the run. They also identify the run in the recorded results.
     pub command: String,
     pub mode: Mode,
 }
@@ -80,6 +80,8 @@ mod tests {
 
     #[test]
     fn a_variation_replaces_its_plain_scenario() {
+        // Only the first command has a variation. The second is a mere prefix of it, and the third has a variation only
+        // for another driver.
         for (command, is_kept) in [
             ("e2e --driver namespace leftovers", false),
             ("e2e --driver namespace left", true),

@@ -20,8 +20,8 @@ const SCENARIOS: &[(&str, &str)] = &[
     ("arm64", "metal-arm64"),
     ("upgrade", VIRTUAL),
     ("upgrade_from", VIRTUAL),
-    // Here the release is the system that the machine rolls back to. Most of the faulty upgrades are development
-    // builds.
+    // This scenario tests the release as the target of a rollback. Most of the faulty images that cause its rollbacks
+    // are development builds.
     ("rollback", VIRTUAL),
     ("encryption", VIRTUAL),
     ("key_server", VIRTUAL),
@@ -46,7 +46,9 @@ pub fn scenarios(boards: &[String]) -> Result<Vec<&'static str>> {
 pub fn run(scenarios: &[&str], folder: &Path) -> Result<()> {
     let mut command = step::cargo("e2e --driver qemu --from-release");
     command.arg(std::path::absolute(folder)?).args(scenarios);
-    let outcome = step::run_command("acceptance", "", command, &|| false).without_skips();
+    let output_prefix = "";
+    let never_stop = || false;
+    let outcome = step::run_command("acceptance", output_prefix, command, &never_stop).without_skips();
     let has_passed = outcome.succeeded;
     println!("\n{}", step::summary(&[outcome]));
     ensure!(has_passed, "the release has failed its scenarios; its files are in {}", folder.display());

@@ -20,7 +20,7 @@ const TOOLS: &[Tool] =
 /// The Debian packages that are needed to compile `xtask`, which then installs the other tools as on any host.
 const PACKAGES: &str = "gcc,libc6-dev,git";
 
-// Paths in the root.
+// Paths inside the chroot.
 const CHECKOUT: &str = "build/corten";
 const CARGO_HOME: &str = "build/cargo";
 const VENDOR: &str = "build/vendor";
@@ -115,7 +115,7 @@ impl BuildRoot {
         remove(&rust.join("lib/rustlib/src"))
     }
 
-    /// Writes the [`assets`] of these boards, and returns their directory on the host.
+    /// Builds the [`assets`] of these boards in the chroot, and returns their directory on the host.
     pub fn build(&self, boards: &[String]) -> Result<PathBuf> {
         let mut command = Command::new("unshare");
         command.env_clear().envs(std::env::vars_os().filter(|(name, _)| name == "http_proxy"));
@@ -135,6 +135,7 @@ impl BuildRoot {
 /// precedence over the pin.
 fn check_compiler() -> Result<()> {
     let found = String::from_utf8(run(Command::new("rustc").arg("--version").current_dir(image::workspace_root()))?)?;
+    // The output is `rustc VERSION (COMMIT DATE)`.
     let pin = format!("channel = \"{}\"", found.split(' ').nth(1).unwrap_or_default());
     let is_pinned = include_str!("../../../rust-toolchain.toml").lines().any(|line| line == pin);
     ensure!(is_pinned, "{} is not the compiler of rust-toolchain.toml", found.trim());

@@ -58,6 +58,7 @@ pub fn run(options: &Options) -> Result<()> {
     let changelog = fs::read_to_string(image::workspace_root().join("CHANGELOG.md")).context("CHANGELOG.md")?;
     let notes = notes::from_changelog(&changelog, &image::version(), *draft)?;
     let scenarios = if *draft { None } else { Some(acceptance::scenarios(boards)?) };
+    // The long runs are the tests that are too slow for `cargo verify`. They must have passed recently.
     if !draft {
         long_runs::ensure_passed().map_err(|error| anyhow!("{error:#}\n--draft does without them"))?;
     }
@@ -67,6 +68,7 @@ pub fn run(options: &Options) -> Result<()> {
         setup::prepare()?;
     }
 
+    // Make the modes of the built files independent of the caller's umask.
     umask(Mode::from_bits_truncate(0o022));
     // The files are built in a temporary directory, tested in OUTPUT.candidate, and then renamed to OUTPUT.
     let parent = std::path::absolute(folder)?.with_file_name("");
@@ -123,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_must_last_until_the_build_ends() {
+    fn the_key_must_be_valid_and_in_a_regular_file() {
         let file = tempfile::NamedTempFile::new().unwrap();
         // An empty file is not a key.
         assert!(check_key(file.path()).is_err());

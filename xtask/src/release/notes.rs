@@ -23,7 +23,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_section_must_be_the_versions() {
+    fn the_newest_section_must_have_the_version_as_its_title() {
+        // `newest` is the title and text of the newest section. The second argument is true for a draft.
         let notes = |newest: &str, is_draft| {
             let changelog = format!("# Changelog\n\nText.\n\n## {newest}\n\n## 0.1.0\n\n- Old.\n");
             from_changelog(&changelog, "0.2.0+1a2b3c4d", is_draft).map_err(|error| error.to_string())

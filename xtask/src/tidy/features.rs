@@ -24,6 +24,7 @@ struct Build {
 
 /// Lists what cargo compiles for these arguments of `cargo tree`.
 fn builds(selection: &str) -> BTreeSet<Build> {
+    // Each line has the form `PACKAGE|FEATURE,FEATURE`. Cargo appends ` (*)` to a package that it has listed before.
     let words = format!("tree --prefix=none --color=never --format={{p}}|{{f}} {selection}");
     let tree = String::from_utf8(image::run(&mut crate::step::cargo(&words)).unwrap()).unwrap();
     let parse = |line: &str| {
@@ -42,6 +43,7 @@ fn varying_packages(members: &[&str]) -> BTreeMap<String, BTreeSet<String>> {
     for member in members {
         all.extend(builds(&format!("--package {member}")));
     }
+    // The set is sorted by package, so the builds of one package are adjacent.
     let all = Vec::from_iter(all);
     let mut varying = BTreeMap::new();
     for variants in all.chunk_by(|a, b| a.package == b.package).filter(|variants| variants.len() > 1) {
@@ -81,6 +83,8 @@ fn bless_workspace_hack() {
     let (head, _) = old.split_once(GENERATED).unwrap();
     // Starting from nothing drops the packages and features that the workspace no longer uses.
     fs::write(&path, format!("{head}{GENERATED}")).unwrap();
+    // Packages that are linked into programs or tests go into `[dependencies]`. All packages go into
+    // `[build-dependencies]`, because cargo resolves the features of build scripts and macros separately.
     let linked = builds("--workspace --edges=normal,dev,no-proc-macro");
     let is_linked = |package: &str| linked.iter().any(|build| build.package == package);
     let metadata = metadata();
@@ -91,7 +95,7 @@ fn bless_workspace_hack() {
         }
     }
     let mut unified = BTreeMap::new();
-    // An added package brings dependencies whose features may vary in turn.
+    // An added package brings dependencies whose features may vary in turn, so repeat until nothing changes.
     loop {
         let before = unified.clone();
         unified.extend(varying_packages(&members));

@@ -1,5 +1,5 @@
-//! Checks that cortenctl can build for macOS and Windows. Only the release workflow, which compiles for those systems,
-//! proves that. These tests find the usual mistakes on any host.
+//! Checks that cortenctl can build for macOS and Windows. The only real proof is the release workflow, which compiles
+//! for those systems. These tests find the usual mistakes on any host.
 
 use std::process::Command;
 
@@ -16,7 +16,7 @@ struct System {
     gates: &'static [&'static str],
     /// Source text that does not work on this system, and so needs one of the `gates`.
     lacks: &'static [&'static str],
-    /// Exceptions to `lacks`.
+    /// Source text that matches `lacks`, but does work on this system.
     has: &'static [&'static str],
 }
 
@@ -88,11 +88,13 @@ impl System {
         let mut gated_modules = Vec::new();
         let mut places = Vec::new();
         for (name, text) in files {
+            // The folder that holds the files of this file's submodules.
             let folder = ["/lib.rs", "/main.rs", "/mod.rs", ".rs"].iter().find_map(|end| name.strip_suffix(end));
             let mut lines = text.lines().zip(1..).filter(|(line, _)| !line.trim_start().starts_with("//"));
             while let Some((line, number)) = lines.next() {
                 let mentions = |paths: &[&str]| paths.iter().any(|path| line.contains(path));
                 if self.gates.contains(&line.trim()) {
+                    // Skip to the last line of the gated item. If the item is `mod NAME;`, its files are gated too.
                     let last = lines.find(|(last, _)| indent(last) <= indent(line) && last.ends_with([';', '}']));
                     if let Some(module) = last.and_then(|(last, _)| last.split_once("mod ")?.1.strip_suffix(';')) {
                         gated_modules
