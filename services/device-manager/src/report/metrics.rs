@@ -45,6 +45,7 @@ fn page(devices: &[DeviceStatus]) -> String {
             page.sample(name, &labels, value);
         }
     }
+    controller::metrics::write(&mut page);
     client::metrics::finish(page)
 }
 
