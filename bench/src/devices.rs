@@ -26,7 +26,7 @@ const TARGET_INVENTORY_MS: f64 = 20.0;
 const TARGET_MEMORY_MB: f64 = 6.0;
 const TARGET_HOT_PLUG_MS: f64 = 100.0;
 const TARGET_ALLOCATION_MS: f64 = 5.0;
-/// Together with their SR-IOV virtual functions, these NICs make 1,000 PCI functions.
+/// Together with their SR-IOV virtual functions, these NICs make 8 * (1 + 124) = 1,000 PCI functions.
 const NICS: u32 = 8;
 const FUNCTIONS_PER_NIC: usize = 124;
 const SCANS: usize = 21;
@@ -217,6 +217,7 @@ fn trimmed_mean(mut values: Vec<f64>) -> (f64, f64) {
 
 /// Times the three device plugin calls that the kubelet makes for a container, without involving the container runtime.
 fn plugin_calls(lab: &Lab<'_>, rounds: usize) -> Result<()> {
+    // device-manager numbers its plugin sockets, one for each resource, in the order in which it starts serving them.
     let socket = lab.on_node("/var/lib/kubelet/device-plugins/corten-1.sock")?;
     let preference = api::ContainerPreferredAllocationRequest {
         available_device_i_ds: (0..GPUS).map(|number| name_of(&address(number))).collect(),

@@ -32,7 +32,8 @@ const NAMES: usize = 100;
 /// Number of distinct names that are queried to fill the cache before memory is measured.
 const FILLING_NAMES: usize = 10_000;
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Process age at which memory is measured. By then the allocators have released unused memory.
+/// The least time from the start of the comparison until memory is measured. By then the allocators have released
+/// unused memory. It also serves as the time limit for a server to begin answering correctly.
 const SETTLING: Duration = Duration::from_secs(32);
 
 /// A title, a name pattern in which `#` stands for a number, and the expected response code (0 is NOERROR, 3 NXDOMAIN).

@@ -122,7 +122,8 @@ async fn create_and_delete(client: Client, name: String, lifetime: Duration, fai
     }
 }
 
-/// Prints a progress line, and clears the startup latencies in `latencies` for the next interval.
+/// Prints a progress line, and clears the startup latencies in `latencies` for the next interval. The line
+/// calls anonymous memory "own".
 fn print_progress(
     at: Duration,
     created: usize,

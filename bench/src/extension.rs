@@ -88,6 +88,7 @@ async fn measure(programs: &Path, options: &Options) -> Result<Figures> {
     let [memory_mib, anonymous_mib] = memory(programs, options.instances, options.crds.as_deref()).await?;
     let (_stack, server) = start(programs).await?;
     let first_instance_ms = first_instance(&server).await?;
+    // The remaining measurements use the Widget definition that `first_instance` has left installed.
     let (policy_us, webhook_us) = admission_latencies(programs, &server, options.requests).await?;
     let config_map = json!({"apiVersion": "v1", "kind": "ConfigMap", "data": {"value": "x".repeat(200)}});
     let mut built_in = Vec::new();
@@ -184,8 +185,9 @@ async fn rates(server: &Server, path: &str, object: &Value, round: usize, reques
     let listed = collection("listed").await?;
     let created = collection("created").await?;
     let bodies = |count: usize| (0..count).map(|number| Some(named(object, number).to_string().into())).collect();
-    // This only creates the objects to list. Lists are expensive, so there are 100 times fewer lists than creates.
+    // This call only creates the objects to list, so its rate is discarded.
     rate(server, &listed, bodies(LISTED.min(requests))).await?;
+    // Lists are expensive, so there are 100 times fewer lists than creates.
     let lists = rate(server, &format!("{listed}?resourceVersion=0"), vec![None; requests.div_ceil(100)]).await?;
     let creates = rate(server, &created, bodies(requests)).await?;
     let gets = rate(server, &format!("{created}/o0"), vec![None; requests]).await?;

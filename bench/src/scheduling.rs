@@ -158,6 +158,7 @@ fn report(
     }
     println!("{}: {nodes} nodes, {before} pods before, {measured} measured", shape.name);
     println!("  created after {:.2} s, all bound after {:.2} s", created.as_secs_f64(), elapsed.as_secs_f64());
+    // The floor is the throughput that upstream's benchmark requires for this shape, or 0 if it requires none.
     println!("  {rate:.0} pods/s; upstream's floor {}, {:.1} times", shape.floor, rate / shape.floor.max(1.0));
     println!("  bound in each second: {seconds:?}");
 }
@@ -174,8 +175,8 @@ async fn report_stack(stack: &Stack, before: &[(&'static str, f64)]) -> Result<(
         );
     }
     let metrics = stack.scheduler()?.get_text("/metrics").await.context("the scheduler's metrics")?;
-    if let Some(bound) = quantile(&metrics, 0.99) {
-        println!("  p99 of attempts: at most {:.1} ms", bound * 1000.0);
+    if let Some(seconds) = quantile(&metrics, 0.99) {
+        println!("  p99 of attempts: at most {:.1} ms", seconds * 1000.0);
     }
     Ok(())
 }
@@ -187,10 +188,10 @@ fn quantile(metrics: &str, share: f64) -> Option<f64> {
     let buckets: Vec<(f64, f64)> = metrics
         .lines()
         .filter_map(|line| line.strip_prefix(prefix)?.split_once("\"} "))
-        .filter_map(|(bound, count)| Some((bound.replace("+Inf", "inf").parse().ok()?, count.parse().ok()?)))
+        .filter_map(|(limit, count)| Some((limit.replace("+Inf", "inf").parse().ok()?, count.parse().ok()?)))
         .collect();
     let (_, total) = *buckets.last()?;
-    buckets.iter().find(|(_, count)| *count >= total * share).map(|(bound, _)| *bound)
+    buckets.iter().find(|(_, count)| *count >= total * share).map(|(limit, _)| *limit)
 }
 
 #[cfg(test)]

@@ -160,6 +160,7 @@ fn answer_of_any(hosts: &[Host]) -> Result<Instant> {
             let mut greeting = String::new();
             stream.set_read_timeout(Some(TIMEOUT))?;
             BufReader::new(stream).read_line(&mut greeting)?;
+            // An endpoint greets each connection with a line that starts with its own address.
             if hosts.iter().any(|host| greeting.starts_with(&format!("{} ", host.address(IPv4)))) {
                 return Ok(connected);
             }

@@ -177,6 +177,7 @@ fn compare(subjects: [Subject; 2], minutes: u16) -> Result<()> {
     Ok(())
 }
 
+/// Prints both values and their ratio. `target` describes the goal for that ratio.
 fn row(name: &str, [ours, theirs]: [f64; 2], target: &str) {
     println!("{name:<36}{ours:>10.1}{theirs:>12.1}{:>8.2}   {target}", ours / theirs);
 }

@@ -208,6 +208,7 @@ fn path_at<'a>(tokens: &[&'a str]) -> Option<FieldPath<'a>> {
         }
         [".", "pointer" | "pointer_mut", "(", pointer, ..] => {
             let names = literal(&[*pointer])?.split('/').skip(1);
+            // A number in a JSON pointer is a list index, and becomes `None`.
             Some(names.map(|name| name.parse::<usize>().is_err().then_some(name)).collect())
         }
         [before, function, "(", ..] if *before != "." => {
@@ -235,6 +236,7 @@ fn children<'a>(shape: Shape<'a>, name: Option<&str>) -> Vec<Shape<'a>> {
         (Shape::Struct(of), Some(name)) => of.field(name).map(|field| field.shape()).into_iter().collect(),
         (Shape::Struct(of), None) => of.fields().map(|field| field.shape()).collect(),
         (Shape::Map(element), _) | (Shape::List(element), None) => vec![element.shape()],
+        // These shapes stand for arbitrary JSON, in which every path is valid.
         (Shape::Any(_) | Shape::Object(_), _) => vec![shape],
         _ => Vec::new(),
     }

@@ -225,6 +225,7 @@ mod tests {
         for line in ["test helm ... ", "test helm (9.6 s) ... ok", "test twin (90.2 s) ... FAILED"] {
             api.read(line);
         }
+        // `api` is listed by its two timed tests instead of as a whole, and `format` is not among the three slowest.
         let listed = slowest(&[step("format", 3), step("build", 50), api], 3);
         assert_eq!(listed, "    90 s  api: twin\n    50 s  build\n    10 s  api: helm\n");
     }

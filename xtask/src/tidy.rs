@@ -352,8 +352,8 @@ fn binaries_with_tests_disabled_contain_no_tests() {
         .collect();
     assert!(!programs.is_empty(), "no manifest says `test = false`: remove this test");
     let root = root();
-    let tested = |name: &str| programs.iter().any(|program| root.join(name).starts_with(program));
-    let files: Vec<_> = sources().into_iter().filter(|(name, _)| tested(name)).collect();
+    let is_in_program = |name: &str| programs.iter().any(|program| root.join(name).starts_with(program));
+    let files: Vec<_> = sources().into_iter().filter(|(name, _)| is_in_program(name)).collect();
     let violations = lines_where(&files, |line| line.trim() == concat!("#[", "test]"));
     assert!(violations.is_empty(), "their manifest says `test = false`:\n{}", violations.join("\n"));
 }

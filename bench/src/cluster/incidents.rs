@@ -124,6 +124,7 @@ async fn harm(test: &Test) -> Result<(usize, usize)> {
         events.iter().any(|event| event["involvedObject"]["name"] == meta::name(&node))
     };
     let lost = (0..test.running_nodes.len()).filter(is_lost).count();
+    // No incident deletes pods, so every running pod that was deleted (`ended`) counts as evicted.
     Ok((lost, test.fleet.ended.load(Ordering::Relaxed)))
 }
 

@@ -194,6 +194,7 @@ impl Test {
         let mut turns = tokio::time::interval(Duration::from_secs_f64(1.0 / NODES_PER_SECOND));
         for number in self.running_nodes.len()..self.nodes {
             turns.tick().await;
+            // Wait until fewer than `MAX_JOINING` of the nodes started so far still lack their pod CIDR.
             self.until("a pod range", async || Ok(number < self.fleet.joined.load(Ordering::Relaxed) + MAX_JOINING))
                 .await?;
             self.running_nodes.push(node::start(&self.stack, number, &self.fleet)?);

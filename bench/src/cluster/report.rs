@@ -108,6 +108,7 @@ impl Report {
         // Each row has a title, the slowest series with its latency, and the SLO if there is one.
         let latencies = [
             ("an API call", Some(call), Some(CALL_SLO)),
+            // A seat is a concurrency slot of API Priority and Fairness, for which a request waits in a queue.
             ("with its wait for a seat it", slowest_call(DURATION), None),
             ("a list", slowest_list(SLI), Some(LIST_SLO)),
             ("a pod's start", startups.get(startups.len() * 99 / 100).map(|seconds| ("", *seconds)), Some(STARTUP_SLO)),

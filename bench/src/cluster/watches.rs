@@ -145,9 +145,9 @@ pub async fn define_storage(admin: &Client) -> Result<()> {
     // The last argument says that the resource is not namespaced.
     let definitions =
         Resource::new("apiextensions.k8s.io", "v1", "customresourcedefinitions", "CustomResourceDefinition", false);
-    let spec = json!({"type": "object", "properties": {"nodeName": {"type": "string"}}});
+    let spec_schema = json!({"type": "object", "properties": {"nodeName": {"type": "string"}}});
     let version = json!({"name": "v1", "served": true, "storage": true, "selectableFields": [{"jsonPath": ".spec.nodeName"}],
-        "schema": {"openAPIV3Schema": {"type": "object", "properties": {"spec": spec}}}});
+        "schema": {"openAPIV3Schema": {"type": "object", "properties": {"spec": spec_schema}}}});
     for kind in ["LocalVolume", "LocalSnapshot", "StorageNode"] {
         let plural = kind.to_lowercase() + "s";
         let spec = json!({"group": "storage.corten.dev", "scope": "Cluster", "names": {"kind": kind, "plural": plural},

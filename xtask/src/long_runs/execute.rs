@@ -113,6 +113,7 @@ impl<'a> Executor<'a> {
         let mut command = (self.command)(run, lane);
         // In a process group of its own, the run can be killed together with the servers that it has started.
         command.process_group(0).stdin(Stdio::null());
+        // A run counts as failed if it has skipped a test, or if it is a test suite that has run no test.
         let outcome = step::run_command(&run.command, &prefix, command, &should_stop).without_skips();
         // A signal that is sent to all processes can end the run before this code kills it. A run that has failed
         // during an interruption therefore counts as killed too.

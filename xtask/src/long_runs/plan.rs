@@ -133,13 +133,13 @@ mod tests {
             (None, 60, false),
             (Some(entry(true, 1, 10)), 49, true),
             (Some(entry(false, 1, 10)), 51, false),
-            // The remaining runs take longer than the whole budget.
-            // This one has passed within a week.
+            // The remaining runs take longer than the whole budget. The first has passed within a week, and the second
+            // has not.
             (Some(entry(true, 1, 90)), 0, false),
             (Some(entry(true, 8, 90)), 30, true),
             // No budget is left.
             (Some(entry(true, 15, 90)), 60, false),
-            // This one has failed within three days.
+            // The first of these has failed within three days, and the second has failed before that.
             (Some(entry(false, 1, 150)), 0, false),
             (Some(entry(false, 4, 150)), 0, true),
         ] {

@@ -76,6 +76,7 @@ pub fn run(options: &Options) -> Result<()> {
     let partial = partial.with_context(|| format!("--output {}", folder.display()))?;
     let root = BuildRoot::prepare(commit.trim(), &assets::architectures(boards)?, *resume)?;
     let build = || -> Result<()> {
+        // The function `output` runs a command and returns its standard output. It is unrelated to `--output`.
         output(Command::new("cp").arg("--recursive").arg(root.build(boards)?.join(".")).arg(partial.path()))?;
         fs::write(partial.path().join("NOTES.md"), notes)?;
         sign(partial.path(), boards, key)?;

@@ -119,6 +119,7 @@ impl Connection {
 
     /// Switches new connections to the certificate and key in `pem`. Open connections are unaffected.
     pub fn set_certificate(&self, pem: &[u8]) -> Result<(), Error> {
+        // The pair is (certificate, key). Each is parsed from its own section of the same PEM text.
         let certificate = Some((pem.to_vec(), pem.to_vec()));
         let fresh = Pool::new(&Access { certificate, ..self.access.clone() })?;
         *self.http.write() = fresh;

@@ -152,6 +152,7 @@ mod tests {
 
     #[test]
     fn overhead_does_not_limit_an_unlimited_pod() {
+        // The overhead of 2 CPUs is added only to the limit of 1 CPU.
         for (limits, expected) in [(json!({}), None), (json!({"cpu": "0"}), Some(0)), (json!({"cpu": "1"}), Some(3))] {
             let pod = json!({"spec": {"containers": [{"resources": {"limits": limits}}], "overhead": {"cpu": "2"}}});
             assert_eq!(pod_totals(&pod, "limits").get("cpu").map(Quantity::value), expected, "{limits}");

@@ -7,6 +7,8 @@
 //! A seed chooses the faults and the scenario's own random numbers. It does not fix the order of hash maps or the
 //! jitter of retries, so a failing seed may need a few runs to fail again.
 //!
+//! The simulated API server has no authorization, admission or garbage collection.
+//!
 //! This crate owns the simulation and the checks of [`schemas`]. It is for tests only, and must never be linked into a
 //! service. Start reading at [`simulate`] and [`Cluster`]. The documentation of the crate `controller` has an example.
 

@@ -128,6 +128,7 @@ pub fn support(key: &str, value: &str) -> Option<Support> {
         })
     };
     if key.starts_with(NGINX_PREFIX) {
+        // The first matching row applies, so a supported name takes precedence over a prefix in `Ignored`.
         return Some(NGINX.iter().find(|(_, names)| is_listed(names)).map_or(Support::FailsClosed, |row| row.0));
     }
     if is_listed(ALLOW_ALL) {

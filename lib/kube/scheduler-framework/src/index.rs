@@ -283,6 +283,7 @@ impl TopologyIndex {
         if !query.has_empty_domains {
             return counts;
         }
+        // Queries have the same `domains_id` if they differ only in which pods they count.
         if let Some(other) = self.counts.values().find(|other| other.query.domains_id == query.domains_id) {
             counts.domains.clone_from(&other.domains);
             counts.domains.values_mut().for_each(|tally| tally.pods = 0);
@@ -332,6 +333,7 @@ impl TopologyIndex {
         namespace_labels: NamespaceLabels<'_>,
     ) {
         self.placements.update(&pod.spec, slot, sign);
+        // A pod can be assigned to a Node that does not exist. `update_node` counts it when that Node appears.
         if !info.exists {
             return;
         }

@@ -338,6 +338,7 @@ pub struct CsiNodeSpec {
     pub drivers: Vec<CsiDriver>,
 }
 
+/// A driver that is installed on one node, as listed in its CSINode. The kind CSIDriver is [`CsiDriverObject`].
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct CsiDriver {

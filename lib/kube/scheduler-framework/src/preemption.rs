@@ -56,7 +56,7 @@ pub fn find_candidate(
             Ok(candidate) => {
                 without_violations += usize::from(candidate.pdb_violations == 0);
                 dry_runs.push(dry_run);
-                // Keep searching until at least one candidate violates no disruption budget.
+                // Stop once there are enough candidates and at least one of them violates no disruption budget.
                 if without_violations > 0 && dry_runs.len() >= enough {
                     break;
                 }
@@ -97,7 +97,8 @@ fn num_candidates(attempt: &Attempt<'_>, num_nodes: usize) -> usize {
     by_percentage.max(attempt.profile.min_candidate_nodes_absolute).min(num_nodes)
 }
 
-/// Calls [`select_victims_on_node`] unless the equivalence cache has its result.
+/// Calls [`select_victims_on_node`] unless the equivalence cache, which keeps the results for equivalent pods, has
+/// the result already.
 fn dry_run(attempt: &Attempt<'_>, cache: &mut Cache, slot: usize) -> Arc<DryRun> {
     let budgets_version = cache.budgets.version();
     if let Some(known) = cache.equivalence_cache.dry_run(slot, cache.node_info(slot), budgets_version) {

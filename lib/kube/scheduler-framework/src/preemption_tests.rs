@@ -54,7 +54,7 @@ fn app(name: &str) -> impl Fn(&mut Value) {
 #[test]
 fn selects_fewest_lowest_priority_victims() {
     // Pods on a node with four cores as (name, priority, cpu, started), the cpu request of a pod with priority 100, and
-    // the expected victims.
+    // the expected victims. Victims are listed by descending priority, and then from the oldest to the newest.
     type Assigned = (&'static str, i64, &'static str, i64);
     let cases: &[(&[Assigned], &str, &[&str])] = &[
         (&[("a", 1, "2", 1), ("b", 2, "2", 1)], "2", &["a"]),

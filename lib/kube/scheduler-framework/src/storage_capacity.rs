@@ -39,7 +39,8 @@ impl Capacity {
         Some(Capacity { class: object.storage_class_name.clone(), nodes, largest, free })
     }
 
-    /// Returns the label under which the object is indexed.
+    /// Returns the key and value under which the object is indexed: the first label for which its selector allows
+    /// exactly one value, or two empty strings if there is none.
     fn required_label(&self) -> (&str, &str) {
         let mut requirements = self.nodes.requirements().into_iter().flatten();
         let single = requirements.find_map(|requirement| match (requirement.operator(), requirement.values()) {
@@ -136,6 +137,7 @@ mod tests {
             (json!({"nodeTopology": {"matchLabels": {"zone": "b"}}, "capacity": "9"}), false),
             (json!({"nodeTopology": {"matchLabels": {"zone": "a", "rack": "1"}}, "capacity": "9"}), false),
             (json!({"nodeTopology": several, "capacity": "9"}), true),
+            // A missing topology selects no node, whereas an empty topology selects all nodes.
             (json!({"capacity": "9"}), false),
             (json!({"nodeTopology": {}, "capacity": "9"}), true),
         ] {

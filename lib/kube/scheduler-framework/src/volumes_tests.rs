@@ -238,6 +238,8 @@ fn the_node_with_the_most_free_storage_is_preferred() {
         cache.volumes.set_class("any", Some(read(class)));
         cache.volumes.set_driver("d", Some(read(json!({"storageCapacity": true}))));
         claim(&mut cache, "new", "any", |_| {});
+        // The claim `new` is scored by each node's CSIStorageCapacity, and `existing` by the size of each node's static
+        // volume. The loop below gives both the same size.
         claim(&mut cache, "existing", "local", |_| {});
         for (node, size) in ["n1", "n2"].into_iter().zip(sizes) {
             cache.volumes.set_capacity(&read(json!({"metadata": {"name": node}, "storageClassName": "any",

@@ -5,6 +5,9 @@
 //! machine's memory in bytes for all other fields. An *applet* is a service that is part of the multi-call binary. A
 //! *switch* is the setting that enables a service. A service stops after the services that it `outlives`.
 //!
+//! A `node_client` is an identity for the API server that the service gets on every node. With `reads_node`, it may
+//! also read its own Node. A `control_plane_client` is the user `system:NAME`, which only control planes get.
+//!
 //! On shutdown the API server outlives the kubelet, which still has to report the final status of its pods. The
 //! services that terminating pods need also outlive the kubelet. A kubelet whose pods need more than its grace period
 //! asks init for an extension.

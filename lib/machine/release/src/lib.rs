@@ -171,6 +171,7 @@ mod tests {
         let release = Release::of_source("board");
         let older = release.to_os_release().replace("CORTEN_KUBERNETES", "OTHER");
         assert_eq!(Release::from_os_release(&older).unwrap().kubernetes.to_string(), "1.35");
+        // The same default applies to JSON. Remove the field, which holds the Kubernetes version of this build.
         let mut record = serde_json::to_value(&release).unwrap();
         assert_eq!(record.as_object_mut().unwrap().remove("kubernetes").unwrap(), apimachinery::level::RELEASE);
         assert_eq!(serde_json::from_value::<Release>(record).unwrap().kubernetes.to_string(), "1.35");

@@ -187,6 +187,7 @@ mod tests {
         for (format, requested, expected) in [
             (Format::Ext4, 1, Ok(16 * MIB)),
             (Format::Xfs, 100 * MIB, Ok(300 * MIB)),
+            // A billion bytes are 953.7 MiB.
             (Format::Block, 1_000_000_000, Ok(954 * MIB)),
             (Format::Block, u64::MAX, Err(InvalidSize)),
         ] {

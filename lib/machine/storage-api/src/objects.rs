@@ -14,6 +14,7 @@ use crate::{Format, GROUP, NodeStatus, Reason, Spec, Status, VERSION};
 pub const STORAGE_NODES: &str = "storagenodes";
 
 const SELECTABLE_FIELDS: &[&str] = &[".spec.nodeName"];
+/// The columns of both kinds of `LocalData`: LocalVolumes and LocalSnapshots.
 const DATA_COLUMNS: &[PrinterColumn] = &[
     PrinterColumn::string("Namespace", ".spec.claimRef.namespace"),
     PrinterColumn::string("For", ".spec.claimRef.name"),

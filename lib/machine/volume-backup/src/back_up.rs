@@ -146,7 +146,8 @@ impl Scanner {
         let hash = |block| if pack::is_zeros(block) { ZEROS } else { self.keys.hash(block) };
         let hashes = data.chunks_exact(BLOCK_BYTES).map(hash).collect();
         // A segment's record lists its packs as *layers*, in which newer blocks hide older ones. `entries` is the table
-        // of the new pack, or `None` if nothing needs to be uploaded.
+        // of the new pack, or `None` if nothing needs to be uploaded. The closure tells `next` whether an old pack is
+        // still in the bucket.
         let old = self.index.read(number).unwrap_or_default();
         let (mut new, entries) = old.next(hashes, |pack| self.listed.binary_search(&pack).is_ok());
         let mut upload = None;

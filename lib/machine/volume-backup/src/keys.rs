@@ -41,7 +41,8 @@ impl Keys {
         sign(&self.block, &[block])
     }
 
-    /// Authenticates a record of the index. The checksum is valid only for this segment of this volume.
+    /// Authenticates a record of the index, a local file with the block hashes of each segment (16 MiB) of a volume.
+    /// The checksum is valid only for this segment of this volume.
     pub(crate) fn checksum(&self, volume_path: &str, segment: u32, record: &[u8]) -> Hash {
         sign(&self.index, &[&[VERSION], &segment.to_le_bytes(), record, volume_path.as_bytes()])
     }

@@ -126,7 +126,9 @@ mod tests {
             (&[100, 60, 60, 60, 60, 60, 60, 60], 0, &[0, 1, 2, 3, 4, 5, 6, 7]),
             // The smallest layer makes room for the new layer.
             (&[100, 90, 60, 90, 90, 90, 90, 90], 5, &[0, 1, 3, 4, 5, 6, 7]),
-            // The new pack grows with each merge, until it has absorbed all small layers.
+            // The new pack grows with each merge, until it has absorbed all small layers and has 5 + 7 * 60 = 425
+            // blocks. The first layer is larger, so it is kept. Its 900 live blocks exceed its 100 entries, which
+            // cannot happen in a real segment but does not affect the decision.
             (&[900, 60, 60, 60, 60, 60, 60, 60], 5, &[0]),
         ];
         let layers = [Layer { pack: Pack::default(), entries: 100 }; MAX_PACKS];
@@ -172,6 +174,7 @@ mod tests {
             // At least half of each kept layer is live, so a restore reads at most twice the segment.
             assert!(segment.layers.len() <= MAX_PACKS && all.len() <= 2 * BLOCKS, "{run}");
         }
+        // The first backup has uploaded every block of the segment.
         sent - BLOCKS
     }
 

@@ -122,6 +122,7 @@ impl Task {
         self.status.lock().enter(State::Connect);
         let (remote, discovery) = locate(&peer.remote).await?;
         self.status.lock().address = Some(remote.ip());
+        // BFD starts before the connection, which may depend on it. An error is reported only after connecting.
         let bfd = match peer.bfd {
             Some(config) => Monitor::ensure(&mut self.bfd, config, remote, &self.status).await,
             None => Ok(()),

@@ -37,7 +37,8 @@ where
     tls_unverified(listener.into(), config, shutdown, move |mut stream, peer| {
         let (socket, session) = stream.get_mut();
         socket.is_peer_verified = true;
-        // rustls does not validate the certificate again when a session is resumed, so enforce the expiry here.
+        // There is an expiry only if the client has sent a certificate, and is therefore authenticated. rustls does not
+        // validate the certificate again when a session is resumed, so enforce the expiry here.
         if let Some(expiry) = chain_expiry(session.peer_certificates().unwrap_or_default()) {
             socket.expire_at(expiry);
             socket.pre_auth_limits().lift();

@@ -216,6 +216,7 @@ pub fn remove(number: u32) -> Result<()> {
     control("LOOP_CTL_REMOVE", LOOP_CTL_REMOVE, number).map(drop)
 }
 
+/// Returns true if the error says that the device is not attached or does not exist.
 fn is_absent(error: &Error) -> bool {
     error.is(Errno::ENXIO) || error.is(Errno::ENOENT)
 }

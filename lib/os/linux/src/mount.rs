@@ -149,7 +149,8 @@ pub fn switch_root(new_root: &Path) -> Result<()> {
 /// are not undone.
 pub fn pivot_into(new_root: &Path) -> Result<()> {
     nix::unistd::chdir(new_root).map_err(|e| Error::at("chdir", new_root, e))?;
-    // pivot_root(".", ".") stacks the old root under the new one, so no directory is needed for it.
+    // pivot_root(".", ".") stacks the old root on top of the new one, so no directory is needed for it. Unmounting
+    // "." then removes the old root.
     nix::unistd::pivot_root(".", ".").map_err(|e| Error::at("pivot_root", new_root, e))?;
     let detach = true;
     unmount(Path::new("."), detach)?;

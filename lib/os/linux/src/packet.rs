@@ -145,6 +145,7 @@ mod tests {
         frame[12..14].copy_from_slice(&[0x88, 0xb5]);
         experimental.write_all(&frame).unwrap();
         assert_eq!(experimental.read(&mut buffer).unwrap(), 60);
+        // A solicitation has 86 bytes: 14 for the Ethernet header, 40 for the IPv6 header and 32 for the message.
         // Set only the three fields that `SOLICITATIONS` checks: IPv6, ICMPv6 (58) and a solicitation (135).
         let mut solicitation = [0; 86];
         solicitation[12..14].copy_from_slice(&[0x86, 0xdd]);

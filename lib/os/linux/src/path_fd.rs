@@ -156,6 +156,7 @@ mod tests {
         made.set_group(made.metadata().unwrap().gid()).unwrap();
         assert_eq!(made.metadata().unwrap().mode() & 0o7777, 0o3777);
         assert_eq!(root.create_dir(Path::new("made"), 0o700).unwrap().metadata().unwrap().mode() & 0o7777, 0o3777);
+        // The entries are `in`, `out`, `inner` and `made`.
         assert_eq!(root.read_dir().unwrap().count(), 4);
         std::fs::remove_dir_all(base).unwrap();
     }

@@ -241,6 +241,7 @@ mod tests {
             ("HTTP/1.1 403 No\r\n\r\n<Error><Code>Denied</Code><Message>not URL</Message></Error>", "Denied: not /"),
             ("HTTP/1.1 502 No\r\n\r\n<html>URL</html>", "502"),
             ("HTTP/1.1 307 Elsewhere\r\nLocation: URL\r\n\r\n", "307"),
+            // The first of these bodies is not a listing, and the second is shorter than its Content-Length.
             ("HTTP/1.1 200 OK\r\n\r\nURL", "not a whole list"),
             ("HTTP/1.1 200 OK\r\nContent-Length: 9999\r\n\r\nURL", "broke off"),
             // The last two responses are not HTTP, so the error is that of a failed exchange with the server.

@@ -275,7 +275,7 @@ impl Blocks {
     pub fn rotate(&mut self) -> bool {
         let Block { number, summary: Summary { duration, .. }, .. } = self.open;
         // Only closed blocks can be deleted or dropped from memory. So the open block is closed early once it exceeds
-        // an eighth of the size limit, or a quarter of the memory limit.
+        // an eighth of the size limit, or a quarter of the memory limit. Even then it must span the minimum duration.
         let is_large =
             self.open.bytes() > self.retention.bytes / 8 || self.open.unwritten_bytes() > MEMORY_RETENTION.bytes / 4;
         let min_duration = if is_large { MIN_BLOCK_DURATION } else { self.block_duration() };

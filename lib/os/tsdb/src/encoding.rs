@@ -170,13 +170,14 @@ mod tests {
 
     #[test]
     fn usual_changes_take_few_bytes() {
-        // Each row has the previous value, the new value, and the size of the encoded cell.
+        // Each case has the previous value, the new value, and the size of the encoded cell. After the tag and the
+        // sign, one byte holds a scaled difference below 8, two bytes one below 1024, and three one below 131,072.
         for (before, now, bytes) in [
             // A counter.
             (7.0, 8.0, 1),
             // Memory that shrinks by 100 pages.
             (1e9 * 4096.0, (1e9 - 100.0) * 4096.0, 2),
-            // Seconds with a resolution of 10 ms, and of 1 microsecond.
+            // Seconds with a resolution of 10 ms, and of 1 microsecond. The scaled differences are 2999 and 323.
             (81_234.56, 81_264.55, 3),
             (12.345_678, 12.346_001, 2),
             // A series that disappears.

@@ -107,7 +107,8 @@ impl Head {
                 target.rows.shrink_to(capacity);
             }
             // A target is no longer scraped if its last scrape is far from both ends of the frame. Both ends are
-            // checked, because the clock may have jumped within the frame.
+            // checked, because the clock may have jumped within the frame. A frame in which no time has elapsed, such
+            // as an empty one, is not used for this test.
             let is_far = |time: i64| (time - target.times.last).abs() > LOOKBACK;
             let is_gone =
                 target.has_ended() || (summary.duration > 0 && is_far(summary.earliest) && is_far(summary.latest));
@@ -129,6 +130,7 @@ impl Head {
         // A target without a number gets a temporary number that no other target has.
         for ((labels, target), unused) in targets.zip(self.numbered_targets..) {
             let new_labels = target.number.is_none().then_some(labels);
+            // The rows are not compressed, which a reader recognizes by their stored length being their full length.
             Section::put(&mut payload, target.number.unwrap_or(unused), new_labels, target.rows.len(), &target.rows);
         }
         payload
@@ -148,7 +150,7 @@ impl Head {
 ///
 /// The age of data is the sum of these elapsed times, each of which is capped, so a jump of the wall clock does not
 /// expire the history. A step back of up to half a minute is ignored, because slow scrapes arrive slightly out of
-/// order.
+/// order. A larger step back resets the clock, and no time elapses.
 fn advance(clock: i64, time: i64) -> (i64, i64) {
     match time - clock {
         passed @ 0.. => (time, passed.min(LOOKBACK)),

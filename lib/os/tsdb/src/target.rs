@@ -119,7 +119,7 @@ impl Target {
         put_cells(out, self.values.iter().map(change));
     }
 
-    /// Returns true if the last scrape had no series.
+    /// Returns true if no series has a value from the last scrape.
     pub fn has_ended(&self) -> bool {
         self.values.iter().all(|values| values.last.is_nan())
     }

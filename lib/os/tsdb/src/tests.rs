@@ -105,6 +105,7 @@ fn latest_points_are_selected_summed_and_go_stale() {
     assert_eq!(values(&db, &rate, now), [[1.0], [2.0]], "the second counter was reset");
     // `not_before` hides the first scrape, and a rate needs two samples.
     assert!(values(&db, &Query { not_before: Some(START + 1), ..rate }, now).is_empty());
+    // The sum for pod 1 is that of `new`, `x` and `y`. The values NaN and +Inf do not count.
     let sums = db.query(&Query { sum_by: Some(vec!["pod".into()]), ..named("n") }, now).unwrap();
     assert_eq!(sums[0], Series { labels: labels(&[("pod", "1")]), points: vec![(now, 44.0)] });
     // A series goes stale after five minutes, or at once if it is missing from the next page of its target.
@@ -200,6 +201,7 @@ fn a_power_cut_loses_one_minute_and_a_damaged_end_of_a_file_is_truncated() {
         (minutes_kept(&db, START, HOUR), metric(&db, "torn_files_total"))
     };
     assert_eq!(reopened(&whole), (9, 0.0));
+    // Zeros after the last frame make the file count as torn. Opening the database cuts them off.
     assert_eq!(reopened(&[&whole[..], &[0; 4096]].concat()), (9, 1.0));
     assert_eq!(fs::read(&path).unwrap(), whole);
     // Cutting the file at a byte and flipping a bit in that byte both keep exactly the frames before it.
@@ -297,6 +299,7 @@ fn churn_in_one_namespace_is_bounded_and_harms_no_other() {
     // `loud` fills two quotas with series of over 1000 bytes: one for its own page and one for the node's page. The
     // other 120 series are the two that `quiet` gets in each round.
     assert!(metric(&db, "series") < (2 * quota::SERIES_BYTES / 1000 + 120) as f64);
+    // A quota of 4 MiB holds fewer than 4000 of the 6000 series on each of the two pages. The rest are dropped.
     assert!(metric(&db, "samples_dropped_total{reason=\"namespace_series\"}") > 4000.0);
     // The latest series of `quiet` (`m`, `q`) and the old series `steady` exist. The latest `n` were all over quota.
     assert_eq!(["steady", "m", "q", "n"].map(|name| values(&db, &named(name), now).len()), [1, 1, 1, 0]);
@@ -309,7 +312,7 @@ fn churn_in_one_namespace_is_bounded_and_harms_no_other() {
 #[test]
 fn pods_that_replace_others_get_their_quota() {
     let db = Db::open(None);
-    // Each pod has 1 MB of series, so ten pods would exceed the quota unless ended pods give their share back.
+    // Each pod has 1 MB of series, so ten pods would exceed the quota of 4 MiB unless ended pods give their share back.
     let page: String = (0..1000).map(|n| format!("n{{n=\"{n:01000}\"}} 1\n")).collect();
     for round in 0..10 {
         scrape(&db, &pod("a", &round.to_string()), START + round * MINUTE, &page);
@@ -322,6 +325,7 @@ fn pods_that_replace_others_get_their_quota() {
 fn one_namespace_gets_a_share_of_the_disk_and_keeps_its_latest_values() {
     let directory = tempfile::tempdir().unwrap();
     let db = Db::open(Some((directory.path(), Retention { seconds: 4 * 3600, bytes: 200_000 })));
+    // For four hours, with 120 scrapes each, `loud` sends values that do not compress and would fill the disk.
     for round in 0..4 * 120 {
         let time = START + round * INTERVAL;
         let page: String = (0..100).map(|n| format!("n{{n=\"{n}\"}} {}\n", ((round * 100 + n) as f64).sin())).collect();

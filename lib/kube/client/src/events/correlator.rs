@@ -184,9 +184,11 @@ mod tests {
         // Aggregation begins with the tenth distinct message.
         assert_eq!(emit("9", 9), (true, 1));
         assert_eq!(emit("10", 10), (true, 2));
+        // The repeated "10" is not aggregated, so it starts a series of its own.
         assert_eq!(emit("10", 11), (false, 1), "a repeated message does not count as new");
         // A gap of exactly `AGGREGATE_INTERVAL` (600 s) continues the aggregate, and a longer gap ends it.
         assert_eq!(emit("11", 11 + 600), (true, 3));
+        // This is 601 seconds after the previous event.
         assert_eq!(emit("12", 12 + 1200), (false, 1), "after a pause");
     }
 
@@ -212,6 +214,7 @@ mod tests {
             recent.put(key, key);
         }
         assert!(recent.young.len() + recent.old.len() <= CACHE_SIZE);
+        // The cache keeps at least the latest 2,048 keys, which include 8,500, and at most 4,096, which exclude 1,000.
         assert_eq!([7, 9_999, 8_500, 1_000].map(|key| recent.get(key)), [Some(7), Some(9_999), Some(8_500), None]);
     }
 }

@@ -8,6 +8,7 @@
 //! - `Refused`: The setting is an error.
 //!
 //! `unless` lists the values that match what Corten does anyway, and so cause neither a warning nor an error.
+//! A value that ends in `*` is a prefix.
 
 use crate::kind::Kind::{
     Bool, DisabledPlugins, Duration, EnabledPlugins, Float, Int, Ip, List, ListOf, Map, OneOf, Repeated, RuntimeConfig,

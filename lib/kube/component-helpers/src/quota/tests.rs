@@ -5,8 +5,8 @@ use serde_json::{Value, json};
 
 use super::*;
 
-/// Formats an object's usage as `name=amount` pairs, without zero amounts and `count/` entries. Also checks that
-/// `counted_resource` maps each name back to this resource.
+/// Formats an object's usage as `name=amount` pairs in alphabetical order, without zero amounts and `count/` entries.
+/// Also checks that `counted_resource` maps each name back to this resource.
 fn usage(group: &str, plural: &str, object: &Value) -> String {
     let usage = object_usage(group, plural, object, Timestamp::UNIX_EPOCH);
     for name in usage.keys() {

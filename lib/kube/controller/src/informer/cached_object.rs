@@ -262,7 +262,8 @@ mod tests {
             Arc::new(json!({"a": [1, -2, 1.5, 18446744073709551615_u64], "ü": "\u{0}\"\n", "n": null, "o": {}}));
         let storage = Arc::default();
         let cached = CachedObject::new(&Arc::new(Value::clone(&object)), Some(&storage));
-        // This object exceeds `RECENT_BYTES`, so the first object is evicted and must be decoded from its text.
+        // This object has 18 * 64 KiB of text, which exceeds `RECENT_BYTES`. The first object is therefore evicted, and
+        // must be decoded from its text.
         CachedObject::new(&Arc::new("displaces the tree".repeat(1 << 16).into()), Some(&storage));
         assert_eq!(cached.object(), object);
     }

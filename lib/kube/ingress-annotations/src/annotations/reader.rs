@@ -78,6 +78,7 @@ impl<'a> Reader<'a> {
     /// Reports an invalid annotation. `expected` completes the sentence "… must be".
     pub fn reject(&mut self, name: &str, expected: &str) {
         let key = format!("{NGINX_PREFIX}{name}");
+        // Only the support level of the key matters here, so an empty value is passed.
         let finding = if support(&key, "") == Some(Support::Lenient) { Finding::ignored } else { Finding::closed };
         self.findings.insert(finding("InvalidAnnotation", &format!("{key} must be {expected}")));
     }

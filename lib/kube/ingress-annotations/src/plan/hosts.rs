@@ -35,6 +35,7 @@ impl<'a> Plan<'a> {
                 .map(|index| (*index, &self.ingresses[*index]))
                 .filter(|(_, ingress)| ingress.annotations.canary.is_none())
         };
+        // As in ingress-nginx, one path that uses regular expressions affects how the host's other paths are matched.
         let is_regex_host = entries.iter().any(|entry| self.ingresses[entry.ingress].uses_regex(entry.path));
         // An unsupported annotation of one Ingress may be meant to restrict access to the whole host.
         let restriction = members().find_map(|(_, ingress)| {

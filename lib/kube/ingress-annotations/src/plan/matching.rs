@@ -129,12 +129,13 @@ impl<'a> Ingress<'a> {
     /// Makes a location that matches `text` as a case-insensitive regular expression, or that fails closed if the
     /// expression cannot be compiled.
     fn regex_location(&mut self, entry: Entry<'a>, text: &str, action: Action<'a>) -> Location<'a> {
-        // Plain text needs no regular expression.
+        // Plain text needs no regular expression. `METACHARACTERS` omits the dot, which is common in plain paths.
         if !text.contains(pattern::METACHARACTERS) && !text.contains('.') {
             return entry.location(Matcher::CaselessStart(text.to_owned()), Precedence::of(text), action);
         }
         self.pattern_count += 1;
         let unsupported = |fault: String| Finding::closed("UnsupportedPath", &fault);
+        // Nothing is compiled for an Ingress that is already closed because of its size, or beyond the limit.
         if self.is_too_large || self.pattern_count > MAX_PATTERNS {
             let fault = format!("some paths are beyond the limit of {MAX_PATTERNS} regular expressions");
             self.findings.insert(unsupported(fault));

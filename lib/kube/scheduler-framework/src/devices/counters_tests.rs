@@ -120,8 +120,8 @@ fn counters_come_from_the_newest_complete_generation() {
 
 #[test]
 fn equal_claims_are_not_tried_in_every_order() {
-    // Nine claims fit only if none takes the large device, which is tried first. The search must find this out without
-    // exhausting its limit of choices on permutations of the small devices.
+    // The counter has 9 GiB, so nine claims fit only if none takes the large device of 2 GiB, which is tried first. The
+    // search must find this out without exhausting its limit of choices on permutations of the small devices.
     let small = (0..9).map(|index| partition(&format!("s{index}"), "small", &[1]));
     let devices: Vec<Value> = [partition("large", "large", &[2])].into_iter().chain(small).collect();
     let found = granted(&mut pool(&[9], &devices, &[]), &vec![request("", 1); 9]);

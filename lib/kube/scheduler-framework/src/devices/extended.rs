@@ -160,6 +160,8 @@ mod tests {
         assert_eq!(requests, ["container-2-request-1=3", "container-1-request-1=1", "container-5-request-1=2"]);
         // Each entry is "container:N", where N is the digit in the name of the request that it uses, "container-N-...".
         let users: Vec<String> = users.iter().map(|(name, request)| format!("{name}:{}", &request[10..11])).collect();
+        // The containers that keep running come first, then the init containers with the requests that they reuse, and
+        // last the users of the extra request. "large" and "medium" lack 3 and 1 devices, so both use it.
         assert_eq!(users.join(" "), "side:1 main:5 small:1 large:5 medium:5 large:2 medium:2");
         assert_eq!(pod.spec.requests.get("e.com/x"), 3 + 1 + 2, "as many as the pod is charged");
     }

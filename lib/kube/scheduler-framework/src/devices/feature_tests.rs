@@ -11,7 +11,7 @@ use crate::cache::Cache;
 use crate::testing::{cluster, node, pod, schedule};
 
 /// Builds a cache with the node `a`, the class `gpu`, and a pool for all nodes with these devices. The pool has a
-/// counter `slots` with the value 1. The driver is `d`, and the pool is `p`.
+/// counter set `card`, whose only counter `slots` has the value 1. The driver is `d`, and the pool is `p`.
 fn with_devices(devices: &Value) -> Cache {
     let mut cache = cluster(&[node("a", "4", |_| {})]);
     let pool = json!({"name": "p", "resourceSliceCount": 2});
@@ -56,8 +56,8 @@ fn rules_taint_the_devices_that_they_select() {
 
 #[test]
 fn a_shared_device_consumes_capacity_per_claim_but_counters_only_once() {
-    // Each claim needs 2 units. "small" is too small, "shared" has room for two claims, and "rival" is unavailable
-    // while "shared" holds the only slot.
+    // Each claim needs 2 units of the capacity `m`. "small" is too small, "shared" has room for two claims, and
+    // "rival" is unavailable while "shared" holds the only slot.
     let slot = json!([{"counterSet": "card", "counters": {"slots": {"value": "1"}}}]);
     let mut cache = with_devices(&json!([
         {"name": "small", "capacity": {"m": {"value": "1"}}},
@@ -107,6 +107,7 @@ fn devices_with_binding_conditions_come_last_and_are_awaited() {
     let (key, allocation) = (&reservations[0].key, reservations[0].allocation.as_ref().unwrap());
     // `bindsToNode` restricts the allocation to node `a`.
     assert!(!allocation.is_available_on(&node("b", "4", |_| {})));
+    // The claim counts as deallocated until its allocation is assumed. From then on, the pod waits for "Up".
     assert_eq!(cache.devices.is_ready_for_binding(key), Err(DeviceBindingError::Deallocated("c".into())));
     cache.devices.assume(&reservations);
     assert_eq!(cache.devices.is_ready_for_binding(key), Ok(false));
@@ -142,6 +143,7 @@ fn a_class_serves_an_extended_resource_where_no_plugin_does() {
     }
     assert_eq!(cache.devices.class_of("e.com/x"), Some("first"));
     assert_eq!(outcome(&mut cache, &pod_with_one), "a");
+    // The pool has only one device.
     assert_eq!(outcome(&mut cache, &asking("e.com/x", 2)), "0/1 nodes are available: 1 cannot allocate all claims.");
     let reservations = cache.devices.reservations(&pod_with_one, &node_a(&cache)).unwrap();
     assert!(reservations[0].extended.is_some() && reservations[0].allocation.is_some());

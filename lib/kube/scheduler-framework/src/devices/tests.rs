@@ -358,6 +358,7 @@ fn cel_selectors() {
 
 #[test]
 fn devices_requested_as_an_extended_resource_need_a_recent_kubelet() {
+    // Every DeviceClass implicitly provides an extended resource with this prefix, so the pod needs no claim.
     let resources = json!({"requests": {"deviceclass.resource.kubernetes.io/gpu": "1"}});
     let pod = pod("p", |p| p["spec"]["containers"][0]["resources"] = resources.clone());
     for (version, fits) in [("v1.35.0", false), ("v1.37.0", true)] {

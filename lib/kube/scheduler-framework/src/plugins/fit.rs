@@ -215,7 +215,8 @@ mod tests {
             (json!({}), (75 + 50) / 2),
             (strategy("LeastAllocated", cpu_weighted), (3 * 75 + 50) / 4),
             (strategy("MostAllocated", json!({})), (25 + 50) / 2),
-            // With a linear shape, each score equals the utilization. The mean of 25 and 50 is rounded up.
+            // A shape's scores of 0 to 10 are scaled to 0 to 100, so with this shape each score equals the utilization.
+            // The mean of 25 and 50 is rounded up.
             (strategy("RequestedToCapacityRatio", linear_shape), 38),
         ];
         for (args, expected) in cases {

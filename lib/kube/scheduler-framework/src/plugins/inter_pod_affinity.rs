@@ -145,14 +145,15 @@ impl Plugin for InterPodAffinity {
     }
 
     fn queueing_hint(&self, pod: &Pod, event: &ClusterEvent, cache: &Cache) -> bool {
-        let matches = |terms: &[Arc<PodAffinityTerm>], pod: &Pod| {
-            let spec = &pod.spec;
+        let matches = |terms: &[Arc<PodAffinityTerm>], candidate: &Pod| {
+            let spec = &candidate.spec;
             terms.iter().any(|term| term.matches(&spec.namespace, &spec.labels, &|name| cache.namespace(name)))
         };
         match event {
             ClusterEvent::Node { old: Some(old), new } => old.labels != new.labels,
             ClusterEvent::Node { old: None, .. } => true,
-            // After a label change, the pod may newly match an affinity term or no longer match an anti-affinity term.
+            // An existing pod was updated. If its labels have changed, it may newly match an affinity term or no longer
+            // match an anti-affinity term. The labels are not compared here, so every such event counts.
             ClusterEvent::AssignedPod { old: Some(_), .. } => true,
             ClusterEvent::AssignedPod { pod: assigned, .. } => matches(&pod.spec.pod_affinity.required, assigned),
             ClusterEvent::AssignedPodDeleted(deleted) => {

@@ -248,6 +248,7 @@ mod tests {
             Encoder::ping(7),
         ]
         .concat();
+        // The encoder converts header names to lower case.
         let headers = |v: &str| vec![("streamtype".to_owned(), v.to_owned())];
         let want = vec![
             Frame::SynStream { stream: 1, headers: headers("error") },

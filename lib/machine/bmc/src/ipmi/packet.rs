@@ -126,8 +126,9 @@ impl Keys {
     }
 
     fn sign(&self, mut datagram: Vec<u8>) -> Vec<u8> {
-        // The session trailer: two bytes of padding, the padding's length, and the "next header" value 7. The padding
-        // is always the same, because the payload consists of whole AES blocks.
+        // The session trailer: two bytes of padding, the padding's length, and the "next header" value 7. The signed
+        // bytes must be a multiple of 4. The session header has 12 bytes and the payload consists of whole AES blocks,
+        // so two bytes of padding are always right.
         datagram.extend([0xff, 0xff, 2, 7]);
         let code = hmac::sign(&self.integrity, &datagram[RMCP.len()..]);
         [&datagram, &code.as_ref()[..self.auth_code_length]].concat()

@@ -165,6 +165,7 @@ async fn ipmi_sim() {
     let mut peer = Peer::start("ipmi_sim", "");
     let settings = settings(&format!("ipmi://{}", peer.address));
     peer.exercise(&settings, &[Action::ForceOff, Action::SoftOff]).await;
+    // After the boot option, the server is powered on and forced off, and then powered on and shut down gracefully.
     assert_eq!(peer.orders(), ["boot pxe", "power 1", "power 0", "power 1", "shutdown 1"]);
     let unauthorized = bmc(&Settings { username: "nobody".into(), ..settings.clone() });
     assert_eq!(unauthorized.power().await, Err(Error::Unauthorized));

@@ -88,7 +88,8 @@ async fn a_wrong_password_is_tried_once() {
 
 #[tokio::test]
 async fn if_match_values_are_tried_until_the_bmc_accepts_one() {
-    // The values of `If-Match` are in the order in which the client tries them.
+    // The values of `If-Match` are in the order in which the client tries them: no header, the system's weak ETag, that
+    // ETag without `W/`, and the wildcard. The fake accepts only `wanted`.
     for (tries, wanted) in (1..).zip([None, Some("W/\"1\""), Some("\"1\""), Some("*")]) {
         let fake = Fake::start(system("On"), move |request| {
             let status = if request.if_match.is_some() { "412 Failed" } else { "428 Required" };
@@ -117,6 +118,7 @@ async fn unusable_answers_are_errors() {
         (SYSTEMS, ("200 OK", json!({"Members": null})), "lists no system"),
         // Appended to the BMC's address, this link would send the request to another host.
         (SYSTEMS, ("200 OK", collection(&["@127.0.0.2/"])), "invalid link"),
+        // The limit for a response is 256 KiB.
         (SYSTEM, ("200 OK", json!("x".repeat(300_000))), "too large"),
         (SYSTEM, ("200 OK", json!([])), "no action"),
         (SYSTEM, ("308 Moved\r\nLocation: http://127.0.0.1:1/", Value::Null), "redirect"),
@@ -141,6 +143,7 @@ async fn the_identity_has_the_uuid_and_macs_that_the_bmc_reports() {
         (("503 Busy", Value::Null), None),
     ] {
         let system = json!({"UUID": UUID.to_uppercase(), "EthernetInterfaces": {"@odata.id": "/cards"}});
+        // The current address is all zeros, so only the permanent address counts. It is `MAC` in another notation.
         let nic = json!({"MACAddress": "00:00:00:00:00:00", "PermanentMACAddress": "52-54-00-AB-CD-EF"});
         let fake = Fake::start(system, move |request| match request.path.as_str() {
             "/cards" => Some(nics.clone()),

@@ -184,6 +184,7 @@ impl<T: Read + Write> Tpm<T> {
     /// Starts a session whose policy is that the PCRs have their present values.
     fn policy_session(&mut self, parent: &StorageKey) -> Result<Session, Error> {
         let session = self.start_session(Kind::Policy, parent)?;
+        // The first parameter is the expected digest of the PCRs. If it is empty, the TPM uses their present values.
         self.call(POLICY_PCR, &[session.handle], None, &[EMPTY, PCRS])?;
         Ok(session)
     }

@@ -94,7 +94,7 @@ impl<T: Read + Write> Tpm<T> {
     }
 
     /// Sends a command, verifies the HMAC of the response, and returns the response's parameters and nonce. The TPM
-    /// then ends the session.
+    /// then ends the session, because `attributes` never includes continueSession.
     fn call_in_session(
         &mut self,
         command: Command,

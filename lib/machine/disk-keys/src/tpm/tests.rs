@@ -173,9 +173,10 @@ fn sealing_fails_if_the_pcrs_are_missing_already_extended_or_unreadable() {
     // Each row has a response to PCR_Read and a part of the expected error. The parameters of a successful response are
     // an update counter of 4 bytes, the selected PCRs, and their values.
     for (response, reason) in [
-        // The TPM returns no PCR values.
+        // The TPM returns no PCR values. The last four bytes are the number of values.
         (response(0, &[&[0; 4], &no_pcrs, &[0; 4]]), "no SHA-256 bank"),
-        // PCR 15 is not zero, so the TPM is already locked.
+        // PCR 15 is not zero, so the TPM is already locked. The 72 bytes stand for the number of values (4 bytes) and
+        // the values of PCR 7 and PCR 15, each with a length (2) and a digest (32).
         (response(0, &[&[0; 4], PCRS, &[1; 72]]), "extended already"),
         // TPM_RC_POLICY_FAIL.
         (response(0x99D, &[]), "code 0x99d: the state or the keys of Secure Boot"),

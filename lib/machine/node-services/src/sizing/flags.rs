@@ -30,6 +30,8 @@ pub struct Flag {
     pub range: RangeInclusive<u64>,
     /// True if the configuration gives the value as a quantity, such as `64Mi`.
     pub is_bytes: bool,
+    /// Returns true if a service takes this flag. The flags for threads and arenas exist only for applets, which are
+    /// the services in Corten's own multi-call binary.
     pub applies_to: fn(&Spec) -> bool,
     /// Selects the field that the flag sets.
     pub value: fn(&mut Overrides) -> &mut Option<u64>,

@@ -194,7 +194,8 @@ async fn an_outdated_damaged_or_missing_index_only_causes_data_to_be_uploaded_ag
     fs::write(volume.path("index"), &index).unwrap();
     volume.round_trip(3, PART).await;
     index = fs::read(volume.path("index")).unwrap();
-    // One flipped bit in the index causes one of the two segments to be uploaded again.
+    // The index has a record with a checksum for each segment. One flipped bit spoils one record, so only one of the
+    // two segments is uploaded again.
     index[5000] ^= 1;
     fs::write(volume.path("index"), &index).unwrap();
     volume.round_trip(4, PART).await;
@@ -258,8 +259,9 @@ async fn pruning_leaves_what_the_kept_backups_of_all_volumes_need() {
         before = volume.content();
     }
     assert_eq!(volume.times().await, [0, 11, 12]);
-    // The first segment has five packs: the original, a merged pack and three new packs. The second segment and the two
-    // segments of the other volume have one pack each.
+    // Backups 1 to 8 each add a pack to the first segment, which may have at most eight. Backup 9 therefore merges the
+    // seven small ones into its own pack. That leaves five: the packs of backups 1, 9, 10, 11 and 12. The second
+    // segment and the two segments of the other volume have one pack each.
     assert_eq!(volume.packs().await.len(), 5 + 3);
     // Pruning fails if the backup that is named as the newest does not exist.
     assert!(volume.repository.prune(&id(13), 1).await.unwrap_err().is_not_found());

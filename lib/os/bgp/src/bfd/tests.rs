@@ -44,7 +44,8 @@ fn invalid_packets_are_discarded() {
 fn states_follow_the_peer() {
     let now = Instant::now();
     // Each row has the states that the peer sends, our resulting state, and the expected values of `has_failed` before
-    // and after the peer goes silent.
+    // and after the peer goes silent. A session fails only if it is `Up` and either side times out. The peer's `Down`
+    // reports such a timeout, because `PACKET` has the diagnostic "detection time expired".
     for (heard, state, [failed_before, failed_after]) in [
         (vec![], Down, [false, false]),
         (vec![Up], Down, [false, false]),
@@ -73,7 +74,7 @@ fn a_restart_of_either_side_is_no_failure() {
     assert_eq!((answer.state, answer.my_discriminator, answer.your_discriminator), (AdminDown, 1, 9));
     let mut session = Session::new(CONFIG, 1, now);
     session.receive(packet(Init, 0), now);
-    // The peer has restarted, and no longer knows our discriminator.
+    // The peer has restarted, and no longer knows our discriminator. The diagnostic 0 says that it saw no timeout.
     session.receive(Packet { diagnostic: 0, your_discriminator: 0, ..packet(Down, 0) }, now);
     assert_eq!((session.state, session.has_failed), (Down, false));
 }

@@ -177,6 +177,7 @@ impl Session {
 
     fn next_hop(&self, theirs: &Open, family: Family) -> Option<IpAddr> {
         let local_fits = match family {
+            // With the extended next hop capability (RFC 8950), an IPv4 route may have an IPv6 next hop.
             Family::IPv4 => self.local.is_ipv4() || theirs.extended_next_hop,
             Family::IPv6 => self.local.is_ipv6(),
         };

@@ -87,6 +87,7 @@ fn timers_follow_the_shorter_hold_time() {
     assert_eq!(session.advance(start).unwrap(), Some(at(3)));
     assert_eq!(sent(&mut session, at(3)), framed("04"));
     session.receive(&framed("02 00000000"), at(5)).unwrap();
+    // `advance` returns the next deadline. The hold timer expires at 5 + 9 = 14 s, before the next keepalive is due.
     assert_eq!(session.advance(at(13)).unwrap(), Some(at(14)));
     assert_eq!(session.advance(at(14)).unwrap_err().notification(), Some(Notification::HOLD_TIMER_EXPIRED));
 }
@@ -96,6 +97,7 @@ fn only_differences_are_sent_and_end_of_rib_once() {
     let now = Instant::now();
     let mut session = established(now);
     // An UPDATE for 2.0.0.0/8 with the additional attribute COMMUNITIES (`c00804`) and the value 1:2.
+    // The attributes are 21 bytes long (`0015`), and with this attribute 28 bytes (`001c`).
     let tagged = format!("02 0000 001c {ATTRIBUTES} c0080400010002 0802");
     // Each row has the new routing table, whether that table is complete, and the messages that must be sent.
     for (routes, is_complete, expected) in [

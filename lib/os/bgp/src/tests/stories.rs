@@ -58,7 +58,7 @@ async fn run_life_cycle(router: Router, asn: u32, remote: &str, next_hops: [&str
     lab.until_routes(1).await;
 
     // A crash also keeps the old routes, if it is shorter than BFD's detection time. Replacing the speaker
-    // without stopping it simulates the crash.
+    // without stopping it simulates the crash. The router then has 1 old and 1 new route.
     if bfd.is_some() {
         lab.start_speaker().await;
         lab.speaker.announce(routes("192.0.2.3/32", &[]), INCOMPLETE);
@@ -71,6 +71,7 @@ async fn run_life_cycle(router: Router, asn: u32, remote: &str, next_hops: [&str
     let communities: Vec<_> = (0..256).map(|n| Community::Large(1, 2, n)).collect();
     let many = (0..60).map(|n| format!("10.50.0.{n}/32 2001:db8:1::{n}/128"));
     let many: Vec<_> = many.flat_map(|pair| routes(&pair, &communities)).collect();
+    // `many` has 120 routes, 60 of each family. The second announcement withdraws all but the first 4.
     for count in [120, 4] {
         lab.speaker.announce(many[..count].to_vec(), COMPLETE);
         lab.until_routes(count).await;
@@ -94,6 +95,7 @@ async fn frr_unnumbered() {
 #[tokio::test]
 #[ignore = "needs root and the BGP routers that cargo verify unpacks"]
 async fn bird_internal_over_ipv6() {
+    // Here the node's IPv6 address is the next hop for the IPv4 routes too.
     run_life_cycle(Bird, INTERNAL, "fd09::1", ["fd09::2"; 2]).await;
 }
 
@@ -126,6 +128,7 @@ async fn addresses_and_peers_change_at_run_time() {
     lab.until_routes(2).await;
     let before = lab.speaker.status().remove(0);
 
+    // Without an IPv6 address the node has no next hop for the IPv6 route, so only the IPv4 route remains.
     on_node("ip address del fd09::2/64 dev up0").await;
     lab.until_routes(1).await;
     assert!(lab.speaker.status()[0].withheld.as_ref().unwrap().contains("no IPv6 address"));

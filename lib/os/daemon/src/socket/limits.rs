@@ -64,8 +64,8 @@ impl PreAuthLimits {
         }
     }
 
-    /// Returns true if half of the time or half of the bytes are used up. The server should then close the connection
-    /// gracefully, before a limit interrupts a request.
+    /// Returns true if half of `TIMEOUT` (even if it was extended) or half of `READ_LIMIT` is used up. The server
+    /// should then close the connection gracefully, before a limit interrupts a request.
     #[must_use]
     pub fn is_half_used(&self) -> bool {
         self.is_active() && (self.0.accepted_at.elapsed() > TIMEOUT / 2 || self.received() > READ_LIMIT / 2)

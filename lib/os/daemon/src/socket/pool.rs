@@ -27,6 +27,7 @@ struct Connection {
     source: IpAddr,
     accepted_at: Instant,
     bytes: usize,
+    /// Aborts the connection when it is evicted.
     evicted: AbortHandle,
 }
 
@@ -111,7 +112,8 @@ mod tests {
 
     #[test]
     fn a_flooding_address_loses_only_its_own_connections() {
-        // The flood first exceeds the limit on connections, and in the second round the limit on bytes.
+        // In the first round, the flood exceeds the limit of 64 connections. In the second round, ten connections of
+        // 100 KiB and the administrator's 120 KiB exceed the limit on bytes, which is 64 * 16 KiB = 1,024 KiB.
         for bytes in [0, 100 << 10] {
             let mut pool = PreAuthPool::new(64);
             let now = Instant::now();

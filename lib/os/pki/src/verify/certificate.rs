@@ -48,6 +48,7 @@ impl<'a> Certificate<'a> {
     pub fn parse(der: &'a [u8]) -> Result<Self, VerifyError> {
         // The pattern `[]` requires that no bytes follow the certificate.
         let Ok(([], x509)) = X509Certificate::from_der(der) else { return Err(VerifyError::Malformed("certificate")) };
+        // Versions 1 and 2 are accepted only without extensions, which were introduced in version 3.
         let is_old = [X509Version::V1, X509Version::V2].contains(&x509.version) && x509.extensions().is_empty();
         if x509.version != X509Version::V3 && !is_old {
             return Err(VerifyError::Malformed("version"));
@@ -135,6 +136,7 @@ impl<'a> Extensions<'a> {
         // 0x55, 29 is the encoding of the OID prefix 2.5.29.
         let &[0x55, 29, number] = extension.oid.as_bytes() else { return Some(false) };
         match (number, extension.parsed_extension()) {
+            // As in Go, a key usage without any bits set restricts nothing.
             (_, ParsedExtension::KeyUsage(usage)) => self.forbids_signing = usage.flags != 0 && !usage.key_cert_sign(),
             (_, ParsedExtension::BasicConstraints(basic)) => {
                 self.is_ca = basic.ca;

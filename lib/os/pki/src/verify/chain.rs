@@ -50,8 +50,8 @@ impl Search<'_> {
         let roots: Vec<_> = roots.filter_map(|root| Certificate::parse(&root.der).ok()).collect();
         let intermediates = self.intermediates.iter().filter(|candidate| candidate.subject() == issuer);
         let candidates = roots.iter().map(|root| (root, true)).chain(intermediates.map(|other| (other, false)));
-        // `hint` is the first candidate that has not signed `child`. `error` is the first failure of a path through a
-        // candidate that has signed it, and is reported in preference because it is more informative.
+        // `hint` is the error of the first candidate that has not signed `child`. `error` is the first failure of a
+        // path through a candidate that has signed it, and is reported in preference because it is more informative.
         let mut hint = None;
         let mut error = None;
         for (parent, is_root) in candidates.filter(|(parent, _)| !path.iter().any(|used| is_same(used, parent))) {
@@ -87,7 +87,7 @@ impl Search<'_> {
         if !is_root && !parent.extensions.is_ca {
             return Err(VerifyError::NotAuthorizedToSign);
         }
-        // The path length counts the intermediates below `parent`, without the leaf.
+        // A CA's `max_path_length` limits the number of intermediates below it, so the leaf is not counted.
         if parent.extensions.max_path_length.is_some_and(|max| path.len() - 1 > max as usize) {
             return Err(VerifyError::PathLength);
         }

@@ -177,8 +177,10 @@ mod tests {
             (Dns("a.example"), network, [true, true]),
             (Ip(&[10, 1, 2, 3]), network, [true, false]),
             (Ip(&[11, 1, 2, 3]), network, [false, true]),
+            // Sixteen bytes are an IPv6 address, which is never within an IPv4 network.
             (Ip(&[10; 16]), network, [false, true]),
             (Email("jo@a.example"), Email("a.example"), [true, false]),
+            // The part before the `@` is case-sensitive.
             (Email("Jo@a.example"), Email("jo@a.example"), [false, true]),
             (Uri("spiffe://jo@a.example:1/x"), Uri("a.example"), [true, false]),
             (Uri("spiffe://b.example/@a.example"), Uri("a.example"), [false, true]),

@@ -154,7 +154,8 @@ mod tests {
             ("an end", Value, 10, &[(1001, 1.), (1020, NONE), (1030, 2.)], [NONE, 1., NONE, 2.]),
             // A sample goes stale after five minutes.
             ("five minutes", Value, 100, &[(1000, 1.)], [1., 1., 1., NONE]),
-            // The clock is set back from 1200 to 1090, so the value 9 overwrites the value 2.
+            // The clock is set back from 1200 to 1090, so the value 9 overwrites the value 2 at 1100. It ends at 1110,
+            // which leaves the value 3 in place at 1200 and 1300.
             (
                 "back in time",
                 Value,
