@@ -92,6 +92,7 @@ async fn follow_machine(waits_for_proxy: bool, table: &watch::Sender<Table>) -> 
     if waits_for_proxy {
         wait_until_exists(Path::new(node_services::PROXY_SYNCED)).await?;
     }
+    // Without `--wait-for-proxy`, the proxy counts as synced from the start.
     apply(table, Event::ProxySynced);
     wait_until_exists(Path::new(init_api::ENDING)).await?;
     apply(table, Event::ShuttingDown);

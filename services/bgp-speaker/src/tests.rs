@@ -60,7 +60,8 @@ fn settings(peer: &str, pod_ranges: bool) -> Event {
     Event::Settings(Settings { asn: 2, peers, pod_ranges })
 }
 
-/// The events that a process needs before its routes are complete.
+/// The events that a process needs before its routes are complete: its settings, the full lists of Services and Nodes,
+/// and `ProxySynced`, which says that kube-proxy has written its rules.
 fn start() -> Vec<Event> {
     vec![settings("10.0.0.1", false), Event::Synced(Kind::Service), Event::Synced(Kind::Node), Event::ProxySynced]
 }
@@ -196,6 +197,7 @@ fn routes_are_complete_only_after_all_startup_events() {
     }
     let mut table = table(start());
     assert_eq!(table.waiting_for(), None);
+    // The first Service with the policy `Local` makes the table wait for the list of EndpointSlices too.
     table.apply(service("n/web", "Local", IP, IP));
     assert_eq!(table.waiting_for(), Some("the API server"));
     table.apply(Event::Synced(Kind::Slice));

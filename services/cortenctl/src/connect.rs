@@ -167,6 +167,7 @@ mod tests {
     #[test]
     fn the_end_of_a_certificate_is_announced() {
         // Each row has the certificate's lifetime in days, its age in seconds, and a part of the expected warning.
+        // The warnings begin with less than 30 days left of a year, and with less than 8 hours (a third) left of a day.
         for (days, now, part) in [
             (365, 335 * DAY, None),
             (365, 336 * DAY, Some("expires in 29d")),

@@ -64,6 +64,7 @@ impl Provider {
     /// Returns `None` if no provider is configured.
     pub fn new(flags: Flags) -> Result<Option<Provider>, Failure> {
         let Some(client_id) = flags.oidc_client_id else { return Ok(None) };
+        // machined derives these flags from the machine configuration, so the error names the fields there.
         let discovery_url = flags.oidc_discovery_url.ok_or_else(|| {
             format!("oidc.clientID: cluster.apiServer has no OpenID provider with the audience {client_id:?}")
         })?;

@@ -52,7 +52,7 @@ pub struct BrowserConnection {
     pub address: IpAddr,
     pub pre_auth_limits: PreAuthLimits,
     active_session: Mutex<Option<Arc<ActiveSession>>>,
-    /// Held while the body of an unauthenticated request is read. The request limit per session does not cover such a
+    /// Held while the body of an unauthenticated request is read. The request limit per tenant does not cover such a
     /// request, so a connection may send only one at a time.
     anonymous: Mutex<()>,
 }
@@ -180,8 +180,10 @@ impl Routes {
     /// Passes an authenticated request on to the API server or to a machine.
     async fn proxy(&self, browser: &BrowserConnection, request: Request) -> Result<Response, HttpError> {
         let active_session = self.active_session(browser, sealed_session(&request)).await?;
+        // The request counts against the limit of its tenant, which is the user or a namespace's service accounts.
         let permit = self.authenticator.limiter.acquire(tenant(&active_session.session.id))?;
         let uri = request.uri().clone();
+        // `target` is the path and query for the API server, and is `None` if the request is not meant for it.
         let target = uri.path_and_query().and_then(|target| target.as_str().strip_prefix("/api/kubernetes"));
         let target = target.filter(|target| target.starts_with('/'));
         if let Some(target) = target

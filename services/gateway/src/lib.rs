@@ -76,6 +76,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     }
     let proxy = Proxy::start(Settings::new(Ipv6Addr::UNSPECIFIED.into()))?;
     let (publish, work) = watch::channel(None);
+    // The leader task has its own shutdown signal, so that it keeps working during the handover.
     let (resign, resigned) = Shutdown::pair();
     let leading = (!config.proxy_only)
         .then(|| tokio::spawn(task::lasting("leader", leader::run(client.clone(), work, resigned))));
@@ -114,6 +115,7 @@ async fn follow(client: Client, config: Config, proxy: &Proxy, publish: watch::S
         // to another Secret is then never without a certificate.
         let deadline = *secrets_deadline.get_or_insert(Instant::now() + SECRET_LOAD_TIMEOUT);
         let watches_changed = caches.watch_referents(&compiled.references, &compiled.budgets, deadline.into()).await;
+        // Once a compilation has started after the deadline, its table is served even if Secrets are missing.
         if watches_changed && started < deadline {
             continue;
         }

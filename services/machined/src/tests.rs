@@ -513,6 +513,7 @@ async fn admin_can_inspect_and_modify_machine() {
 #[tokio::test]
 async fn revocation_ends_open_streams_and_spares_a_machine_of_the_same_name() {
     let served = serve().await;
+    // Both certificates have the name "someone". One belongs to a user, and the other to a machine.
     let mut reader = served.connect(Some(served.client(machine_api::READER))).await;
     let mut worker = served.connect(Some(served.client(machine_api::MACHINE))).await;
     let mut stream = reader.revocations(RevocationsRequest {}).await.unwrap().into_inner();
@@ -566,6 +567,7 @@ async fn a_busy_machine_is_not_taken_for_an_absent_one() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         (listener.local_addr().unwrap().to_string(), listener)
     };
+    // The kernel completes TCP connections to `silent`, but nothing ever answers on them.
     let (silent, _never_accepts) = listen().await;
     let (slow, listener) = listen().await;
     let address = served.address;
@@ -639,6 +641,7 @@ async fn admin_can_follow_logs_and_stage_a_configuration() {
     assert!(foreign.message().contains("belongs to another cluster"), "{}", foreign.message());
     assert_eq!(admin.get_config(GetConfigRequest {}).await.unwrap().into_inner(), before);
     let stored = format!("{}---\nmachine: {{certSANs: []}}\n", before.running);
+    // The second YAML document in `stored` is a patch. Staging changes only the stored configuration.
     assert_eq!(admin.apply_config(staged(&stored)).await.unwrap().into_inner().changes, ["machine.certSANs: changed"]);
     assert_eq!(
         admin.get_config(GetConfigRequest {}).await.unwrap().into_inner(),

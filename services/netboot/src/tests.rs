@@ -140,6 +140,7 @@ async fn curl_loads_by_tftp_with_an_address_from_dnsmasq() {
     // dnsmasq runs in the foreground without DNS, and has only 10.9.0.7 to lease.
     let flags = "-d -C /dev/null -p0 -K --no-ping --leasefile-ro --quiet-dhcp --dhcp-range=10.9.0.7,10.9.0.7";
     let _site = Command::new("dnsmasq").args(flags.split(' ')).kill_on_drop(true).spawn().unwrap();
+    // The same broadcast gets two offers: the boot file from the server, and an address from dnsmasq.
     let (socket, discover) = (client(68).await, packet(MessageType::Discover, &[PXE, AMD64]));
     let file = ask(&socket, &discover, NO_ADDRESS).await;
     ask(&socket, &discover, [10, 9, 0, 7]).await;
@@ -174,6 +175,7 @@ async fn curl_loads_by_http_after_the_link_is_replaced() {
     let head = lab.sh(&format!("curl -sSI {url}")).await;
     assert!(head.contains("200 OK\r\nContent-Type: application/efi\r\nContent-Length: 530000\r\n"), "{head}");
     lab.reaches(Progress::Offered).await;
+    // Only the second request, the GET, prints how many new connections it has opened.
     let both = format!("curl -sSI -o head {url} --next -sS -o got -w '%{{num_connects}}' {url}; cmp got image");
     assert_eq!(lab.sh(&both).await, "0", "GET must use the connection of HEAD");
     lab.reaches(Progress::Loaded).await;
@@ -209,6 +211,7 @@ async fn a_window_resumes_after_a_loss_and_only_a_real_failure_is_reported() {
     lab.reaches(Progress::Offered).await;
     // Any other error, here 3 (disk full), is a real failure.
     socket.send_to(&[0, TFTP_ERROR, 0, 3, 0], server).await.unwrap();
+    // Block 6 is the last one that the client has acknowledged.
     let expected = Some("TFTP: after block 6: the client sent error 3");
     lab.until(|status| status.clients[MAC].error.as_deref() == expected).await;
 }

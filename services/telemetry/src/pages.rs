@@ -101,7 +101,8 @@ pub enum FetchError {
     Encoding,
 }
 
-/// Fetches the pages of components, with the node's identity or, on a control plane, with the controller's identity.
+/// Fetches the pages of components. A worker uses the node's identity. A control plane also has the identity in
+/// `--controller-kubeconfig`, and uses that for all components but the kubelet.
 pub struct Pages {
     node: Reloading<web::Client>,
     control_plane: Option<Reloading<web::Client>>,

@@ -207,6 +207,7 @@ mod tests {
             ("only a short one", &[(0, 2000, 1, 1.0), (2, 2002, 1, 1.5)], Some((2, 250))),
             // The window begins at the container's new start time, 2020.
             ("a restart", &[(0, 2000, 1, 0.1), (30, 2030, 2020, 5.0)], Some((10, 500))),
+            // The wall clock advances by 10 seconds while 30 seconds pass, so the first reading is dropped.
             ("a step of the clock", &[(0, 2000, 1, 0.0), (30, 2010, 1, 30.0)], None),
             ("a long silence", &[(0, 2000, 1, 0.0), (600, 2600, 1, 30.0)], None),
         ];

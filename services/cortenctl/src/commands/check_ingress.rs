@@ -89,6 +89,7 @@ pub(crate) fn run(args: &CheckIngress) -> anyhow::Result<()> {
         findings.iter().all(|(_, finding)| finding.reason != LOST_RESTRICTION),
         "a global restriction would be lost"
     );
+    // This finding means that an Ingress uses a host that belongs to another namespace, which has not shared it.
     ensure!(findings.iter().all(|(_, finding)| finding.reason != HOST_CLAIMED), "some hosts must be shared first");
     Ok(())
 }

@@ -149,8 +149,9 @@ fn config(args: &Config, global: &Global) -> anyhow::Result<()> {
         install_disk: args.install_disk.clone(),
     };
     let Configs { controlplane, worker } = Configs::generate(&cluster, &secrets, &args.patches)?;
-    let cluster = controlplane.check()?.cluster;
-    let credentials = credentials(&cluster.name, &[cluster.endpoint.host], &secrets.machine_ca, &args.user)?;
+    // A patch may have changed the cluster's name or endpoint.
+    let patched = controlplane.check()?.cluster;
+    let credentials = credentials(&patched.name, &[patched.endpoint.host], &secrets.machine_ca, &args.user)?;
     let mut files = vec![
         (OutputType::Controlplane, args.output.join(CONTROLPLANE), labelled(&controlplane, created)),
         (OutputType::Worker, args.output.join(WORKER), labelled(&worker, created)),
@@ -324,6 +325,7 @@ mod tests {
             assert_eq!(entry.metadata().unwrap().permissions().mode() & 0o777, 0o600, "{:?}", entry.path());
         }
         assert!(config("demo").unwrap_err().to_string().contains("already exists"));
+        // This run generates new keys, so `--yes` has to confirm that the old keys are overwritten.
         config("--force --yes demo").unwrap();
         assert_eq!(config("--force Demo").unwrap_err().to_string(), "name: \"Demo\" is not a DNS name");
     }

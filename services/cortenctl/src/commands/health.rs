@@ -162,6 +162,7 @@ mod tests {
         };
         let rows = summary(&(0..5000).map(answer).collect::<Vec<_>>());
         let lines: Vec<String> = rows.iter().map(|row| row.join(" ")).collect();
+        // The columns are the check, the status, the number of machines, and the first such machine with its reason.
         assert_eq!(lines, ["node OK 4990 m2: why", "node Warning 5 m1: why", "node Failed 5 m0: why"]);
     }
 }

@@ -169,6 +169,7 @@ impl Compiler<'_> {
     }
 
     /// Resolves the server of `auth-url`. Nodes do not use the cluster's DNS, so Service names are resolved here.
+    /// `rule_host` is the host of the Ingress's rule, which is used if `auth` has no host of its own.
     pub(super) fn auth_server(
         &mut self,
         ingress: &Value,

@@ -95,6 +95,7 @@ impl Compiler<'_> {
         let entry = ports.iter().find(is_requested);
         let entry = entry.ok_or_else(|| fault("BackendNotFound", &format!("has no TCP port {port}")))?;
         let protocol = tree::str_at(entry, &["appProtocol"]);
+        // A TLSRoute passes the client's TLS through, and an Ingress selects TLS to its backend with an annotation.
         if !matches!(kind, "TLSRoute" | "Ingress") && matches!(protocol, "https" | "kubernetes.io/wss") {
             return Err(fault("UnsupportedProtocol", "expects TLS, which needs a TLSRoute"));
         }

@@ -125,6 +125,7 @@ impl Compiler<'_> {
             }
             *port.listeners.entry(draft.hostname) = draft.model;
         }
+        // `open` adds a port to the routing table only if the Service forwards it, so a rejected Gateway adds none.
         for port in ports.into_values() {
             self.open(service.as_deref(), port);
         }

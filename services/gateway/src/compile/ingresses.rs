@@ -25,7 +25,7 @@ struct Ingress<'a> {
     annotations: Arc<Annotations>,
     /// The content of the Secrets and ConfigMaps that its annotations name. `None` if the Ingress is closed.
     referents: Option<Arc<Referents>>,
-    /// The rule for its closed paths.
+    /// The rule for its closed paths. Its `source` identifies the Ingress, and is shared by the Ingress's other rules.
     closed: Arc<Rule>,
 }
 
@@ -163,7 +163,8 @@ impl Compiler<'_> {
         locations: &[Location<'_>],
     ) -> Vec<Arc<Route>> {
         let mut routes = Vec::new();
-        // A closed Ingress may have any number of paths, so consecutive ones are merged into a few routes.
+        // A closed Ingress may have any number of paths, so consecutive ones are merged into a few routes. Each
+        // location of any other Ingress is a run of its own.
         for run in locations.chunk_by(|a, b| a.ingress == b.ingress && ingresses[a.ingress].referents.is_none()) {
             let rule = self.ingress_rule(ingresses, host, &run[0]);
             let rule = rule.map_or_else(|| Arc::clone(&ingresses[run[0].ingress].closed), Arc::new);

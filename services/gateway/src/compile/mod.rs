@@ -123,7 +123,8 @@ struct Compiler<'a> {
     /// have the same long list of endpoints.
     upstreams: BTreeMap<(Key, String, bool), Arc<Upstream>>,
     grants: grants::Grants,
-    /// By kind and key: the identity of an object, and the messages of its warnings.
+    /// The objects that have warnings, by kind and key. Each value is a copy of the object with only the fields that
+    /// identify it, and the messages recorded so far, which are kept to drop repeated warnings.
     warned: BTreeMap<(String, Key), (Arc<Value>, Vec<String>)>,
     out: Compiled,
 }

@@ -42,6 +42,7 @@ impl Compiler<'_> {
             // Compile the rules only once, and only if the route has one of our Gateways as a parent.
             let rules = compiled.get_or_insert_with(|| self.rules(route));
             let hosts = tree::items(route, &["spec", "hostnames"]).len().max(1);
+            // `rules.routes` has one entry of the routing table for each match of each rule.
             let listener_cost = hosts * (HOST_COST + rules.routes.len() * MATCH_COST);
             // Charge for the search among the listeners first, and then for each listener that matches.
             let listener_indexes = self

@@ -1,4 +1,6 @@
 //! Compiles the rules of HTTPRoutes, GRPCRoutes and TLSRoutes: their matches, backends and timeouts.
+//!
+//! A `route` of the type `Value` is the Kubernetes object. A [`Route`] is one compiled match of one of its rules.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,7 +58,7 @@ impl Compiler<'_> {
                 }
                 let compile = |text: &str| pattern(self.patterns, meta::namespace(route), text);
                 match matching(meta::kind(route), entry, Arc::clone(&rule), &compile) {
-                    Ok(route) => rules.routes.push(Arc::new(route)),
+                    Ok(compiled_match) => rules.routes.push(Arc::new(compiled_match)),
                     Err(problem) => fault = Some(problem),
                 }
             }
@@ -95,6 +97,7 @@ impl Compiler<'_> {
         let timeout = timeout(&spec["timeouts"])?;
         Ok(match self.filters(route, spec, unresolved)? {
             Some(filters) => Rule { filters, backends, timeout, ..Rule::to(source, None) },
+            // The rule itself has an unsupported extension filter, so it gets no backend and all its requests fail.
             None => Rule::to(source, None),
         })
     }

@@ -110,6 +110,8 @@ impl Leader<'_> {
     /// Attempts all writes, even if some fail, so that one rejected object does not hold up the others.
     async fn reconcile(&self) -> Result<Action, Error> {
         let mut state = self.state.lock().await;
+        // Of the Ready nodes, only those whose gateway is serving get traffic. `presence` finds them by keeping a
+        // connection to the gateway on each node.
         let nodes = state.presence.track(plan::ready_nodes(&self.nodes.list()));
         let current = state.work.borrow_and_update().clone();
         let Some(Work { compiled, missing_class }) = current else { return Ok(Action::AwaitChange) };

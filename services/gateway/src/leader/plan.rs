@@ -35,7 +35,8 @@ pub enum Write {
 pub struct Node {
     pub name: String,
     pub addresses: Vec<IpAddr>,
-    /// True if its gateway serves; `None` until that is known.
+    /// True if the node's gateway is serving. It is `None` until the leader, the elected gateway that makes these
+    /// writes, knows that.
     pub serves: Option<bool>,
 }
 

@@ -231,7 +231,8 @@ impl Rule {
         self.source.split('/').nth(1).unwrap_or_default()
     }
 
-    /// True if the rule has access restrictions, or rejects all requests because it has no valid backend.
+    /// For a rule with a policy, returns true if that policy restricts access. For any other rule, returns true if it
+    /// has no valid backend to which it could forward a request.
     fn is_restricted(&self) -> bool {
         match &self.policy {
             Some(policy) => policy.annotations.access.is_restricted(),

@@ -184,6 +184,7 @@ mod tests {
             b"\x00\x10\x00\x05\x00\x03\x02h2",
         ];
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        // The closure returns true if the input was parsed and names a server, which the unchanged seed must do.
         fuzzing::check(5000, &[seed.concat()], |input| {
             let (first, second) = input.split_at(input.len() / 2);
             let Some((accepted, bytes)) = runtime.block_on(read_client_hello(first.chain(second), drop)) else {

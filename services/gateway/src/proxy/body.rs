@@ -200,7 +200,8 @@ impl RequestBody {
             let data = frame.as_ref().and_then(Frame::data_ref);
             self.copy.bytes.extend_from_slice(data.map_or(&[][..], |data| data));
             self.charge.add(length);
-            // A body that is too large is not mirrored: dropping the senders cancels the mirrors.
+            // A body that is too large is not mirrored: dropping the senders cancels the mirrors. Otherwise the copy is
+            // complete with the last data, or when trailers or the end of the body arrive instead of data.
             if self.copy.bytes.len() > MIRRORED_SIZE {
                 self.copy = MirrorCopy::default();
             } else if data.is_none() || self.is_end_stream() {

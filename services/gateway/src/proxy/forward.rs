@@ -36,7 +36,7 @@ pub fn random_below(limit: u64) -> u64 {
 /// Answers a request in any version of HTTP. `inform` passes 1xx responses on to the client.
 ///
 /// `upload` is the request's body. `upload.watchdog` enforces the idle timeout of the phase that was entered last, and
-/// `upload.charge` counts the request's memory against the connection's limit.
+/// `upload.charge` adds the request's memory to the connection's share of the gateway's memory limit.
 pub async fn handle(
     client: &Client,
     mut head: Parts,
@@ -261,6 +261,7 @@ fn error_response((status, text): &Rejection, is_grpc: bool) -> Response<BodySou
     if !is_grpc {
         return plain(*status, "text/plain; charset=utf-8", format!("{text}\n"));
     }
+    // A rejection with the status 302 (`FOUND`) is a redirect to a sign-in page, which a gRPC client cannot follow.
     let code: u16 = match *status {
         StatusCode::NOT_FOUND => 12,                        // UNIMPLEMENTED
         StatusCode::GATEWAY_TIMEOUT => 4,                   // DEADLINE_EXCEEDED

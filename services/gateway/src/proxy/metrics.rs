@@ -78,15 +78,15 @@ impl Metrics {
         let routes: Vec<_> = all.iter().map(|(source, route)| (source, route.answered.lock().clone())).collect();
         let name = "gateway_requests_total";
         page.family(name, Kind::Counter, "Answered requests, by route and class of status.");
-        for (route, (classes, _)) in &routes {
+        for (source, (classes, _)) in &routes {
             for (class, count) in CLASSES.iter().zip(classes).filter(|(_, count)| **count > 0) {
-                page.sample(name, &[("route", route), ("code", class)], count);
+                page.sample(name, &[("route", source), ("code", class)], count);
             }
         }
         let name = "gateway_request_duration_seconds";
         page.family(name, Kind::Histogram, "Time from a request's head to that of its response.");
-        for (route, (_, durations)) in routes.iter().filter(|(_, (_, durations))| durations.count() > 0) {
-            page.histogram(name, &[("route", route)], durations);
+        for (source, (_, durations)) in routes.iter().filter(|(_, (_, durations))| durations.count() > 0) {
+            page.histogram(name, &[("route", source)], durations);
         }
         page.single("gateway_connections", Kind::Gauge, "Open connections of clients.", connections);
         let help = "Connections that were closed at once because of a limit.";

@@ -170,6 +170,7 @@ pub enum Purpose {
 /// The state of a listening port, which all connections to that port share.
 pub struct BoundPort {
     pub purpose: Purpose,
+    /// The current configuration of the port, with its routes.
     port: RwLock<Arc<Port>>,
     is_draining: AtomicBool,
 }
@@ -203,10 +204,14 @@ pub struct Client {
     pub shared: Arc<Shared>,
     /// The backend connections of the worker thread that serves this connection.
     pub pool: Rc<Pool>,
+    /// The watchdogs, which enforce timeouts, of all connections of that thread.
     pub watchdogs: Rc<Watchdogs>,
     pub bound: Arc<BoundPort>,
+    /// The watchdog of this connection.
     pub watchdog: Rc<Watchdog>,
+    /// The resources that this connection uses, as `Shared::limiter` counts them.
     pub account: Arc<Account>,
+    /// The counts that this connection shares with all others from the same IPv4 address or IPv6 /64.
     pub usage: Arc<Usage>,
     pub address: IpAddr,
     /// The client's address and the port that it connected to, as header values.

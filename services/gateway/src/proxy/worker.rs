@@ -47,6 +47,7 @@ struct Handle {
 pub struct Workers {
     shared: Arc<Shared>,
     handles: Vec<Handle>,
+    /// Tells all workers to wake their connections, because a port may have begun to drain.
     drains: watch::Sender<()>,
 }
 
@@ -129,6 +130,7 @@ impl Worker {
             watchdogs: Rc::clone(&self.watchdogs),
             watchdog: self.watchdogs.start(Some(Arc::clone(&account))),
             account: Arc::clone(&account),
+            // These are the client's address and the port that it connected to, as header values for backends.
             forwarded: (header, bound.port().number.into()),
             bound,
             usage,

@@ -104,7 +104,8 @@ async fn ingresses_beyond_the_limits_fail_closed() {
 fn thousands_of_paths_merge_into_a_few_sets() {
     let prefixes = (0..5000).map(|number| PathMatch::prefix(&format!("/{number}")));
     let exact = (0..5000).map(|number| PathMatch::exact(&format!("/{number}")));
-    // The result is one set of exact paths, and one set of prefixes for each of the four lengths.
+    // The result is one set of exact paths, and one set of prefixes for each length. The numbers have one to four
+    // digits, so there are four lengths.
     assert_eq!(PathMatch::merge(prefixes.chain(exact).collect()).len(), 5);
 }
 
@@ -125,6 +126,7 @@ async fn run_on(mut rig: Rig, text: &str) {
     let mut case = "";
     let mut failures = Vec::new();
     let mut settled = None;
+    // Join each indented line to the line that it continues.
     let text = text.replace("\n  ", " ");
     let text = regex::Regex::new(r"@([a-z0-9]+)").unwrap().replace_all(&text, "backendRefs: [{name: $1, port: 80}]");
     for (mark, line) in text.lines().filter_map(|line| line.split_once(' ')).filter(|(mark, _)| *mark != "#") {
@@ -178,6 +180,7 @@ async fn shares(rig: &Rig, request: &str, expected: &str) -> Vec<String> {
         let (word, percent) = wanted.rsplit_once('=').unwrap();
         let percent = percent.parse::<usize>().unwrap();
         let found = all.iter().filter(|other| *other == word).count();
+        // A word that is expected in 0% of the outcomes must never occur.
         let margin = if percent == 0 { 0 } else { 13 * REQUESTS_PER_PERCENT };
         format!(
             "{word}={}",

@@ -67,6 +67,8 @@ async fn heads_are_checked_and_may_be_large() {
 #[tokio::test]
 async fn hop_by_hop_headers_and_forged_forwarding_headers_are_removed() {
     let rig = rig("raw").await;
+    // The host in an absolute target overrides the Host header. `Secret` is hop-by-hop because `Connection` names it.
+    // `x-forwarded-port` reports the port of the listener, 80, whatever port the client names.
     let request = "GET http://a.test:81/ HTTP/1.1\nHost: b.test\nConnection: secret, upgrade, x-real-ip\nSecret: 1\n\
         Keep-Alive: 5\nTE: gzip\nUpgrade: h2c\nX-Forwarded-For: 203.0.113.1\nX-Forwarded-Port: 1\nForwarded: for=x\n\
         X-Real-IP: 203.0.113.1\nX_Forwarded_For: 203.0.113.1\n\n";
@@ -113,6 +115,7 @@ async fn a_client_gets_100_continue_from_the_backend_or_after_a_timeout() {
     let mut client = rig.send(request).await;
     let (mut backend, _) = rig.accept().await;
     write(&mut backend, "HTTP/1.1 401 Unauthorized\nContent-Length: 0\n\n").await;
+    // The backend has refused the request, so the client is never asked for the body.
     assert_has(&read_rest(&mut client).await, &["401", "!100 Continue"]);
     // In the first round the backend sends `100 Continue`. In the second it stays silent, so the gateway sends that
     // response itself after a timeout.

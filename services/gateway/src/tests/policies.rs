@@ -30,6 +30,7 @@ async fn the_server_of_auth_url_decides_and_names_the_user() {
     let mut rig = Rig::new().await;
     rig.world.put("ConfigMap edge/more {metadata: {}, data: {X-Site: $host}}");
     let url = "auth-url: 'http://raw.edge.svc.cluster.local/check?m=$request_method', auth-proxy-set-headers: more";
+    // The redirect to the sign-in page carries the original URL in the parameter `rd`, with path and query escaped.
     let signin = "location: https://a.test/in?rd=http://a.test%2Fx%3Fy%3D1\n";
     // Each row has further annotations, the authentication server's status, and parts of the client's response. The
     // client forges identity headers with the value `boss`, which `auth-response-headers` must remove.
@@ -76,7 +77,8 @@ async fn limits_hold_for_all_threads_together() {
     for limit in ["limit-connections: '2'", "limit-rpm: '1', limit-burst-multiplier: '1'"] {
         let mut rig = Rig::with(|settings| settings.threads = 3).await;
         serve(&mut rig, "raw", limit).await;
-        // Either limit admits two requests. Each goes to another thread, and the third is rejected.
+        // Either limit admits two requests; the rate limit admits one request and a burst of one more. Each request
+        // goes to another thread, and the third is rejected.
         let _held = [(send(&rig, GET).await, rig.accept().await), (send(&rig, GET).await, rig.accept().await)];
         assert_has(&read_head(&mut send(&rig, GET).await).await, &["503"]);
     }

@@ -106,7 +106,8 @@ impl Backups {
         }
         if !plan::is_backup_due(spec, &record, agent.driver.is_in_use(name), self.period_start()) {
             self.failures.lock().remove(name);
-            // If a backup is requested but not due, the volume is being erased, or sealing it has not finished yet.
+            // If a backup is requested but not due, the volume is being erased, or it is being sealed or unsealed, or
+            // it is sealed and a pod still uses it. All cases except the first will pass, so they are polled.
             let waits_for_pods = request.is_some() && !spec.erase;
             return if waits_for_pods { Action::Requeue(SEALED_POLL_INTERVAL) } else { Action::AwaitChange };
         }

@@ -36,7 +36,7 @@ const WORKERS: usize = 16;
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(120));
 /// The length to which the schema limits the messages in a status.
 const MAX_MESSAGE_CHARS: usize = 1000;
-/// One reconciliation takes at most a creation, an update and an expansion.
+/// One reconciliation takes at most a creation, an update (of the seal and the claim) and an expansion.
 const MAX_STEPS: usize = 3;
 
 /// Identifies a LocalVolume or LocalSnapshot in the work queue.

@@ -71,6 +71,7 @@ pub fn is_backup_due(spec: &Spec, record: &Record, is_in_use: bool, period_start
     if spec.erase || must_wait {
         return false;
     }
+    // Without a `period_start`, no backup counts as recent enough.
     let has_backup_of_period = match (&record.backup.last, period_start) {
         (Some(last), Some(start)) => last.time >= start,
         _ => false,

@@ -196,6 +196,7 @@ impl Reconciler {
                 self.client.delete(object.resource, Some(&object.namespace), &object.name, &params).await?;
             }
             Write::SaveSuccessor(successor) => {
+                // A successor is the PersistentVolume that will replace the current one after a move or a restore.
                 // Build the patch for the LocalVolume from the PersistentVolume as the API server has it now.
                 let volume = self.fetch(&successor.persistent_volume).await?;
                 let patch = volume.and_then(|volume| successor.patch(&volume)).ok_or(Error::StaleCache)?;

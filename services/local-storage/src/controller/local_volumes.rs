@@ -125,6 +125,7 @@ fn recovery_advice(local: &LocalVolume) -> String {
             "To go on from the backup of {}, run: cortenctl volumes restore {claim} --to NODE. Or {start_over}",
             backup.time
         ),
+        // A volume that is a plain directory cannot be backed up, so there are no older backups to point to.
         None if local.spec.layout.format == Format::Directory => format!("If it stays away, {start_over}"),
         None => {
             format!("This volume has no backup; cortenctl volumes backups {claim} lists older ones. Or {start_over}")

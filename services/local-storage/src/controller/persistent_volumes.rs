@@ -73,6 +73,7 @@ pub fn reconcile(plan: &mut Plan<'_>, volume: &PersistentVolume) {
     }
     // A volume that never had a claim is merely available, so it is reclaimed only if somebody deletes it.
     let had_claim = volume.spec.claim_ref.is_some();
+    // A volume that an administrator has created by hand lacks this annotation, and its data is never deleted here.
     let is_provisioned = volume.metadata.annotation(PROVISIONED_BY).is_some();
     if is_provisioned && volume.has_delete_policy() && (had_claim || volume.metadata.is_terminating()) {
         delete_with_data(plan, volume, local.as_deref());

@@ -47,7 +47,8 @@ pub fn reconcile(plan: &mut Plan<'_>, new: &LocalVolume, old_name: &str) {
     let has_source = new.spec.source.is_some();
     // If the old volume was unsealed after its final backup, pods may have written data that the backup lacks.
     let is_backup_outdated = has_source && is_move(&old, new) && !old.spec.sealed;
-    // A move cannot start while another replacement of the same volume has already sealed it.
+    // A move cannot start while another replacement of the same volume has already sealed it. The seal is another's if
+    // `new` is not the only successor, and the old volume's backup request does not name `new`.
     let is_preceded_by_another =
         successors(plan, old_name).len() > 1 && !has_source && old.spec.sealed && !is_move(&old, new);
     if new.metadata.is_terminating() || is_backup_outdated || is_preceded_by_another {
@@ -70,7 +71,8 @@ pub fn successors(plan: &mut Plan<'_>, name: &str) -> Vec<Arc<LocalVolume>> {
     plan.by_index("", &indexes::successors_of(name))
 }
 
-/// Returns true if `new` is filled from a final backup of `old`, and false if it restores an earlier backup.
+/// Returns true if a final backup of `old` has been requested for `new`. It is false for a restore of an earlier
+/// backup, and also for a move that has not made that request yet.
 fn is_move(old: &LocalVolume, new: &LocalVolume) -> bool {
     old.spec.backup_request.as_deref() == Some(new.name())
 }

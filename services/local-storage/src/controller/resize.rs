@@ -55,6 +55,7 @@ pub fn reconcile_bound_claim(plan: &mut Plan<'_>, claim: &Claim) {
         plan.patch(&*volume, json!({"spec": {"capacity": {"storage": format_bytes(size)}}}));
     }
     let is_directory = local.is_none_or(|local| local.status.format == Some(Format::Directory));
+    // The prefix matches `NodeResizePending`, which is set below, and the states that the kubelet sets after it.
     let is_handed_to_kubelet = claim.status.allocated_resource_statuses.storage.starts_with("NodeResize");
     if is_directory {
         finish(plan, claim, size);

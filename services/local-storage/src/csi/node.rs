@@ -67,6 +67,7 @@ impl Node for Plugin {
         let target = path("target_path", &request.target_path)?;
         let mut access = access(request.volume_capability.as_ref())?;
         access.read_only |= request.readonly;
+        // `path` would reject an empty value too, but with INVALID_ARGUMENT. Here CSI requires FAILED_PRECONDITION.
         if request.staging_target_path.is_empty() {
             return Err(Status::failed_precondition("staging_target_path is required"));
         }

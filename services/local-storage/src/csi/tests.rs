@@ -178,6 +178,7 @@ fn creating_and_deleting_volumes_is_idempotent_and_invalid_requests_fail() {
             assert_eq!(made.unwrap().volume.as_ref(), Some(&expected));
         }
         refuses!(controller, create_volume, request,
+            // The existing 20 MiB are below the first range and above the second.
             capacity_range = range(40, 0) => AlreadyExists;
             capacity_range = range(16, 16) => AlreadyExists;
             volume_capabilities = [writer("xfs")] => AlreadyExists;
@@ -355,6 +356,7 @@ fn node_calls_may_be_repeated_concurrent_or_out_of_order() {
                 staging_target_path = "" => FailedPrecondition;
                 // The volume is already published at this path as writable.
                 readonly = true => AlreadyExists;
+                // A second target cannot have exclusive access while the first is published.
                 target_path = second.as_str(), volume_capability = exclusive => FailedPrecondition;
                 volume_id = "no" => NotFound;
             );

@@ -116,7 +116,7 @@ impl Driver {
         let (repository, _) = self.repository()?;
         // A failed attempt is not recorded in `backup.last`, but its ID must not be used again either.
         let attempt = last_attempt.as_ref().filter(|attempt| attempt.volume == id).map(|attempt| attempt.time);
-        let snapshot = self.with_volume(id, move |driver, volume| {
+        let take_snapshot = self.with_volume(id, move |driver, volume| {
             let Record { id, claim_ref, layout, bytes, backup, .. } = &volume.record;
             if layout.format == Format::Directory {
                 return Err(Error::Directory);
@@ -135,7 +135,7 @@ impl Driver {
             let index = volume.dir.join(INDEX_FILE);
             Ok((backup, about, draft.image(), index, DropOnBlockingThread(Some(draft))))
         });
-        let (backup, about, image, index, mut snapshot) = snapshot.await?;
+        let (backup, about, image, index, mut snapshot) = take_snapshot.await?;
         *last_attempt = Some(backup.clone());
         let sent_bytes = repository.back_up(&backup, &about, &image, &index).await;
         tokio::task::spawn_blocking(move || drop(snapshot.0.take())).await?;
@@ -149,7 +149,8 @@ mod tests {
 
     #[test]
     fn the_time_of_a_backup_is_later_than_all_earlier_times() {
-        // `now` is in milliseconds, and the other times are in seconds. In the last row, the clock has been set back.
+        // `now` is in milliseconds, and the other times are in seconds. In the second row, the current second is taken
+        // already. In the last row, the clock has been set back.
         for (now, earlier, expected) in [(10_900, vec![], 10), (10_900, vec![3, 10], 11), (10_000, vec![20], 21)] {
             let earlier = earlier.into_iter().map(|second| Timestamp::from_second(second).unwrap());
             let found = next_time(Timestamp::from_millisecond(now).unwrap(), earlier);

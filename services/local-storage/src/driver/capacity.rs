@@ -213,7 +213,8 @@ mod tests {
     #[test]
     fn reservations_count_once_with_and_without_a_quota() {
         let image = |reserved, allocated, shared| ImageUsage { reserved, allocated, shared };
-        // A volume of 100 with 30 written, and its snapshot, on a disk of 1000.
+        // The disk has a size of 1000. The first image is a preallocated volume of 100, of which 30 are written. The
+        // second is its snapshot, which reserves 100 too, but so far has only the 30 that it shares with the volume.
         let with_snapshot = [image(100, 100, 30), image(100, 30, 0)];
         // With the snapshot, 70 holes and 30 shared blocks are still to be allocated. A quota counts only the holes.
         // Under a quota of 950, the two images are charged 100 + 30, which leaves 820 free.

@@ -124,6 +124,7 @@ impl Driver {
         {
             // Copying to another disk is slow. A quick local snapshot keeps the source from being frozen for that long.
             let snapshot = Draft::temporary(self, &source)?;
+            // The copy is abandoned if the driver closes the freezer, and `check` then returns the error.
             image::copy(&snapshot.file, &draft.file, || self.freezer.is_open()).at(&draft.image())?;
             self.freezer.check()?;
         } else {
@@ -243,6 +244,7 @@ mod tests {
             (Kind::Volume, Ext4, 100, Some((Block, 100)), "its source has volumeMode: Block"),
             (Kind::Volume, Block, 100, Some((Ext4, 100)), "its source has volumeMode: Filesystem"),
             (Kind::Volume, Directory, 100, Some((Ext4, 100)), "a volume of type: directory"),
+            // 2^30 MiB is 1 PiB, which exceeds the maximum size of a volume.
             (Kind::Volume, Ext4, 1 << 30, None, "a volume must be smaller"),
             (Kind::Snapshot, Ext4, 0, Some((Block, 5)), "block 5 old"),
             (Kind::Snapshot, Ext4, 0, Some((Directory, 5)), "a volume of type: directory"),

@@ -67,9 +67,9 @@ impl Draft {
             let reservation = Reservation { image: Image::Open(Arc::clone(&draft.file)), ..reservation };
             state.drafts.insert(draft.work.path().to_owned(), reservation);
         }
-        // The blocks are allocated under the admission lock. A concurrent measurement could otherwise count both the
-        // reservation and the blocks.
-        // A copy is grown only after its data has been copied.
+        // The blocks are allocated under the admission lock. A concurrent measurement of the free space could otherwise
+        // count both the reservation and the blocks. A copy is the exception: it is grown later, once its data has been
+        // copied.
         if !is_copy {
             draft.grow()?;
         }

@@ -174,6 +174,7 @@ impl Driver {
             }
             // The oldest mount is the staging mount, which unlike `path` is never read-only.
             if let (Some(device), Some(staged)) = (usage.writable_device(), usage.mounts.first()) {
+                // This is an explicit request to grow, so no failure is ignored.
                 let slack_bytes = 0;
                 grow_file_system(&volume, device, &staged.target, slack_bytes)?;
             }
@@ -277,6 +278,7 @@ fn stage(volume: &Volume, path: &Path, access: &Access) -> Result<(), Error> {
 /// Makes a mounted file system ready for pods.
 fn prepare(volume: &Volume, device: &Device, path: &Path) -> Result<(), Error> {
     fault::point("mounted");
+    // The file system may still be frozen, for example after an interrupted snapshot.
     filesystem::thaw(path)?;
     // Databases refuse to initialize a directory that contains lost+found. e2fsck recreates lost+found when needed, and
     // `remove_dir` keeps it if it holds recovered files.
@@ -355,6 +357,7 @@ fn publish(volume: &Volume, staging: &Path, target: &Path, access: &Access) -> R
     let read_only = access.read_only || flags.contains(MsFlags::MS_RDONLY);
     flags.set(MsFlags::MS_RDONLY, read_only);
     if usage.is_at(target) {
+        // A repeated request succeeds only if it agrees with the existing mount on being read-only.
         let is_read_only = statvfs(target).at(target)?.flags().contains(FsFlags::ST_RDONLY);
         return if is_read_only == read_only { Ok(()) } else { Err(Error::Occupied(target.to_owned())) };
     }

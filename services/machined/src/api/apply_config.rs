@@ -185,7 +185,7 @@ async fn change(
         let restarts = applier.running().restarts(machine, config).await.map_err(status)?;
         response.restarts = restarts.iter().map(ToString::to_string).collect();
     } else {
-        // The change needs a reboot, so fetch its layers (add-on images with drivers) before the next boot needs them.
+        // The change takes effect only at the next boot, so fetch its layers (add-on images with drivers) in advance.
         let fetched = layers::prefetch(machine, &applier.current().config, config, request.dry_run).await;
         fetched.map_err(|missing| Status::failed_precondition(missing.to_string()))?;
     }
@@ -394,6 +394,7 @@ pub(super) async fn end_trial(
 }
 
 pub(super) async fn get(api: &Api) -> Result<GetConfigResponse, Status> {
+    // `configured` returns an error on a machine that is locked or in maintenance mode.
     let current = match &api.state {
         State::Joining(unjoined) => unjoined.current(),
         State::Locked(_) | State::Maintenance { .. } | State::Running(_) => Some(api.configured()?.current()),

@@ -161,6 +161,7 @@ mod tests {
     }
 
     fn signed(grant: &Grant) -> CertInfo {
+        // The name in the CSR is ignored: the certificate gets the grant's name.
         let csr = pki::csr(&pki::KeyPair::generate().unwrap(), "admin").unwrap();
         CertInfo::from_pem(&grant.sign(&Ca::generate("ca").unwrap(), &csr).unwrap()).unwrap()
     }

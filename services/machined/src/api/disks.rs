@@ -65,6 +65,7 @@ async fn run(
     // Check the target disk first, because the upload may take minutes.
     let target = disks::target(machine, &request).await?;
     report(&format!("installing on {target}"));
+    // `image_bytes` is the size of the image that the client uploads, or `None` if it uploads no image.
     let image = match image_bytes {
         Some(size) => Some(receive(&mut requests, size).await?),
         None => None,

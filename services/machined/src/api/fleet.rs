@@ -73,9 +73,8 @@ fn summary(machine: &metal_api::Machine) -> FleetMachine {
     }
 }
 
-/// Returns true for a Machine that has never had a Node and has no provisioning status, which suggests that no network
-/// boot server is running. The CPU count comes
-/// from the Node, so it is empty if there never was one.
+/// Returns true for an Available Machine that has never had a Node and has no provisioning status, which suggests that
+/// no network boot server is running. The CPU count comes from the Node, so it is empty if there never was one.
 fn is_unattended(status: &MachineStatus) -> bool {
     status.fleet.phase == "Available" && status.provisioning.is_none() && status.fleet.hardware.cpu.is_empty()
 }
@@ -166,6 +165,7 @@ mod tests {
 
     #[test]
     fn a_sleeping_machine_need_not_be_ready() {
+        // `Fenced` stands for any phase in which a false Ready condition is reported.
         for (phase, problem_count) in [("Asleep", 0), ("Fenced", 1)] {
             let status = json!({"phase": phase, "conditions": [{"type": "Ready", "status": "False"}]});
             assert_eq!(summary_of(&json!({"status": status})).problems.len(), problem_count);
@@ -175,7 +175,7 @@ mod tests {
     #[test]
     fn provisioning_and_the_autoscaler_give_their_reasons() {
         // Each row has a section of the status with its step and reason, then the expected `last_operation` and
-        // `problems`. The message is always "why".
+        // `problems`. The message is always "why". `NotFound` and `MinOn` stand for any reason that is not a failure.
         for (part, step, reason, operation, problems) in [
             ("provisioning", "Booting", "NotFound", "Provisioning: NotFound (why)", ""),
             ("provisioning", "Failed", "NoDisk", "Provisioning: NoDisk", "why"),

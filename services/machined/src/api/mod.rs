@@ -97,7 +97,8 @@ impl Api {
         Self { machine, state: State::Running(applier) }
     }
 
-    /// Returns the applier, which manages the configuration. Fails unless the machine is a member of a cluster.
+    /// Returns the applier, which manages the configuration. Fails unless the machine is a member of a cluster, so it
+    /// also fails for a machine that has a configuration but is still joining.
     fn configured(&self) -> Result<&Arc<Applier>, Status> {
         match &self.state {
             State::Running(applier) => Ok(applier),
@@ -111,7 +112,8 @@ impl Api {
     }
 
     /// Records that a user or another machine has reached this machine, on a connection that was opened at `since`. A
-    /// configuration that might cut the machine off is rolled back automatically unless that happens.
+    /// configuration that might cut the machine off is rolled back automatically unless that happens. A running
+    /// machine's calls to itself, whose `caller` is its own host name, prove nothing and are ignored.
     async fn reached(&self, caller: &str, since: std::time::Instant) {
         match &self.state {
             State::Running(applier) if caller != applier.running().node.hostname => applier.reached(since).await,

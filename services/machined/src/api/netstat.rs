@@ -121,6 +121,7 @@ mod tests {
         // `fields` has the local address, remote address and state in hexadecimal, with IP addresses in little-endian
         // words. The expected text is "LOCAL REMOTE STATE". The last three rows are malformed.
         for (protocol, fields, expected) in [
+            // A socket without a peer has an empty REMOTE, which leaves two spaces.
             ("tcp", "0100007F:094B 00000000:0000 0A".to_owned(), Some("127.0.0.1:2379  LISTEN")),
             ("tcp", "0F02000A:0016 0202000A:D431 06".to_owned(), Some("10.0.2.15:22 10.0.2.2:54321 TIME_WAIT")),
             ("udp", "00000000:0044 00000000:0000 07".to_owned(), Some("0.0.0.0:68  UNCONNECTED")),
@@ -130,6 +131,7 @@ mod tests {
                 format!("B80D0120000000000000000001000000:0035 {any}:0000 07"),
                 Some("[2001:db8::1]:53  UNCONNECTED"),
             ),
+            // These rows have an unknown state, an address that lacks a digit, and no fields.
             ("tcp", "0100007F:094B 00000000:0000 00".to_owned(), None),
             ("tcp", "0100007:094B 00000000:0000 0A".to_owned(), None),
             ("tcp", String::new(), None),

@@ -62,6 +62,7 @@ pub(super) async fn stage(
     };
     let trusted = &running.config.machine.settings.upgrade_keys;
     let manifest: Manifest = release_signing::verify(&manifest, trusted).map_err(Error::from)?;
+    // With `no_way_back`, the caller accepts an image whose data the running system could not read after a rollback.
     let must_allow_rollback = !options.no_way_back;
     // If the machine already runs this image, there is nothing to stage.
     let is_running = upgrade.check(&manifest, must_allow_rollback).await?;
@@ -69,7 +70,7 @@ pub(super) async fn stage(
     let sha256 = manifest.sha256.clone();
     let next_release = manifest.release.clone();
     if !is_running {
-        // Check that the layers are available before anything is written.
+        // Check that the layers are available before anything is written, even if the request is not a dry run.
         let dry_run = true;
         require_layers(machine, &options, layers::prepare(machine, &running.config, &next_release, dry_run).await)?;
     }

@@ -91,7 +91,8 @@ async fn boot(machine: &Arc<Machine>, supervisor: &mut Supervisor, checked: Vali
     config::end_trial(&machine.paths)?;
     let (running_sender, running) = watch::channel(Arc::new(running));
     // The supervisor does not run these two tasks, since they observe its subsystems. The first decides whether the
-    // boot after an upgrade is healthy. The set aborts both when this function ends.
+    // boot after an upgrade is healthy. That is also called a trial, but is unrelated to the trial of a configuration
+    // above. The set aborts both tasks when this function ends.
     let mut observers = JoinSet::new();
     observers.spawn(task::finite("upgrade verdict", health::trial::evaluate(machine.clone(), running.clone())));
     observers.spawn(task::lasting("metrics", metrics::run(machine.clone(), running.clone())));
@@ -161,6 +162,7 @@ async fn provision(
     }
     let tls = api::tls::joining(machine, &checked.config.machine.trusted_cas(), &checked.config.machine.ca_cert)?;
     let server = InterimServer::start(tls, Api::joining(machine.clone(), unjoined)).await?;
+    // A worker that has not joined runs no services, so its logs, which explain the failure, are shipped from here.
     let running = tokio::select! {
         running = starting => running,
         never = services::telemetry::ship_logs(machine, &checked.config, &hostname) => match never {},

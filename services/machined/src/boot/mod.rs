@@ -79,6 +79,7 @@ async fn find(machine: &Arc<Machine>, id: &str) -> Result<ValidConfig, Cause> {
         // Keep watching for disks, because the URL may never answer while the stored configuration is on a slow disk.
         never = disks::watch(machine) => match never {},
     };
+    // Check the fetched configuration for mistakes that could not be repaired later, and then store it.
     let adopted = async {
         crate::subsystems::review::unattended(machine, &found).await?;
         locked::adopt(machine, id, found.clone()).await

@@ -161,6 +161,8 @@ pub(crate) async fn store_first(machine: &Arc<Machine>, checked: &ValidConfig) -
 pub(crate) async fn adopt(machine: &Arc<Machine>, found: ValidConfig) -> Result<ValidConfig, ConfigError> {
     let _guard = STORING_FIRST.lock().await;
     disks::check_addon(machine, &found.config.machine.settings.kernel.args)?;
+    // Nobody has confirmed this configuration, so `unattended` ignores `wipe` unless the selector names exactly one
+    // disk by its serial number or WWID.
     disks::ensure(machine, found.config.machine.install.clone().map(disks::unattended), found.encryption()).await?;
     let stored = load(&machine.paths)?;
     if stored.is_none() {

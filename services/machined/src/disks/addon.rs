@@ -112,6 +112,7 @@ mod tests {
 
     #[test]
     fn secure_boot_needs_a_signed_addon_with_the_same_arguments() {
+        // This section of an EFI program holds its kernel arguments. They are the same as `list` in most rows.
         let same = (".cmdline", "a=1 b");
         // The last column is a part of the resulting addon's debug text, or of the error.
         for (list, signed_addon, secure_boot, expected) in [

@@ -262,7 +262,9 @@ mod tests {
             assert_eq!(words(&variables.read("BootOrder", GLOBAL).unwrap()), [2, 1, 0]);
         }
         let entry = variables.read("Boot0002", GLOBAL).unwrap();
-        // The device path starts at byte 20, and its length is in byte 4. It begins with a hard drive node of 42 bytes.
+        // The device path starts at byte 20, after a header of 6 bytes and 14 bytes for "Corten". Its length is in
+        // byte 4. It begins with a hard drive node: the type (4, 1), the length (42, 0), the partition's number
+        // (1, 0, 0, 0), and the low bytes of its first sector (0, 1).
         assert_eq!(usize::from(entry[4]), entry.len() - 20);
         assert_eq!(entry[20..30], [4, 1, 42, 0, 1, 0, 0, 0, 0, 1], "partition 1 starts at sector 256");
         // The fallback becomes entry 3, right behind the normal entry. The second image replaces the first.

@@ -110,7 +110,7 @@ pub(super) fn fill(paths: &Paths, device: &Path, image: &Uki) -> Result<(), Erro
     for directory in esp::DIRECTORIES.map(|name| mounted.0.join(name)) {
         fs::create_dir(&directory).map_err(Error::at(&directory))?;
     }
-    // With the keys enrolled, an unsigned image would no longer start.
+    // Firmware in setup mode enrolls the copied keys, after which an unsigned image would no longer start.
     if image.is_signed() {
         copy_keys(paths, &mounted)?;
     }

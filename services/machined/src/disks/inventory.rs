@@ -324,6 +324,7 @@ mod tests {
         // The SATA disk belongs to a RAID (`holders`), and gets a non-zero last byte so that it is not blank.
         let sata = [("device/vpd_pg80", "\0\0\0\x30  WD-1"), ("queue/rotational", "1\n"), ("holders/md0", "")];
         add(paths, "ata1/host0/target0/sdx", &sata).write_all_at(&[1], SIZE - 1).unwrap();
+        // The USB stick starts with the magic number of XFS.
         add(paths, "usb1/1-1/host1/target1/sdy", &[("device/model", "Stick\n")]).write_all_at(b"XFSB", 0).unwrap();
         fs::write(paths.at("/sys/devices/pci0/usb1/1-1/idVendor"), "0781\n").unwrap();
         fs::write(paths.at("/sys/devices/pci0/usb1/1-1/serial"), "4C53\n").unwrap();
@@ -331,7 +332,8 @@ mod tests {
         Table::image().write(&mut flashed).unwrap();
         let disks = scan(paths).unwrap();
         let lines: Vec<String> = disks.iter().map(|d| format!("{d} {} {} {}", d.kind, d.transport, d.wwid)).collect();
-        // The hidden NVMe path and the loop device are left out.
+        // Each line ends with the disk's kind, transport and WWID, which only the NVMe disk has. The hidden NVMe path
+        // and the loop device are left out.
         let expected = [
             "/dev/nvme8n1 (4.29GB, Fast One, serial S4EW, blank) nvme nvme eui.01",
             "/dev/sdx (4.29GB, serial WD-1, unknown data, in use) hdd sata ",

@@ -106,6 +106,7 @@ pub(crate) async fn ensure(
             }
             // The disk already has Corten's partitions, because it was flashed, installed or reset.
             Plan::Complete(mut table) => {
+                // The image is installed only if the ESP is unformatted and the machine has booted from elsewhere.
                 let lacks_system = !table.is_formatted(disk_layout::ESP) && !disk.is_boot_medium;
                 let image = if lacks_system { esp::boot_image(paths, &disks)? } else { None };
                 writer.adopt(&mut table, disk.is_boot_medium)?;
@@ -213,6 +214,7 @@ async fn wait_for_data(machine: &Arc<Machine>) -> Result<(), Error> {
     let has_data_disk = |machine: &Machine| {
         let disks = inventory::scan(&machine.paths)?;
         let data = plan::data_disks(&disks);
+        // Calling `is_mounted` asks PID 1 to mount the disk.
         // Only a rejection counts as failure. A timeout means that PID 1 is still checking the file system.
         let is_mounted = || !matches!(mount(&machine.paths), Err(init_api::Error::Rejected(_)));
         let is_locked = encryption::is_locked(&machine.paths);

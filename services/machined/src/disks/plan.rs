@@ -61,8 +61,8 @@ pub(super) fn for_configuration<'a>(
     // failed mount into data loss.
     match data_disks(disks)[..] {
         [] => {}
-        // The kernel does not fall back to the backup table, so a disk without partitions has a damaged primary table,
-        // which must be rewritten.
+        // The disk has a readable partition table, but the kernel shows no partitions. The kernel does not fall back to
+        // the backup table, so the primary table is damaged and must be rewritten.
         [disk @ Disk { contents: Contents::Corten(table), .. }] if disk.block.partitions.is_empty() => {
             return Ok((disk, Plan::Complete(table.clone())));
         }
@@ -268,6 +268,7 @@ pub(super) mod tests {
         ] {
             let disks: Vec<Disk> = names.split_whitespace().map(disk).collect();
             let install = install.map(|(serial, wipe)| by_serial(serial, wipe));
+            // "e2fsck" stands for the reason why PID 1 has not mounted a disk.
             let got = for_configuration(&disks, install.as_ref(), "e2fsck".into());
             let got = got.map_or_else(|e| e.to_string(), |(disk, plan)| format!("{} {plan:?}", disk.serial));
             assert!(got.contains(expected), "{names} {install:?}: {got}");
@@ -289,6 +290,7 @@ pub(super) mod tests {
             ("foreign", "erase foreign (480GB, Fast One, serial foreign, xfs)"),
             ("flashed", "format STATE and DATA on flashed ("),
             ("torn", "repair the partition table of torn ("),
+            // The fixture gives the legacy device the same name as its disk.
             ("reset", "format reset on reset ("),
         ] {
             let disks = [disk("blank"), disk(name)];

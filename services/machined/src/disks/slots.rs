@@ -67,6 +67,7 @@ impl Slot {
     /// Selects the slot's image among the files. If there are several, it takes the shortest name, which has no
     /// counter.
     fn image(self, files: &[String]) -> Option<&String> {
+        // `GOOD` is just `.efi`, so this also matches names with a counter. It only leaves out unverified files.
         let images = files.iter().filter(|name| Slot::of(name) == Some(self) && name.ends_with(GOOD));
         images.min_by_key(|name| name.len())
     }
@@ -86,6 +87,7 @@ impl Started {
         let Ok(Some(all)) = Variables::open(paths) else { return Self::default() };
         let named_by = |variable| Slot::of(&all.text(variable)?);
         // `STARTED` names the image that runs, and `COUNTED` the last image whose boot the loader has counted.
+        // If they differ, the loader tried the counted image first, and fell back to the other slot.
         let running = named_by(variables::STARTED);
         Self { running, refused: named_by(variables::COUNTED).filter(|counted| Some(*counted) != running) }
     }

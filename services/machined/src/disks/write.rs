@@ -61,6 +61,7 @@ impl Writer<'_> {
 
     /// Takes over an existing table. It grows the table to fill the disk unless DATA is formatted already. If the disk
     /// was flashed from the raw image, it also replaces the GUIDs, which all copies of that image share.
+    /// `is_boot_medium` is true if the running system was started from this disk.
     pub(super) fn adopt(&self, table: &mut Table, is_boot_medium: bool) -> Result<(), Error> {
         let was_flashed = table.is_image();
         if was_flashed {
@@ -95,7 +96,7 @@ impl Writer<'_> {
 
     /// Formats STATE and DATA, or a user volume, unless they are formatted.
     pub(super) fn format(&self, table: &mut Table) -> Result<(), Error> {
-        // `is_corten` is true for a system disk.
+        // On a system disk (`is_corten`), STATE and DATA are formatted even if it also has a VOLUME partition.
         let volume = table.find(VOLUME).filter(|_| !table.is_corten());
         let parts =
             volume.map_or(vec![(STATE, "STATE"), (DATA, "DATA")], |volume| vec![(VOLUME, volume.name.as_str())]);

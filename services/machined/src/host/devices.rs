@@ -88,9 +88,9 @@ pub(crate) async fn review(machine: &Machine, old: Option<&Config>, new: &Config
 fn overlap_notes(classes: &[Class], changed: &[&Class], found: &[Device]) -> Vec<String> {
     let mut shared: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for device in found {
-        let competing: Vec<&Class> = classes.iter().filter(|c| c.selector.matches(device).unwrap_or(false)).collect();
-        if competing.len() > 1 && competing.iter().any(|class| changed.contains(class)) {
-            let names: Vec<&str> = competing.iter().map(|class| class.name.as_str()).collect();
+        let selecting: Vec<&Class> = classes.iter().filter(|c| c.selector.matches(device).unwrap_or(false)).collect();
+        if selecting.len() > 1 && selecting.iter().any(|class| changed.contains(class)) {
+            let names: Vec<&str> = selecting.iter().map(|class| class.name.as_str()).collect();
             shared.entry(names.join(" and ")).or_default().push(&device.name);
         }
     }
@@ -113,7 +113,8 @@ fn selects_nothing(class: &Class, found: &[Device]) -> Option<String> {
     ))
 }
 
-/// Returns a note if an address pool of the class could give a pod `own`, which is an address of the machine.
+/// Returns a note if an address pool of the class could give a pod `own`, which is an address of the machine. A
+/// pool never gives out its gateway, so the machine may have that address.
 fn pooled(class: &Class, own: IpAddr) -> Option<String> {
     let mut pools = class.network.pools.iter();
     let pool = pools.find(|pool| (pool.range.0..=pool.range.1).contains(&own) && pool.gateway != Some(own))?;

@@ -53,6 +53,7 @@ async fn open_at_start(path: &Path) -> io::Result<Arc<File>> {
     open(path, |_| Ok(SeekFrom::Start(0))).await
 }
 
+/// Does the work of [`send_file`], but returns an error instead of sending it.
 async fn file(path: &Path, tail_lines: usize, follow: bool, out: &Out) -> io::Result<()> {
     if tail_lines > 0 {
         let current = open(path, move |file| tail_start(file, tail_lines).map(SeekFrom::Start)).await?;

@@ -137,6 +137,8 @@ mod tests {
         // Days count from the time of issue. Leaf certificates last 365 days and are due after two thirds of that. CAs
         // last 3650 days. The other columns say whether the leaves are due, and give the status of leaves and of CAs.
         for (day, is_due, of_leaves, of_authorities) in [
+            // A certificate that is not valid yet is due too. The warnings begin on day 275 (365 - 90) for the leaves,
+            // and on day 3285 (3650 - 365) for the CAs.
             (-2, true, Status::Failed, Status::Failed),
             (240, false, Status::Ok, Status::Ok),
             (250, true, Status::Ok, Status::Ok),

@@ -223,6 +223,7 @@ mod tests {
         // entries.
         let steps: [(&[u8], &[u8]); 4] = [
             (&[1, 2], &[1, 2]),
+            // The list is reordered only when a new server appears.
             (&[2], &[1, 2]),
             (&[2, 3], &[2, 3, 1]),
             (&[4, 5, 6, 7, 8, 9, 10], &[4, 5, 6, 7, 8, 9, 10, 2, 3]),

@@ -351,6 +351,7 @@ mod tests {
         // The certificate of gateway-proxy is optional, so the others still load without it.
         std::fs::remove_file(file(paths, "gateway-proxy", "crt")).unwrap();
         assert_eq!(load(paths, &config, &node).unwrap().len(), issued.len() - 1, "after an upgrade");
+        // Each call of `configuration` makes new CAs, so it stands for another cluster or for a rotation of the CAs.
         assert!(load(paths, &crate::tests::configuration(), &node).is_none(), "another cluster");
         let mut rotated = crate::tests::configuration();
         rotated.machine.accepted_cas.push(config.machine.ca_cert.clone());

@@ -134,7 +134,8 @@ async fn follow(machine: &Machine, name: &str) -> Result<(), client::Error> {
     let record = Record::get(&api, name).await?;
     let is_taken = !record.tenure.is_vacant() && !record.tenure.is_held_by(&own);
     // A worker's name is left alone, so that a mistyped host name does not revoke that worker. A running worker has a
-    // Lease from joining. A worker that the autoscaler has powered off has none, but its Machine says that it sleeps.
+    // Lease from joining, which is separate from the Lease of the tenure. A worker that the autoscaler has powered off
+    // has no Lease from joining, but its Machine says that it sleeps.
     if lease(&api, &join::lease_name(name)).await?.is_some()
         || (is_taken && matches!(Lifecycle::get(&api, name).await, Ok(Lifecycle::Sleeping)))
     {

@@ -56,6 +56,7 @@ impl Layout {
 
 #[test]
 fn names_are_normalized_like_containerd() {
+    // A name with both a tag and a digest yields two full names, which are joined with a space.
     for (name, full) in [
         ("nginx", "docker.io/library/nginx:latest"),
         ("me/app:1", "docker.io/me/app:1"),
@@ -110,6 +111,7 @@ fn each_entry_is_named_or_refused() {
     let hash = own["digest"].as_str().unwrap();
     // Each row has the entries of index.json, the fallback name, the imported name, and the number of refused images.
     for (tops, fallback, name, refused) in [
+        // Nothing counts as refused here: a runnable image has the same name as `other`, and the artifact has no name.
         (vec![("a.io/b:1", &own), ("a.io/b:1", &other), ("", &artifact)], "x", "a.io/b:1".to_owned(), 0),
         (vec![("a.io/b:1", &own), ("a.io/c:1", &other), ("a.io/d:1", &artifact)], "", "a.io/b:1".to_owned(), 2),
         (vec![("v1", &own)], "a.io/b", "a.io/b:v1".to_owned(), 0),
@@ -132,6 +134,7 @@ fn the_later_change_wins() {
     };
     // `own` and `other` are the (version, digest) of one name in this machine's catalog and in another machine's.
     // Version 0 is an unknown name, and an empty digest is a removal. `architecture` is that of the other's image.
+    // `Step::Note` means that only the newer version is recorded, because the digest is the same.
     for (own, other, architecture, expected) in [
         ((0, ""), (1, "a"), OWN, Step::Fetch),
         ((1, "b"), (2, "a"), OWN, Step::Fetch),

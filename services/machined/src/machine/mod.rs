@@ -137,7 +137,7 @@ pub(crate) struct Membership {
     pub(crate) known_api_servers: watch::Sender<Vec<IpAddr>>,
     /// Wakes the task that reconciles the membership.
     pub(crate) wake: Notify,
-    /// Tells the firewall that the record of the members has changed.
+    /// Tells the firewall that this machine's saved list of the store's members has changed.
     pub(crate) recorded: Notify,
     /// Notifies its receivers when the endpoints of the Service `kubernetes` change.
     pub(crate) api_servers: watch::Sender<()>,

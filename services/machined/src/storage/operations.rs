@@ -78,7 +78,8 @@ impl Operation {
                     .await?
             }
         };
-        // Without a selected node, nothing is provisioned until a pod is scheduled, so there is nothing to wait for.
+        // Only a restore gets here, because a move always replaces a volume. Without a selected node, nothing is
+        // provisioned until a pod is scheduled, so there is nothing to wait for.
         let has_node = claim["metadata"]["annotations"][SELECTED_NODE].is_string();
         let Some(backup) = backup.filter(|_| has_node) else {
             return Ok("the claim is filled from the backup when a pod uses it".to_owned());
@@ -90,8 +91,8 @@ impl Operation {
         self.wait(stage).await
     }
 
-    /// Waits until the LocalVolume `name` has replaced the claim's old volume. The new LocalVolume is deleted again if
-    /// its node lacks the space.
+    /// Waits until the LocalVolume `name` has replaced the claim's old volume, and then deletes the claim's pods on
+    /// other nodes. The new LocalVolume is deleted again if its node lacks the space.
     async fn replace(&self, name: &str) -> Result<String, Error> {
         let stage = || async {
             let new = self.volume(name).await?;

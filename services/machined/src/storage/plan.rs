@@ -184,6 +184,7 @@ fn claim_patch(state: &ClaimState, claim: &Value, request: &Restore, about: &Abo
     }
     let requested = Quantity::parse(str_at(claim, &["spec", "resources", "requests", "storage"]));
     let requested = requested.ok().and_then(|bytes| u64::try_from(bytes.value()).ok()).unwrap_or_default();
+    // The volume may be larger than requested, since `size_for` rounds up to whole MiB and to the format's minimum.
     if about.format.size_for(requested).is_ok_and(|bytes| bytes < about.bytes) {
         return Err(Error::TooSmall(quantity(about.bytes)));
     }

@@ -118,8 +118,10 @@ fn a_restore_fits_the_state_of_the_claim() {
             None,
             "ForeignClass",
         ),
+        // The volume's node is down, so the request must name another. `storage.corten.dev/data` is a finalizer.
         (node_lost, None, "NeedsNode"),
         (node_lost, Some("n2"), "volume nodeName:n2 storage.corten.dev/data"),
+        // A restore to `n2` is in progress. The same request resumes it, and a request for another node is refused.
         (under_way, None, "resume new"),
         (under_way, Some("n1"), "UnderWay(new)"),
         (|state| state.volumes.clear(), None, "NotLocal"),
@@ -138,6 +140,7 @@ fn a_restore_fits_the_state_of_the_claim() {
         (unbound, None, "patch restore-from:n1/shop"),
         // The claim is not bound yet, but already has a volume that was not made from the backup.
         (|state| drop(claim(state)["spec"]["volumeName"].take()), None, "OtherContent"),
+        // The claim requests 2G (2 * 10^9 bytes), which is less than the backup's 2Gi (2^31 bytes).
         (
             |state| {
                 unbound(state);

@@ -78,6 +78,7 @@ fn candidates(config: &Config, own: IpAddr, remembered: &[IpAddr], is_member: bo
     let mut servers = Servers::new();
     if config.role != Role::Worker {
         servers.push(at(ADDRESS.0));
+        // If no other API server is known, the endpoint would only lead back to this machine.
         if !is_member || others.is_empty() {
             return servers;
         }
@@ -322,6 +323,8 @@ mod tests {
     async fn connections_wait_for_the_first_server() {
         let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = server.local_addr().unwrap();
+        // The listener plays two roles. Its first connection is the client's, which is handed to the proxy. Its second
+        // connection comes from the proxy, for which the listener is the API server.
         let mut client = TcpStream::connect(address).await.unwrap();
         let (order, servers) = watch::channel(Servers::new());
         let mut forwarding = std::pin::pin!(forward(server.accept().await.unwrap().0, servers));

@@ -114,10 +114,11 @@ fn lists(index: &str, module: &str) -> bool {
     names.any(|name| name.replace('-', "_") == module.replace('-', "_"))
 }
 
+/// Runs `modprobe` for a module, or `hotplug` for a layer. A failure of either is reported as one of modprobe.
 async fn run_loader(machine: &Machine, program: &str, name: &str, parameters: &[String]) -> Result<(), Error> {
-    let mut modprobe = Command::new(machine.paths.at(program));
-    modprobe.arg(name).args(parameters);
-    let output = daemon::child::run(modprobe, Vec::new(), MODPROBE_TIMEOUT).await?;
+    let mut loader = Command::new(machine.paths.at(program));
+    loader.arg(name).args(parameters);
+    let output = daemon::child::run(loader, Vec::new(), MODPROBE_TIMEOUT).await?;
     match String::from_utf8_lossy(&output.stderr).trim() {
         _ if output.status.success() => Ok(()),
         "" => Err(Error::Modprobe(format!("modprobe: {}", output.status))),

@@ -129,6 +129,7 @@ pub(super) static SUBSYSTEMS: &[Subsystem] = &[
             lasting("MAC addresses", Stage::Target, |inputs| {
                 run(services::macs::run(inputs.machine(), inputs.running()?))
             }),
+            // This task shuts a worker down when the autoscaler requests that through an annotation on its Node.
             lasting("sleep", Stage::Target, |inputs| run(services::sleep::run(inputs.machine(), inputs.running()?))),
             // This task brings the services' files in line with the configuration, and restarts the affected services.
             // It also reconfigures the network, since certificates and arguments name the machine's addresses.

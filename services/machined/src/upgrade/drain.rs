@@ -32,6 +32,7 @@ pub(crate) enum Error {
 /// The Node cannot be read or cordoned, or pods remain after `timeout`. The Node stays cordoned after an error.
 pub(crate) async fn drain(api: &Client, name: &str, timeout: Duration) -> Result<String, Error> {
     let node = match api.get(NODES, None, name).await {
+        // A missing Node counts as neither tainted nor cordoned. If there is another Node, the cordon below fails.
         Err(error) if error.is_not_found() => Value::Null,
         found => found?,
     };

@@ -150,6 +150,7 @@ impl<'a> Upgrade<'a> {
         let Manifest { release, size, sha256 } = manifest;
         let spare = self.spare;
         self.machine.console_info(&format!("upgrade: writing version {} to slot {}", release.version, spare.name()));
+        // The old image is about to be overwritten, so the record must stop offering it for a rollback.
         let forget_old_image = move |machine: &Machine| {
             Record::update_blocking(&machine.paths, |record| {
                 record.slots.remove(&spare);

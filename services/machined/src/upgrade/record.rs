@@ -104,6 +104,7 @@ impl Attempt {
     /// slot that the firmware would not start, if any.
     pub(crate) fn close(&mut self, running: Option<Slot>, refused: Option<Slot>) {
         self.outcome = if running == Some(self.slot) { Outcome::Passed } else { Outcome::RolledBack };
+        // The reason is set whatever the outcome is, but it is not shown for a trial that has passed.
         if refused == Some(self.slot) {
             self.reason = "the firmware refused to start it".to_owned();
         } else if self.reason.is_empty() {

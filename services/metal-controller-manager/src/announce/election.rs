@@ -272,7 +272,7 @@ mod tests {
             net.machines[0].election.won().is_superset(&before[0])
                 && net.machines[2].election.won().is_superset(&before[2])
         );
-        // Start machine 1 again. Its next heartbeats win its addresses back.
+        // Resume machine 1. It has kept its state, so it still claims its addresses, and its heartbeats win them back.
         net.machines[1].is_running = true;
         net.advance(500);
         assert_eq!(net.machines[1].election.won(), before[1], "back again");

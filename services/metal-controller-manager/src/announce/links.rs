@@ -166,6 +166,7 @@ mod tests {
         // Interfaces 1 and 4 both contain this address, and the narrower subnet wins.
         assert_eq!(interface_for("10.0.0.210".parse().unwrap(), &interfaces).map(|found| found.index), Some(4));
         // `expected` is an interface index. 203.0.113.1 and fd02::9 are in no subnet, so they follow a default route.
+        // Interfaces 2 and 4 both have the subnet of 192.0.2.9, and the first one wins.
         for (ip, expected) in [("10.0.0.9", 1), ("192.0.2.9", 2), ("203.0.113.1", 2), ("fd00::9", 1), ("fd02::9", 3)] {
             assert_eq!(
                 interface_for(ip.parse().unwrap(), &interfaces).map(|found| found.index),

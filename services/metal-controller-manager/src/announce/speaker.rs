@@ -30,7 +30,9 @@ const EVENT_QUEUE_CAPACITY: usize = 256;
 /// The addresses that this machine can serve, and its health.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Candidate {
+    /// The interface on which each address would be announced.
     pub bindings: Bindings,
+    /// True if the API server is reachable and the Node is ready.
     pub healthy: bool,
 }
 

@@ -173,7 +173,8 @@ fn bindings_follow_the_addresses_and_the_interfaces() {
     let both = [AddressChange { ip: near, is_servable: true }, AddressChange { ip: far, is_servable: true }];
     let mut binder = Binder::default();
     let mut bindings = BTreeMap::new();
-    // `apply` and `bind` return true if they have changed the bindings. At first only `near` has an interface.
+    // `apply` and `bind` return true if they have changed the bindings. `apply` only queues new addresses, and `bind`
+    // chooses their interfaces. At first only `near` has an interface.
     assert!(!binder.apply(&both, &mut bindings) && binder.has_new_addresses());
     assert!(binder.bind(vec![interface(1, "192.0.2.5/24")], &mut bindings));
     assert_eq!((bindings[&near].index, binder.first_unbound()), (1, Some(far)));

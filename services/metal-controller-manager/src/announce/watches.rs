@@ -17,7 +17,8 @@ use super::servable::Servable;
 /// The number of decoded EndpointSlices that may wait to be recorded.
 const SLICE_QUEUE_CAPACITY: usize = 16;
 
-/// Keeps `servable` up to date until the future is dropped.
+/// Keeps `servable` up to date until the future is dropped. Services have a client of their own, because only workers
+/// watch them through the node's watch proxy. Nodes and EndpointSlices use that proxy wherever it runs.
 pub async fn run(client: &Client, services_client: &Client, node_name: &str, servable: &watch::Sender<Servable>) {
     let client = client.with_watch_proxy().with_node_view();
     let services =

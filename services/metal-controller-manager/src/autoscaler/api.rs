@@ -92,6 +92,8 @@ impl AutoscalerApi {
         }
     }
 
+    /// Patches the Node and then the Machine's status, as far as `write` asks for it.
+    ///
     /// Returns false if the status was not written because the Node has turned out to have pods.
     async fn write(&self, write: &Write) -> Result<bool, Error> {
         let machine = write.machine.as_ref();
@@ -111,7 +113,8 @@ impl AutoscalerApi {
                 self.events.send(subject, event.clone());
             }
         }
-        // The next pass must see that this Machine is waking, or it might wake another one for the same pods.
+        // Wait for the cache to show the new status. If this Machine is now waking, for example, the next pass must see
+        // that, or it might wake another one for the same pods.
         let old_version = &machine.metadata().resource_version;
         let has_changed = |cached: Option<&CachedMachine>| {
             cached.is_none_or(|cached| cached.metadata().resource_version != *old_version)

@@ -121,6 +121,7 @@ impl<S: Servers> Runner<S> {
     ) -> Result<(), Reason> {
         // A plain power-on does no harm. A network boot can lead to an installation, so it is checked like a power-off
         // if the plan knows which server the BMC should report.
+        // These checks compare the BMC's identity, and count the other control-plane machines that answer.
         if action != Action::On || (job.boots_from_network && job.identity.is_some()) {
             if job.identity != Some(identity.clone()?) {
                 return Err(reason("Outdated", "the BMC reports another identity than before"));

@@ -83,7 +83,7 @@ async fn create_missing(
     if missing.is_empty() {
         return Ok(Action::AwaitChange);
     }
-    // The cache may lack classes that were just created, so count on the API server to enforce `MAX_CLASSES`.
+    // The cache may lack classes that were just created, so the count for `MAX_CLASSES` comes from the API server.
     let existing = client.list(RuntimeClass::RESOURCE, None, &ListParams::default()).await?.items.len();
     let allowed = MAX_CLASSES.saturating_sub(existing);
     if missing.len() > allowed {

@@ -181,8 +181,9 @@ impl<'p> Allocator<'p> {
         if let Some(waiting) = self.waiting.get(&WaitingFor::Address(resolved.ip)) {
             self.dirty.extend(waiting.iter().cloned());
         }
-        if let Some(key) = &resolved.sharing_key
-            && let Some(waiting) = self.waiting.get(&WaitingFor::SharingKey(key.clone()))
+        // Services that wait for the sharing key of the address's holders are woken only if they can join them.
+        if let Some(shared) = &resolved.sharing_key
+            && let Some(waiting) = self.waiting.get(&WaitingFor::SharingKey(shared.clone()))
         {
             for entry in waiting.iter().filter_map(|priority| self.entries.get(&priority.seniority.key)) {
                 if self.usage.check(resolved.ip, &entry.service).is_ok() {

@@ -197,6 +197,7 @@ fn warnings(decision: &Decision, write_error: Option<&client::Error>) -> Vec<War
 }
 
 /// Builds the strategic merge patch that sets the addresses and conditions of this version of a Service.
+/// `bgp_message` describes the addresses that are announced by BGP, and is empty if there are none.
 fn status_patch(service: &Service, ips: &[IpAddr], bgp_message: &str) -> Value {
     // The precision of 0 omits fractions of a second.
     let now = format!("{:.0}", Timestamp::try_from(daemon::clock::now()).unwrap_or_default());

@@ -19,7 +19,8 @@ use super::range::Pool;
 use super::sharing::{self, Conflict, Seniority, key_of, sharing_key};
 use super::steps;
 
-/// The reason why a Service holds an address. When holders conflict, an earlier variant wins.
+/// The reason why a Service holds an address. When holders conflict, an earlier variant wins, and [`Seniority`] decides
+/// only between holders with the same variant.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Hold {
     /// The address is in the Service's status, and still satisfies the Service's request.

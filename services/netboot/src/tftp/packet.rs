@@ -129,6 +129,7 @@ pub mod tests {
     fn the_last_block_is_short() {
         let request = Request::decode(&read("f octet blksize 10 windowsize 4")).unwrap();
         // Columns: the file size, the acknowledged block, and the lengths of the blocks in the next window.
+        // A file of 20 bytes fills two blocks exactly, so an empty third block marks its end.
         for (size, after, lengths) in [(99, 0, vec![10; 4]), (25, 1, vec![10, 5]), (20, 2, vec![0]), (20, 3, vec![])] {
             let window = request.window_after(after, size);
             assert_eq!(Vec::from_iter(window.map(|number| request.extent(number, size).1)), lengths);

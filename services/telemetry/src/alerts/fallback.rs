@@ -66,7 +66,7 @@ async fn reconcile(alerts: &Alerts, client: &Client, state: &Mutex<State>) -> Re
 /// Updates this node's notification log. Returns true if an alert has begun or ended.
 ///
 /// While the probe fails and `KubeAPIDown` fires, the log holds all alerts of this node. Otherwise the log holds only
-/// the alerts about an outage, such as `etcdNoLeader`, which a leader never sends.
+/// the alerts about an outage, such as `etcdNoLeader` and `KubeAPIDown` itself, which a leader never sends.
 fn plan(
     notification_log: &mut NotificationLog,
     sent_by_leader: &mut NotificationLog,

@@ -170,7 +170,7 @@ fn merge(leader: &str, local: Vec<Alert>, listed: Option<AlertList>) -> (Vec<Ale
     };
     firing.retain(|alert| !is_local(alert));
     firing.extend(local);
-    // Each control-plane node sends the alerts about an outage itself.
+    // There is no leader during an outage of the API server or the store, so each node sends those alerts itself.
     firing.retain(|alert| !rules::is_outage_alert(&alert.name));
     // `unresponsive` is `None` if the list request has failed, which leaves the state of all other nodes unknown.
     let is_unknown = move |alert: &Alert| {
@@ -213,6 +213,8 @@ mod tests {
     #[test]
     fn only_a_node_that_answers_can_resolve_its_alerts() {
         // `alert("B2")` is the alert B of node 2. Node 1 is the leader, where only C fires. Node 3 does not respond.
+        // The listed A1 is an outdated copy of a local alert, KubeNodeNotReady comes from a cluster rule, and
+        // `API_DOWN` is an outage alert. `merge` therefore takes only B2 from the list.
         let named = |name: &str| Alert { name: name.into(), ..alert("X3") };
         let items = vec![alert("A1"), alert("B2"), named("KubeNodeNotReady"), named(rules::API_DOWN)];
         let list = AlertList { items, left_out: [("3".into(), "timeout".into())].into() };

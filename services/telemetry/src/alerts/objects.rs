@@ -131,6 +131,7 @@ pub async fn list_volumes(client: &Client) -> Result<Vec<Volume>, Error> {
 fn volume(object: LocalVolume) -> Option<Volume> {
     let is_lost = object.is_lost();
     let LocalVolume { metadata, spec, status } = object;
+    // The control plane sets `spec.erase` to make the node erase the data of a deleted volume.
     if spec.erase || metadata.is_terminating() {
         return None;
     }
@@ -142,6 +143,7 @@ fn volume(object: LocalVolume) -> Option<Volume> {
         node: spec.node_name,
         is_lost,
         backup_failure: status.backup.failure.map(|failure| failure.chars().take(MAX_QUOTED_CHARS).collect()),
+        // Only a volume with scheduled backups can be overdue for one, so other volumes get no time.
         last_backup_or_creation: if spec.scheduled_backups {
             last_backup.or_else(|| created.parse().ok())
         } else {

@@ -144,6 +144,8 @@ impl PodSpec {
 }
 
 impl PodStatus {
+    /// Returns the last crash of each container that will run again. That excludes all containers of a pod that has
+    /// ended, and the init containers that have succeeded.
     fn crashes(&self) -> Vec<Crash> {
         if matches!(self.phase.as_str(), "Succeeded" | "Failed") {
             return Vec::new();
@@ -158,7 +160,7 @@ impl ContainerStatus {
         self.state.terminated.as_ref().is_some_and(|terminated| terminated.exit_code == 0)
     }
 
-    /// Returns the last termination of the container, if it has ever been restarted.
+    /// Returns the last termination of the container, if it has ever been restarted. Even an exit with code 0 counts.
     fn last_crash(&self) -> Option<Crash> {
         if self.restart_count <= 0 {
             return None;
@@ -266,6 +268,8 @@ mod tests {
             "status": {"phase": "Running", "podIP": "10.0.0.1"}}));
         assert!(!format!("{object:?}").contains("secret"), "{object:?}");
         let pod = object.summary;
+        // The mirror annotation does not replace the UID, because the pod is not static. Only the `prometheus.io/`
+        // annotation and the TCP port are kept.
         assert_eq!((pod.uid.as_str(), pod.annotations.len(), &pod.ports), ("1", 1, &vec![("web".into(), 80)]));
         assert!(pod.ip.is_some());
     }

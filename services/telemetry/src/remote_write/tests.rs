@@ -193,8 +193,8 @@ async fn series_arrive_once_with_external_labels_and_end_with_a_staleness_marker
     let mut fixture = Fixture::new(None).await;
     fixture.settings.external_labels = [("cluster".into(), "c".into()), ("job".into(), "other".into())].into();
     let writer = fixture.start();
-    // The first scrape has the series `a` twice, and its own timestamp (5) is ignored. `b` ends with the second scrape,
-    // and `a` with the third.
+    // The first scrape has the series `a` twice. Only the first value (1) counts, and its timestamp (5) is ignored.
+    // `b` ends with the second scrape, and `a` with the third. The target's `job` overrides the external label `job`.
     scrape(&writer, "j", START, "a{x=\"1\",y=\"2\"} 1 5\na{y=\"2\",x=\"1\"} 9\nb{cluster=\"d\"} 0");
     scrape(&writer, "j", START + 1, "a{y=\"2\",x=\"1\"} NaN");
     scrape(&writer, "j", START + 2, "");
@@ -235,6 +235,7 @@ async fn an_hour_without_a_receiver_and_a_restart_lose_nothing() {
         fixture.drain(&writer, "end").await;
         // There are 120 rounds of 30 samples, and 2 from `drain`.
         assert_eq!(fixture.store.borrow().samples(), 3602);
+        // The cursor is the file that records how far the receiver has acknowledged the backlog.
         assert_eq!(fixture.files().len(), 1, "only the cursor stays");
     }
 }
@@ -324,6 +325,7 @@ fn a_restart_repeats_nothing_and_survives_a_torn_file() {
     // This acknowledges the batches 0 and 1.
     backlog.acknowledge(1);
     assert_eq!(numbers(&mut open()), [2, 3, 4]);
+    // A backlog file is named after the number of its first batch.
     let path = directory.path().join(format!("{:020}", 0));
     let whole = fs::read(&path).unwrap();
     // Simulate a power cut, which replaces the end of batch 4 with zeros. The next batch then reuses the number 4.

@@ -62,6 +62,7 @@ impl Collector {
 /// Scrapes all pages, and never returns. The kube-state page describes the whole cluster, so it is scraped only while
 /// `is_leader` says that this node is the leader.
 pub async fn run(sinks: Arc<Sinks>, pages: Arc<Pages>, collectors: Vec<Collector>, is_leader: Arc<AtomicBool>) {
+    // `PUBLIC` components listen on the network, and `PRIVATE` components only on loopback.
     let all =
         PUBLIC.iter().chain(PRIVATE).flat_map(|component| component.paths.iter().map(move |path| (component, *path)));
     let served = all.map(|(component, path)| scrape_periodically(&sinks, &pages, &is_leader, component, path));
@@ -95,6 +96,7 @@ async fn scrape_periodically(
         let has_consumer = keep != Keep::Nothing || sinks.has_remote_write();
         if !(is_responsible && has_consumer && pages.is_expected(component)) {
             if last_scrape != LastScrape::None {
+                // The page was scraped until now, so mark its series as stale.
                 sinks.end(target.clone()).await;
                 last_scrape = LastScrape::None;
             }

@@ -113,7 +113,7 @@ impl Sinks {
         .await
     }
 
-    /// Marks the series of a target that is gone as stale.
+    /// Marks the series of a target that is gone as stale, by appending a scrape in which they are all missing.
     async fn end(self: &Arc<Self>, target: Target) {
         let sinks = Arc::clone(self);
         blocking(move || sinks.append(&target, Vec::new())).await;
@@ -146,6 +146,7 @@ fn parse(page: &str, limit: Option<usize>) -> Result<Vec<Sample<'_>>, ScrapeErro
                 return Err(ScrapeError::Labels);
             }
         }
+        // In Prometheus, a label with an empty value is the same as no label.
         let is_bare_up = sample.name() == "up" && exposition::labels(sample.series).all(|(_, value)| value.is_empty());
         if !is_bare_up {
             samples.push(sample);

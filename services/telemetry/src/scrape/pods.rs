@@ -30,7 +30,8 @@ const CONCURRENCY: usize = 4;
 /// An Event is recorded after this many consecutive failures. The first failure is tolerated, because a new pod may not
 /// be listening yet.
 const FIRST_REPORTED_FAILURE: u32 = 2;
-/// The Event is repeated after this many scrapes, which take half an hour. Events expire after an hour.
+/// The Event is repeated after this many scrapes, which take half an hour at 10 seconds each. Events expire after an
+/// hour.
 const REPORT_INTERVAL: u32 = 180;
 
 #[derive(Debug, thiserror::Error)]

@@ -130,6 +130,7 @@ pub(crate) async fn run(args: ApplyConfig, global: &Global) -> anyhow::Result<()
     let request = args.options.request(documents::load(file, &patches)?.text(), Vec::new());
     let targets = Machines::find(global).await?.require_explicit()?.targets();
     anyhow::ensure!(targets.len() == 1, "this command takes one machine, which -n names; `patch` changes several");
+    // The health timeout only applies between several machines, so it is unused here.
     Rollout { global, request, targets, health_timeout: Duration::ZERO }.run().await
 }
 

@@ -189,6 +189,7 @@ mod tests {
     #[test]
     fn an_empty_directory_is_filled_in_place_and_only_once() {
         let temporary = tempfile::tempdir().unwrap();
+        // A path that ends in `.` cannot be replaced by a rename, so the files must be written in place.
         let path = temporary.path().join(".");
         let line = ["create", "demo", "--control-plane", "192.0.2.1", "--dir", path.to_str().unwrap()];
         let matches = Common::augment_args(clap::Command::new("create")).try_get_matches_from(line).unwrap();

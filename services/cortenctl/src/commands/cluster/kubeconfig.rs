@@ -85,7 +85,8 @@ impl Kubeconfig {
         Some(context)
     }
 
-    /// Returns true if these names are free, or already belong to a cluster with the same CA as `cluster`.
+    /// Returns true if the cluster called `name` has the same CA as `cluster`. If there is no cluster of that name,
+    /// returns true if no user and no context is called `context`.
     fn can_use_names(&self, name: &str, context: &str, cluster: &Value) -> bool {
         const CA: &str = "certificate-authority-data";
         match self.clusters.iter().find(|existing| existing["name"] == name) {
@@ -114,6 +115,7 @@ mod tests {
             let issued = json!({"clusters": [cluster], "users": [{"name": "u@c", "user": {"token": ca}}]});
             assert_eq!(config.merge(&parse(&issued.to_string()).unwrap()).unwrap(), context);
             assert_eq!([&config.clusters, &config.contexts, &config.users].map(Vec::len), [entries; 3]);
+            // Each token equals its cluster's CA, so this shows that the first cluster's credentials survive.
             assert_eq!(config.users[0]["user"]["token"], "a");
         }
     }

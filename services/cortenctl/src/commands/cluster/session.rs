@@ -128,7 +128,8 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Asks for the machine's version. An unverified certificate is accepted only from a machine that has not joined.
+    /// Asks for the machine's version. An unverified certificate is accepted only from a machine that cannot have
+    /// the cluster's certificate yet: it is in maintenance mode, is still joining, or has a locked encrypted disk.
     async fn ask(&self, address: &str) -> anyhow::Result<Answer> {
         let ask_unverified = async |error: machine_client::Error| {
             let is_certificate_error =

@@ -139,6 +139,7 @@ mod tests {
         };
         // Each row has the snapshot's CA, its encryption keys (one letter each), and a part of the expected reason. The
         // cluster has the CA "own" and the keys b and c. After a CA rotation, a shared key identifies the cluster.
+        // A snapshot that lists no keys needs only the same CA.
         for (authority, keys, part) in [
             ("own", "", None),
             ("rotated", "ab", None),

@@ -39,6 +39,7 @@ impl Amount {
 /// positions share a batch.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Position {
+    /// Orders downgraded workers first, then the control planes with the store's leader last, then upgraded workers.
     pub(super) rank: Rank,
     /// False if the machine has the image already. Such machines come first, since an interrupted run may have left
     /// them cordoned.

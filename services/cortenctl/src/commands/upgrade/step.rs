@@ -98,6 +98,7 @@ impl Step<'_> {
             None => {
                 let request = UpgradeStartRequest { dry_run: true, ..self.start_request(None) };
                 let previous = client.upgrade_start(request).await?.into_inner();
+                // An old system does not report its Kubernetes version, which is then taken to stay the same.
                 (Some(previous.version), previous.kubernetes.parse().unwrap_or(level))
             }
         };
@@ -146,6 +147,7 @@ impl Step<'_> {
         Ok(())
     }
 
+    /// Fails if the store would lose its quorum while this machine reboots, unless the user accepts an outage.
     async fn require_quorum(&self) -> anyhow::Result<()> {
         retry(async || plan::check_quorum(&self.status_with_quorum().await?, self.outage)).await
     }

@@ -23,8 +23,8 @@ use crate::proxy::headers;
 const CONTINUE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A body up to this size fits into the backend's socket buffer, even if the backend does not read.
 const SMALL_BODY: u64 = 16 << 10;
-/// A response is held back until this many bytes have arrived or this time has passed. If its body fails right away,
-/// the client can then still get status 502.
+/// A response is held back until its body may be complete, this many bytes have arrived, or this time has passed. If
+/// its body fails right away, the client can then still get status 502.
 const PREREAD_SIZE: usize = 16 << 10;
 const PREREAD_TIME: Duration = Duration::from_millis(20);
 /// More of a request's body is encoded only while the output buffer holds less than this.

@@ -136,6 +136,8 @@ fn poll_upload(
         *request = None;
         outcome?;
     }
+    // `Read` waits for the backend's response, `Send` waits for the backend to accept more of the body, and `Client`
+    // waits for the client to send more of it.
     upload.begin(match request {
         None => WaitState::Read,
         Some(sender) if sender.is_blocked() => WaitState::Send,

@@ -93,7 +93,7 @@ pub fn head(
     let mut is_reusable = line.is_http11;
     if headers.keys().any(headers::is_hop_by_hop) {
         is_chunked = headers.contains_key(TRANSFER_ENCODING);
-        // `chunked` must be the one and only transfer coding.
+        // `chunked` must be the one and only transfer coding: the list has one element, and it contains `chunked`.
         let is_only_chunked = headers::elements(headers, &TRANSFER_ENCODING).map(<[u8]>::len).eq(["chunked".len()])
             && headers::lists(headers, &TRANSFER_ENCODING, "chunked");
         if is_chunked && (!is_only_chunked || length.is_some()) {
@@ -105,6 +105,7 @@ pub fn head(
         }
         is_reusable &= !headers::lists(headers, &CONNECTION, "close");
         let protocols = if line.status == StatusCode::SWITCHING_PROTOCOLS { headers::upgrade(headers) } else { None };
+        // `Upgrade` is a hop-by-hop header too, but a 101 response needs it, so it is put back after the removal.
         headers::remove_hop_by_hop(headers);
         headers::set_upgrade(headers, protocols);
     }

@@ -132,8 +132,8 @@ impl Pool {
     /// backend has closed or has sent unexpected data on.
     pub(super) fn take(&self, peer: &Peer) -> Option<Connection> {
         let mut all = self.http1.borrow_mut();
-        let kept = all.get_mut(peer)?;
-        while let Some(connection) = kept.pop() {
+        let of_peer = all.get_mut(peer)?;
+        while let Some(connection) = of_peer.pop() {
             self.kept.update(|count| count - 1);
             if connection.0.stream.is_idle() {
                 return Some(connection);
@@ -144,11 +144,11 @@ impl Pool {
 
     pub(super) fn keep(&self, mut connection: Connection) {
         let mut all = self.http1.borrow_mut();
-        let kept = all.entry(connection.0.peer.clone()).or_default();
-        if kept.len() < MAX_IDLE_PER_ENDPOINT && self.kept.get() < self.max_idle {
+        let of_peer = all.entry(connection.0.peer.clone()).or_default();
+        if of_peer.len() < MAX_IDLE_PER_ENDPOINT && self.kept.get() < self.max_idle {
             connection.0.idle = 0;
             connection.0.output.shrink_to(IDLE_BUFFER_BYTES);
-            kept.push(connection);
+            of_peer.push(connection);
             self.kept.update(|count| count + 1);
         }
     }
@@ -174,21 +174,21 @@ impl Pool {
     /// Ages the idle connections, and drops those that have expired or that the backend has closed.
     pub fn tick(&self) {
         let mut http1 = self.http1.borrow_mut();
-        http1.retain(|_, kept| {
-            for connection in kept.iter_mut() {
+        http1.retain(|_, of_peer| {
+            for connection in of_peer.iter_mut() {
                 connection.0.idle += 1;
             }
-            kept.retain(|connection| connection.0.idle <= IDLE_TICKS && connection.0.stream.is_idle());
-            !kept.is_empty()
+            of_peer.retain(|connection| connection.0.idle <= IDLE_TICKS && connection.0.stream.is_idle());
+            !of_peer.is_empty()
         });
         self.kept.set(http1.values().map(Vec::len).sum());
-        self.http2.borrow_mut().retain(|_, kept| {
-            for shared in kept.iter() {
+        self.http2.borrow_mut().retain(|_, of_peer| {
+            for shared in of_peer.iter() {
                 let is_in_use = Rc::strong_count(shared) > 1;
                 shared.idle.set(if is_in_use { 0 } else { shared.idle.get() + 1 });
             }
-            kept.retain(|shared| shared.is_usable.get() && shared.idle.get() <= IDLE_TICKS);
-            !kept.is_empty()
+            of_peer.retain(|shared| shared.is_usable.get() && shared.idle.get() <= IDLE_TICKS);
+            !of_peer.is_empty()
         });
     }
 }

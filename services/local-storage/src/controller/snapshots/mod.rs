@@ -161,6 +161,7 @@ fn create_content(plan: &mut Plan<'_>, snapshot: &VolumeSnapshot, name: &str) ->
             "driver": class.driver,
         },
     });
+    // If a write of this plan fails, the snapshot gets a warning Event.
     plan.warn_on_failure(snapshot.identity(), CREATION_FAILED);
     plan.create::<VolumeSnapshotContent>(content);
     Ok(())

@@ -2,7 +2,8 @@
 //! after an upgrade, and when they are removed again.
 //!
 //! `simulate` runs a test against a simulated API server that injects faults, once for each random seed in its range.
-//! The second argument of `create_basic_objects` is a reclaim policy.
+//! `create_basic_objects` creates namespaces, Nodes and a StorageClass that is not a default class. Its second argument
+//! is the reclaim policy of that class.
 
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ use crate::NAME;
 use crate::controller::kinds::{StorageClass, VolumeSnapshot, VolumeSnapshotClass};
 use crate::controller::{SnapshotController, clean_up, install, run};
 
-/// The number of CRDs for Corten's own kinds.
+/// The number of CRDs for Corten's own kinds. They come first in `install::definitions`.
 const OWN_CRDS: usize = 3;
 /// The number of CRDs including the three for snapshots.
 const ALL_CRDS: usize = 6;
@@ -67,6 +68,7 @@ fn a_cluster_gets_its_definitions_and_one_default_class() {
         assert_eq!(count_definitions(cluster), ALL_CRDS);
         let classes = cluster.list::<StorageClass>();
         let defaults: Vec<&str> = classes.iter().filter(|class| class.is_default()).map(|class| class.name()).collect();
+        // `local` is the class that the controller installs.
         assert_eq!(defaults, ["local"]);
     });
 }
@@ -137,6 +139,7 @@ fn cleaning_up_keeps_only_the_groups_of_definitions_that_still_have_objects() {
         cluster.set_faults(Faults::NONE);
         create_basic_objects(cluster, "Delete");
         run_until_quiet(cluster, SnapshotController::Enabled).await;
+        // Corten's own CRDs are one group, and those for snapshots are another. Each group gets one object.
         create_retained_volume(cluster, "kept");
         create_snapshot(cluster);
         clean_up(&cluster.client()).await.unwrap();

@@ -2,8 +2,9 @@
 //!
 //! `run_scenario` takes the reclaim policy of the StorageClass, and runs a test several times with random faults on a
 //! simulated cluster with the nodes `a` and `b`. Tests act on the claim in the namespace `SHOP`; `OTHER` is a second
-//! namespace. `run_for_a_while` waits for a random time, and `settle` waits until nothing changes any more. `data_of`
-//! lists the volumes that a namespace has on the nodes' disks.
+//! namespace. `run_for_a_while` waits for a random time, and `Cluster::settle` suspends the faults and waits until
+//! nothing changes any more. `World::settle` does the same after 20 more seconds with faults. `data_of` lists the
+//! volumes that a namespace has on the nodes' disks.
 //!
 //! A *replacement* creates a LocalVolume named `new` on node `b`, which takes over the claim from the volume on node
 //! `a`. It either restores a backup or moves the current data.
@@ -77,6 +78,7 @@ fn a_move_is_made_wholly_or_not_at_all() {
             }
             world.settle().await;
             let bound = world.bound_volume(SHOP).unwrap();
+            // Only an aborted move may leave the claim on the old volume. In any case, exactly one volume remains.
             assert!(bound == "new" || is_aborted);
             assert!(!is_sealed(world, &bound));
             assert_eq!(world.data_of(SHOP), [bound.as_str()]);
@@ -224,6 +226,7 @@ fn an_unreadable_local_volume_causes_no_erasure_and_blocks_no_provisioning() {
         world.create_claim(OTHER);
         world.settle().await;
         let stored = cluster.read(|objects| objects.get_json(LocalVolume::RESOURCE, "", &name)).unwrap();
+        // The controller has neither asked the node to erase the data (`spec.erase`) nor deleted the object.
         assert!(stored["spec"]["erase"] == false && stored["metadata"]["deletionTimestamp"].is_null());
         assert_eq!(world.names::<PersistentVolume>().len(), 2);
         assert_eq!(world.data_of(SHOP), [name.as_str()]);

@@ -1,4 +1,6 @@
 //! Tests of the driver's part in backups and restores. The crate `volume-backup` tests the transfers.
+//!
+//! The test node has two disks for volumes: the default disk `DATA`, and a second disk `OLD`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -125,6 +125,7 @@ fn the_number_of_records_is_bounded() {
         }
         lab.reopen().await;
         lab.create(volume("a", DATA, Format::Block, 1)).await;
+        // `a` has taken the last record. The message names the limit, `MAX_RECORDS`.
         assert_fails(lab.driver.create(snapshot("s", "a")).await, Code::ResourceExhausted, "2000 volumes");
         lab.assert_no_leftovers();
     });

@@ -128,7 +128,8 @@ fn an_incremental_clone_follows_every_kind_of_change_and_takes_no_blocks() {
             shell(&var, &format!("xfs_io -fd{arguments} from"));
         };
         change("falloc 0 16m;pwrite -S 1 0 8m");
-        // Punch 500 holes, so that listing the extents takes several calls, and share the blocks with an older copy.
+        // Punch about 500 holes, one every 16 KiB, so that listing the extents takes several calls. Then share the
+        // blocks with an older copy.
         shell(&var, "for n in $(seq 0 16 8000); do echo fpunch ${n}k 4k; done | xfs_io from; cp --reflink from old");
         let (from, to) = (File::open(var.join("from")).unwrap(), File::create_new(var.join("to")).unwrap());
         let mut clone = crate::driver::incremental_clone::IncrementalClone::start(&from, &to).unwrap().unwrap();

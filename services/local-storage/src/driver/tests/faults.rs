@@ -1,7 +1,8 @@
 //! Tests that kill the process, or cut the power, between the steps of a volume's lifecycle.
 //!
 //! A *fault point* is a place in the driver at which a test can kill the process. `Lab` is a driver with two disks:
-//! `DATA` has XFS, and `OLD` has ext4. The last argument of `volume` is the requested size in MiB.
+//! `DATA` has XFS, and `OLD` has ext4. The last argument of `volume` is the requested size in MiB. It is
+//! raised to the format's minimum, which is 300 MiB for XFS. For a copy, 0 means the size of the source.
 
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::Command;
@@ -124,6 +125,7 @@ fn what_was_acknowledged_survives_a_power_cut() {
         assert_eq!(Kind::ALL.map(|kind| lab.driver.records(kind)), records);
         lab.assert_no_leftovers();
         // The volumes have not been mounted since the power cut, so their copies start with a journal to replay.
+        // A copy keeps the file system of its source, even though the request says `Format::Ext4`.
         for id in ["ext4", "xfs"] {
             for (source, expected) in [(Source::Volume(id.into()), "next"), (Source::Snapshot(id.into()), "then")] {
                 lab.create(Record { source: Some(source), ..volume("copy", DATA, Format::Ext4, 0) }).await;

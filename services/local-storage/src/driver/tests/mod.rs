@@ -2,6 +2,7 @@
 //!
 //! A `Lab` is a driver with two disks: `DATA` has XFS, and `OLD` has ext4. `Lab::start` stages and publishes a volume,
 //! `Lab::stop` undoes both, and `Lab::reopen` restarts the driver. The last argument of `volume` is the size in MiB.
+//! `shell` runs a script in a directory, returns its output, and fails the test if the script fails.
 
 #![expect(clippy::disallowed_methods, reason = "a test may block")]
 
@@ -39,6 +40,7 @@ fn check_file_system(lab: &Lab, kind: Kind, id: &str) {
         Format::Ext4 => {
             let report = shell(&dir, "e2fsck -fn image 2>&1 || true");
             // With `-n`, e2fsck prints "? no" after each repair that it would make. Pass 5 is its last pass.
+            // A line about the journal means that the file system was not unmounted cleanly.
             let mut complaints = report.lines().filter(|line| line.contains("? no") || line.contains("journal"));
             let is_clean = complaints.all(|line| line.starts_with("/lost+found not found"));
             assert!(is_clean && report.contains("Pass 5"), "{report}");
@@ -62,6 +64,7 @@ fn an_image_has_a_hard_size_an_empty_root_and_keeps_its_reservation() {
             let (size, free) = (df(lab, "size", id), df(lab, "avail", id));
             // The file system's own structures may take up to 40 % of a small volume.
             assert!(size <= mebibytes && free >= mebibytes * 6 / 10, "{id}: {free} of {size}");
+            // A file as large as the whole volume must not fit. Then fstrim tries to give the free space back.
             shell(
                 &path,
                 &format!("if fallocate -l {mebibytes}M big; then exit 1; fi; rm big; sync -f .; fstrim . || true"),

@@ -189,6 +189,7 @@ impl Call {
             State::Running(_) => Stage::Running,
         };
         if !self.rule.when.contains(&stage) {
+            // An RPC that only a locked machine serves gets a more specific error.
             let needs_lock = self.rule.when == [Stage::Locked];
             return Err(if needs_lock { not_locked() } else { self.api.wrong_state() });
         }

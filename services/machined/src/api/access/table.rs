@@ -32,6 +32,7 @@ pub(super) enum Stage {
     Maintenance,
     /// The machine has a configuration, but has not joined its cluster.
     Joining,
+    /// The machine is a member of its cluster.
     Running,
 }
 

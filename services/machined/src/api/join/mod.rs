@@ -54,6 +54,8 @@ const API_SERVER_TIMEOUT: Duration = Duration::from_secs(8);
 /// request with the key that holds its name. Malformed tokens are rejected before any request to the API server. In a
 /// new cluster, the call first waits until the configuration's initial token has been created.
 ///
+/// A signature replaces the token only in a cluster with Machine objects, whose workers may be powered off.
+///
 /// If the name changes hands, the certificates that were issued for it up to a *cutoff* time are revoked.
 pub(super) async fn call(
     machine: &Machine,
@@ -133,6 +135,7 @@ fn certificate(peer: &Peer, request: &JoinRequest) -> Option<Certificate> {
     let fits = identity.common_name == request.hostname
         && identity.organizations.iter().any(|group| group == machine_api::MACHINE)
         && pki::fingerprint(&identity.public_key_info) == key;
+    // `sign` puts the key's fingerprint into the organizational unit. Certificates from older versions lack it.
     fits.then(|| Certificate { issued_at: identity.issued_at(), names_machine: identity.unit == key })
 }
 

@@ -176,6 +176,7 @@ pub(super) fn decide(requester: &Requester, in_use: &InUse, now: Timestamp) -> R
     // A certificate that was issued after the holder took the name outranks the holder, whose Lease must be outdated.
     let newer_certificate =
         certificate.filter(|own| holder.is_none_or(|holder| holder.since.as_second() < own.issued_at));
+    // A sleeping worker keeps its name, unless the tenure is vacant because the name has been freed.
     let is_sleeping = in_use.lifecycle == Lifecycle::Sleeping && !tenure.is_vacant();
     // A worker that the autoscaler powered off needs only its key, since its certificates may have expired meanwhile.
     let wakes = is_sleeping && requester.is_proven && tenure.is_held_by(&requester.key);

@@ -124,6 +124,7 @@ impl State {
     fn take_due(&mut self) -> Vec<Disk> {
         let mut taken = Vec::new();
         self.due.retain(|name| {
+            // A disk that is gone, or that must not be opened, stops being due without a read.
             let Some(disk) = self.disks.get(name).filter(|disk| disk.may_be_read) else { return false };
             let is_already_being_read = !self.reading.insert((name.clone(), disk.sequence.clone()));
             if !is_already_being_read {

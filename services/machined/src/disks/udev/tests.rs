@@ -89,6 +89,7 @@ fn links_have_the_names_of_udev() {
             &ata,
             "by-id/ata-Big_Disk_W1 by-path/pci-0000:00:04.0-ata-2.0",
         ),
+        // USB is an unsupported transport for `by-path`, and this disk has no attributes for a `by-id` link.
         ("CARD/usb1/1-1/host6/target6:0:0/6:0:0:0/block/sdd", &[], ""),
         ("CARD/virtio1/block/vda", &[("serial", "a b")], "by-id/virtio-a_b by-path/pci-0000:00:04.0"),
         (
@@ -150,7 +151,8 @@ fn every_device_has_a_record_that_ceph_volume_can_parse_and_files_follow_changes
     state.due.insert("vda".to_owned());
     assert_eq!(state.take_due(), [], "it is still being read");
     let uuid = "0f8fad5b-d9cb-469f-a165-70867728950e";
-    // The partition begins at sector 2048, which is byte 1048576, and has 4 MiB. Its label contains `=` on purpose.
+    // The partition begins at sector 2048, which is byte 1048576, and has 4 MiB. Two names are awkward on
+    // purpose: the partition's name `..` cannot name a link, and the file system's label contains `=`.
     let table = format!("printf 'label: gpt\\nstart=2048,size=8192,uuid={uuid},name=..' | sfdisk disk");
     state.finish(&disk, root.examine(&disk, &format!("{table} && mkfs.ext4 -F -L a=b -E offset=1048576 disk 4M")));
     // The disk became due again during the first read, so the second read begins now.

@@ -38,6 +38,7 @@ pub(super) fn decide<'a>(volumes: &[Volume], observed: &Observed<'a, '_>) -> Vec
     let mut claimed: Vec<&Disk> = Vec::new();
     let mut steps = Vec::new();
     for volume in volumes {
+        // Returns why a disk cannot be used for a new volume. `claimed` has the disks chosen for earlier volumes.
         let reason = |disk: &Disk| {
             let is_in = |list: &[&Disk]| list.iter().any(|other| other.block == disk.block);
             // `has_data` refers to the data of a Corten installation, not to arbitrary content.
@@ -233,6 +234,7 @@ mod tests {
                     Err(error) => error.to_string(),
                 };
                 assert!(
+                    // A step must match exactly, whereas a row gives only a part of an error message.
                     if step.is_ok() { got == *expected } else { got.contains(expected) },
                     "{names}, {wanted}: {got}"
                 );

@@ -39,6 +39,7 @@ fn failed_checks(text: &str) -> String {
 /// Checks this machine's Node. Each finding is a pair of an optional subject, such as [`CNI`], and a verdict.
 pub(super) async fn node(machine: &Machine, running: &Running) -> Findings {
     let failed = |reason| vec![(None, (Status::Failed, reason))];
+    // A control-plane machine does not run its API server while it is not a member of the store (Corten's etcd).
     if machine.membership.state.borrow().inactive_reason().is_some() {
         return failed("the kubelet has no API server while the machine is no member".to_owned());
     }

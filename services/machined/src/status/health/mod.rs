@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_subjects_of_a_check_share_a_line() {
+    fn the_verdicts_of_a_check_share_a_line() {
         let checks = [(SERVICES, Status::Failed, "a"), (SERVICES, Status::Warning, "b"), ("node", Status::Ok, "c")];
         let checks = checks.map(|(name, status, text)| Check { name, subject: None, status, reason: text.into() });
         let lines: Vec<_> = report(&checks).into_iter().map(|line| (line.status(), line.reason)).collect();

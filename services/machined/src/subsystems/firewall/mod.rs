@@ -128,8 +128,7 @@ async fn enforce(machine: &Machine, updates: &mut Subscription, mut nodes: watch
 
 /// Loads `rules` if they have changed, and updates the addresses of the admitted machines.
 ///
-/// `nodes` is `None` until the Nodes are listed,
-/// in which case the addresses in [`RECORD`] are used.
+/// `nodes` is `None` until the Nodes are listed, in which case the addresses in [`RECORD`] are used.
 async fn converge(machine: &Machine, table: &mut Option<Table>, rules: String, nodes: Option<Vec<IpAddr>>) -> Outcome {
     let path = machine.paths.at(RECORD);
     let recorded = || std::fs::read_to_string(&path).unwrap_or_default().lines().flat_map(str::parse).collect();
@@ -139,6 +138,7 @@ async fn converge(machine: &Machine, table: &mut Option<Table>, rules: String, n
     let store_members =
         STATE_READS.with_paths(&machine.paths, data::record).await.map(|record| record.peers).unwrap_or_default();
     let mut machines = BTreeSet::from_iter(nodes);
+    // `sweep` forgets the callers that have expired, and returns the remaining ones.
     machines.extend(store_members.iter().filter_map(|host| host.parse::<IpAddr>().ok()).chain(machine.callers.sweep()));
     *table = Some(match table.take().filter(|table| table.rules == rules) {
         Some(table) => table.update(machines).await?,

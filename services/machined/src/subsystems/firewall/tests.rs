@@ -53,7 +53,9 @@ fn the_rules_of_a_feature_exist_only_if_it_is_enabled() {
     let [plain, full] = [with_firewall("{default: accept}").config, patched(EVERYTHING).config]
         .map(|config| rules::external_rules(config.machine.network.firewall.as_ref().unwrap(), &config, &subnets));
     // `full` must have every rule. `is_always` says whether `plain`, which enables no features, has the rule too.
-    // 50000 is the machine API, protocol 112 is VRRP, 179 is BGP, 3784 is BFD, and 67, 69 and 4011 are for netboot.
+    // 50000 is the machine API, protocol 112 is VRRP, 179 is BGP, 3784 is BFD, and 67, 69, 4011 and 10269 are for
+    // netboot. 2379 and 2380 are etcd, 10250 is the kubelet, 10261 is telemetry, and 61000 is the port at which the
+    // control plane detects a gateway. The bare `counter drop` comes from `default: drop`.
     for (rule, is_always) in [
         ("ip saddr { 10.0.0.0/24 } tcp dport 50000 accept", true),
         ("tcp dport { 2379, 2380, 10250, 10261 } counter drop", true),
@@ -109,7 +111,8 @@ async fn only_a_connection_through_the_new_rules_confirms_them() {
     let machine = Arc::new(Machine::new(dir.path().to_owned()));
     let config = with_firewall("{default: drop}").config;
     let publisher = Publisher::new(&machine, config.clone());
-    // A directory in place of the record file makes the first attempt to load the rules fail.
+    // `RECORD` is the file that saves the Nodes' addresses. A directory in its place makes the first attempt to load
+    // the rules fail.
     std::fs::create_dir_all(machine.paths.at(RECORD)).unwrap();
     tokio::spawn(run(machine.clone(), publisher.subscribe(NAME)));
     // `applied` waits for the subsystem, and returns its error messages.
@@ -133,7 +136,8 @@ fn a_change_needs_a_trial_and_must_admit_the_caller() {
     let admits_caller = "{default: drop, rules: [{ports: [50000], from: []}, {ports: [50000], from: [192.0.2.0/24]}]}";
     // `expected` says whether `require_trial` and `require_caller_admitted` pass. The caller is 192.0.2.1, and the
     // machine API's port is 50000.
-    // "null" means no firewall.
+    // "null" means no firewall. Both checks pass if the firewall is unchanged or removed. Otherwise the first needs
+    // `Action::Try`, and the second fails only if there are TCP rules for that port and none of them admits the caller.
     for (old, new, action, expected) in [
         ("null", "{default: drop}", Action::Try, (true, true)),
         ("null", "{default: drop}", Action::Apply, (false, true)),

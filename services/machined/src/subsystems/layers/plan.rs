@@ -35,6 +35,7 @@ pub(super) fn kept(layers: &[Layer], kernels: &[String]) -> BTreeSet<String> {
 ///
 /// - `stored` is the image from the configured source, `Ok(None)` until it is fetched, or the error in providing it.
 /// - `mounted` is the image that is in use now.
+/// - `driver_error` says why the drivers of the mounted image do not work.
 /// - `has_fallback` is true if an image from an earlier source is available for the next boot.
 pub(super) fn report(
     layer: &Layer,

@@ -39,7 +39,8 @@ const LVM_TIMEOUT: Duration = Duration::from_secs(120);
 /// Prepares the machine once per boot. `root` is the layer's mount point. A failed call can be repeated.
 pub(super) async fn prepare(machine: &Machine, root: &Path) -> Outcome {
     let Some(iscsid) = SERVICES.iter().find(|spec| spec.switch == Some(Switch::StorageLayer)) else { return Ok(()) };
-    // iscsid counts as switched on once its argument file exists. That file is written after all other preparations.
+    // iscsid counts as switched on once its argument file exists. That file is written after all other preparations,
+    // so if iscsid is switched on, an earlier call has already prepared the machine.
     if !machine.is_switched_off(iscsid) {
         return Ok(());
     }

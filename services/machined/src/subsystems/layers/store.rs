@@ -109,6 +109,7 @@ impl Store {
         manifest: LayerManifest,
         download: Download,
     ) -> Result<Stored, Error> {
+        // An image that serves all kernels is stored under a stem without a kernel.
         let image = self.image((!plan::serves_all(&self.layer, &manifest)).then_some(kernel));
         // The temporary name is random, because an earlier download may still be running.
         let partial = image.with_extension(format!("{:016x}", rand::random::<u64>()));

@@ -88,7 +88,7 @@ pub(crate) async fn remove(machine: &Machine, running: &Running, member: &str) -
     delete_node(machine, &via, &member.name).await.map(|()| member.clone())
 }
 
-/// Takes a machine that is about to be reset out of the cluster.
+/// Takes a machine that is about to be reset out of the cluster. Does nothing if `destroy_cluster` is set.
 ///
 /// # Errors
 /// Fails if the machine is the last voter and `destroy_cluster` is not set, or if its member cannot be removed and

@@ -168,6 +168,7 @@ async fn step(machine: &Machine, running: &Running) -> Result<Next, Status> {
     // This mutex holds a count of the membership changes that administrators have made.
     let changes_before = *machine.membership.changes.lock().await;
     if data::QUEUE.with_paths(&machine.paths, data::is_removed).await {
+        // A machine that was removed from the store does not join again by itself, so there is nothing to poll.
         return Ok(Next::After(Duration::MAX));
     }
     let has_data = data::QUEUE.with_paths(&machine.paths, data::exists).await;
@@ -256,6 +257,7 @@ async fn join(machine: &Machine, running: &Running, views: &[View], endpoint_ans
         publish(machine, MemberState::Joining(format!("cannot join cluster {cluster} yet: {}", status.message())));
         return Ok(Next::Soon);
     }
+    // Tell the firewall that the record, and thus the list of peers, has changed.
     machine.membership.recorded.notify_one();
     start(machine, running).await.map(|()| Next::After(Duration::ZERO))
 }
@@ -354,6 +356,7 @@ async fn stop(machine: &Machine) -> Result<(), Status> {
     }
     let stopped = async {
         let mut backoff = RETRY;
+        // PID 1 reports a service that is outside the target as "Waiting" once its process has exited.
         let is_live = |service: &machine_api::v1::Service| {
             SERVICES.contains(&service.name.as_str()) && service.state != "Waiting"
         };

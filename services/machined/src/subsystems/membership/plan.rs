@@ -354,6 +354,7 @@ mod tests {
         assert_eq!(remove(""), Err(MembershipError::Unknown(String::new())));
         assert_eq!(restore(Some(&own_record()), &two_of_three), Err(MembershipError::WouldSplit("10.0.0.1".into())));
         // A permitted restore returns the highest revision, which is 100 in a view and 90 in the record.
+        // The quorum of this machine's own member does not prevent a restore.
         assert_eq!(restore(Some(&own_record()), &[view(2, QUORUM, "-v")]), Ok(100));
         assert_eq!(restore(None, &[view(1, NO_QUORUM, "vvv")]), Ok(100));
         assert_eq!(restore(Some(&own_record()), &[]), Ok(90));

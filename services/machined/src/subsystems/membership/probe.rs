@@ -81,6 +81,7 @@ pub(crate) async fn check_no_cluster_at(
             Ok(address) if address != own => Err(MembershipError::OtherFounder(address.to_string())),
             _ => Ok(()),
         },
+        // The machine API has accepted the connection, but the call has failed, so the host's state is unknown.
         (_, Reply::Answer(Err(_))) => Err(MembershipError::Busy(host.to_owned())),
         (Reply::Unresponsive, _) | (_, Reply::Unresponsive) if kind == HostKind::Machine => {
             Err(MembershipError::Busy(host.to_owned()))

@@ -54,6 +54,7 @@ pub(crate) struct Desired {
 impl Desired {
     pub(crate) fn from_config(config: &machine_config::Config) -> Self {
         Self {
+            // BGP and the firewall are managed elsewhere, so a change to them must not count as a network change.
             network: machine_config::network::Network { bgp: None, firewall: None, ..config.machine.network.clone() },
             node_ips: config.machine.kubelet.node_ips.clone(),
             families: config.cluster.service_subnets.iter().map(|net| Family::of(net.addr())).collect(),

@@ -63,9 +63,10 @@ pub(super) struct Task {
     written: Option<[Entry; 3]>,
     status: watch::Sender<Status>,
     summary: watch::Sender<NetworkSummary>,
-    /// True if the kernel's state has changed since the last plan.
+    /// True if another plan is due: a link has changed, the kernel's state could not be read, or a NIC is on its way to
+    /// or from a pod.
     is_stale: bool,
-    /// The earliest time for a plan that a link event causes. See [`HOLD_OFF`].
+    /// The earliest time for a plan that `is_stale` causes. See [`HOLD_OFF`].
     not_before: Instant,
 }
 
@@ -162,7 +163,8 @@ impl Task {
         loop {
             round += 1;
             let mut snapshot = Snapshot::read(&self.handle, &self.paths).await?;
-            // No event reports that a NIC has finished returning from a pod, so plan again later.
+            // `hide` leaves out the NICs that are on their way to or from a pod, and returns true if there are any. No
+            // event reports that a NIC has finished returning, so plan again later.
             self.is_stale = pod_nics::hide(&mut snapshot, &self.paths);
             let plan = plan(&self.desired.network.interfaces, &snapshot, &self.record);
             self.remember(&plan.record);

@@ -347,6 +347,7 @@ fn a_server_that_refuses_or_grants_no_time_is_not_flooded() {
             () = async { for _ in 0..50 { answer().await } } => panic!("too many messages"),
             node = network.wait_for_address() => assert_eq!(node.ip.to_string(), "10.7.0.70"),
         }
+        // The client starts over at once after the first refusal, and delays only after the second and the third.
         assert!(begun.elapsed() >= Duration::from_secs(3), "it waits one and then two seconds");
     });
 }

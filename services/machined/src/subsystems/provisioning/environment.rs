@@ -131,8 +131,10 @@ impl RealEnvironment {
             return Ok(true);
         }
         machines.patch_status(&current, patch).await?;
+        // A refused request to erase a server's disk is a warning too, even if the step is not Failed.
         let is_warning = status.step == ProvisioningStep::Failed || status.reason == ERASE_REFUSED;
         // A Machine whose very first step is Provisioned was not installed by this controller, and needs no Event.
+        // `since` is empty until the first step has been recorded.
         let has_joined_by_other_means = old.since.is_empty() && status.step == ProvisioningStep::Provisioned;
         if status.reason != old.reason && (is_warning || !has_joined_by_other_means) {
             tracing::info!(name, reason = status.reason, "provisioning: {}", status.message);
@@ -186,6 +188,7 @@ impl Environment for RealEnvironment {
         // that present a certificate.
         let mut tls = pki::unverified_client();
         pki::present(&mut tls, (*self.running.borrow().certificate).clone());
+        // The first argument of `call` is the reason that the status gets if the server rejects the request.
         call("NotFound", PROBE_TIMEOUT, Server::probe(address, tls)).await
     }
 

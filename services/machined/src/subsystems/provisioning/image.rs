@@ -115,6 +115,7 @@ mod tests {
     #[test]
     fn only_the_arguments_and_the_signature_change() {
         // The section `.text` contains the name of the command line section, and must not be changed by the renaming.
+        // Each pair is the name of a section and its content.
         let mut file = crate::disks::native_program(&[(".text", CMDLINE), (CMDLINE, "quiet")]);
         let (changed, was_signed) = add_maintenance_argument(file.clone()).unwrap();
         assert!(!was_signed);

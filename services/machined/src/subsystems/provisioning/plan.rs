@@ -58,7 +58,8 @@ impl MachineContext {
         self.node.is_some() || self.machine.is_control_plane
     }
 
-    /// Returns true if the server may have received its configuration, and should now boot from its disk.
+    /// Returns true if the server may have received its configuration, and should now boot from its disk. After the
+    /// step Joining, `awaits_node` keeps this true until a new erase request asks for another installation.
     fn is_configured(&self) -> bool {
         let status = &self.machine.status;
         status.step == ProvisioningStep::Joining
@@ -70,7 +71,7 @@ impl MachineContext {
     }
 
     /// Returns true if `server` has just been installed and is about to reboot. Such a server still answers probes for
-    /// a moment.
+    /// a moment. An unchanged certificate fingerprint shows that it is still in the boot that installed it.
     pub(super) fn awaits_reboot_of(&self, server: &Server) -> bool {
         let status = &self.machine.status;
         server.is_install_only

@@ -23,6 +23,7 @@ use tonic::{Code, Status};
 use super::kinds::{MAC_LENGTH, MAX_NICS, Reason, reason, sanitize};
 use crate::subsystems::services::macs::BMC_LINKS;
 
+/// The reason for a request that has failed without being rejected by the server; see [`call`].
 pub(super) const UNREACHABLE: &str = "Unreachable";
 const MAX_RESPONSE_BYTES: usize = 128 * 1024;
 /// The most disks that `status.inventory` lists.
@@ -162,7 +163,8 @@ impl Server {
 
     fn config_request(&self, config: &str) -> ApplyConfigRequest {
         // Only a machine that has booted from its disk can be upgraded, so a server that has booted from the network
-        // must reboot. If the server has reported no disks, it decides by itself (`Auto`).
+        // must reboot. Such a server has reported none of its disks as the system disk. If it has reported no disks at
+        // all, it decides by itself (`Auto`).
         let must_reboot = !self.disks.is_empty() && !self.disks.iter().any(Disk::is_system_disk);
         let mode = if must_reboot { ApplyMode::Reboot } else { ApplyMode::Auto };
         ApplyConfigRequest { config: config.into(), mode: mode.into(), ..ApplyConfigRequest::default() }

@@ -138,6 +138,7 @@ fn evaluate(proposal: &Proposal, bind: impl Fn(IpAddr, u16) -> Option<ErrorKind>
     for listener in after.iter().filter(|listener| count(&after, listener) > count(&before, listener)) {
         let Listener { owner, address, port } = *listener;
         // Only a port that no service has used so far can be tested by binding it, since the services hold the others.
+        // Without an old configuration, it is unknown which ports the services hold, so no port is tested.
         let is_new_port = proposal.old.is_some() && before.iter().all(|old| old.port != port);
         let reason = if let Some(ip) = address.filter(is_missing) {
             format!("cannot listen at {ip}, which is no address of this machine")

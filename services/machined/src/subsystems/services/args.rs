@@ -76,7 +76,7 @@ pub(crate) fn is_enabled(spec: &Spec, config: &Config) -> bool {
         Switch::PodNetwork => cluster.cni.is_some(),
         Switch::Proxy => cluster.proxy.is_some(),
         Switch::Dns => cluster.dns_enabled,
-        // On a control-plane machine, the same service also runs controllers that are always needed.
+        // This switches metal-controller-manager. On a control plane, it also runs controllers that are always needed.
         Switch::LoadBalancer => cluster.load_balancer_pools.is_some() || config.role != Role::Worker,
         Switch::Devices => config.machine.devices.enabled,
         Switch::Storage => cluster.storage.enabled,
@@ -243,6 +243,7 @@ fn store(node: &Node) -> Vec<String> {
     ]
 }
 
+/// Builds the arguments of the API server. `own` has the settings that only a control-plane machine has.
 fn kube_apiserver(config: &Config, own: &ControlPlane, node: &Node) -> Vec<String> {
     let mut args = vec![
         "--etcd-servers=https://127.0.0.1:2379".to_owned(),

@@ -22,6 +22,7 @@ struct Provider {
     ca_file: Option<String>,
 }
 
+/// Returns the dashboard's arguments. `pki` is the directory that contains the cluster's CA certificate.
 pub(super) fn args(config: &Config, control_plane: &ControlPlane, pki: &str, bind_address: &str) -> Vec<String> {
     let mut args = vec![
         format!("--bind-address={bind_address}"),
@@ -29,6 +30,7 @@ pub(super) fn args(config: &Config, control_plane: &ControlPlane, pki: &str, bin
         format!("--api-server-ca={pki}/ca.crt"),
         format!("--machine-ca={MACHINE_CA}"),
         format!("--session-key={SESSION_KEY}"),
+        // In this file, machined remembers the control-plane machines that it has discovered.
         format!("--peers={REMEMBERED}"),
         format!("--revoked={}", revocations::FILE),
         format!("--cluster-name={}", config.cluster.name),

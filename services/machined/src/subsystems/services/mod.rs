@@ -173,14 +173,14 @@ struct Addresses {
 }
 
 impl Addresses {
-    /// Waits until a node IP of `running` has been replaced by a new address, and returns that address.
-    async fn renumbered(&mut self, running: &Node) -> Result<IpAddr, watch::error::RecvError> {
+    /// Waits until a node IP of `node` has been replaced by a new address, and returns that address.
+    async fn renumbered(&mut self, node: &Node) -> Result<IpAddr, watch::error::RecvError> {
         loop {
             if let Some(now) = &self.status.borrow_and_update().node {
                 // Nothing has been renumbered while the machine still has all of its node IPs.
-                if running.ips().all(|ip| now.addresses.contains(&ip)) {
+                if node.ips().all(|ip| now.addresses.contains(&ip)) {
                     self.previous_addresses.clone_from(&now.addresses);
-                } else if let Some(ip) = plan::replacement_ip(running, &self.previous_addresses, now) {
+                } else if let Some(ip) = plan::replacement_ip(node, &self.previous_addresses, now) {
                     return Ok(ip);
                 }
             }
@@ -290,6 +290,7 @@ async fn replace(machine: &Machine, old: &[Entry], new: &[Entry], restarts: &[&s
         return Err("unexpected reply from init to ServiceList".into());
     };
     for service in services {
+        // A `Waiting` service is skipped too. It has no process yet, and reads the new files when it starts.
         if restarts.contains(&service.name.as_str()) && !matches!(service.state, State::Stopped | State::Waiting) {
             tracing::info!("restarting {} for a new configuration", service.name);
             machine.init.call(Request::ServiceRestart(service.name)).await?;

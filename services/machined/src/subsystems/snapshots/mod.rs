@@ -125,6 +125,7 @@ impl Job<'_> {
                     Ok(()) => break period,
                     // Nothing is overdue on a machine that waits for its cluster.
                     Err(Error::Store(_) | Error::Api) if !has_store => grace_start = Instant::now(),
+                    // These errors usually go away by themselves, so they are reported only after the grace period.
                     Err(Error::Store(_) | Error::NotUploaded | Error::Api) if grace_start.elapsed() < GRACE_PERIOD => {}
                     Err(error) => {
                         let failure = error.to_string();

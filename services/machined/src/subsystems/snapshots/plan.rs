@@ -44,15 +44,15 @@ pub(super) fn period(schedule: &Schedule, now: Timestamp) -> Range<Timestamp> {
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Plan {
-    /// The newest snapshot that is not from the future.
+    /// The newest snapshot that is not dated after the current period.
     pub(super) newest: Option<Timestamp>,
     pub(super) is_due: bool,
     /// The snapshots to delete, once the due snapshot has been taken.
     pub(super) expired: Vec<Timestamp>,
 }
 
-/// Plans for one snapshot in each period, and keeps at most `retention` snapshots. Snapshots with a future time, which
-/// come from a wrong clock, are neither counted nor deleted.
+/// Plans for one snapshot in each period, and keeps at most `retention` snapshots. `existing` must be sorted.
+/// Snapshots dated after the current period, which come from a wrong clock, are neither counted nor deleted.
 pub(super) fn plan(existing: &[Timestamp], period: &Range<Timestamp>, retention: u32) -> Plan {
     let past = &existing[..existing.partition_point(|time| *time < period.end)];
     let newest = past.last().copied();

@@ -31,8 +31,8 @@ struct Task {
     machine: Arc<Machine>,
     /// The settings that this task has applied, by the PF's PCI address. They are also saved in the file [`RECORD`].
     record: Record,
-    /// The steps that have failed, by PCI address. They are not retried until the plan changes, since each attempt may
-    /// interrupt the link.
+    /// The steps that have failed, by PCI address. They are not retried until the plan or the configuration changes,
+    /// since each attempt may interrupt the link.
     failed: BTreeMap<String, (Vec<Step>, Reason)>,
     problems: Vec<Problem>,
 }
@@ -61,7 +61,7 @@ pub(crate) async fn run(machine: Arc<Machine>, mut updates: Subscription) {
         tokio::select! {
             () = updates.changed(|new| *new != *config) => task.failed.clear(),
             Some(()) = async { events.as_ref()?.changed().await.ok() } => {}
-            // Poll only while a change waits for a function that is in use.
+            // Poll only while a change waits for a function that is in use. `wait_after(true)` never completes.
             () = recheck.wait_after(nothing_is_in_use) => {}
         }
     }
@@ -129,8 +129,9 @@ impl Task {
         }
     }
 
-    /// Performs the steps, and returns the first failure. A step is skipped if its function has been allocated since
-    /// the plan was made. The next plan then reports the function as in use.
+    /// Performs the steps, and returns the first failure. A disruptive step is skipped if its function has been
+    /// allocated since the plan was made. The next plan then reports the function as in use. After a step is skipped or
+    /// has failed, `executor::skip` drops the later steps that depend on it.
     async fn perform(
         &self,
         handle: &Handle,

@@ -3,7 +3,9 @@
 //! an item of `machine.devices.sriov`. A device is *held* while a pod or the machine itself uses it.
 //!
 //! In the expected text, a step that begins with a number applies to that virtual function: `0 vlan 9` puts function 0
-//! into VLAN 9. Function `n` has the PCI address `0000:01:10.{2n}`.
+//! into VLAN 9. Function `n` has the PCI address `0000:01:10.{2n}`. `override NAME` sets the function's
+//! `driver_override`, `override off` clears it, and `override none` blocks all drivers. `driver default` lets the
+//! kernel choose the driver, which is igbvf in this model. Problems call the PF "the card" or "it".
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs;
@@ -270,6 +272,7 @@ fn functions_in_use_stay_as_they_are() {
             "count: 2, vlan: 9",
             "1 vlan 9, vlan cannot change while function 0 (0000:01:10.0) is held by pod a/b",
         ),
+        // Unlike the settings above, `trust` may change while the function is held.
         (ONE, hold, "count: 1, trust: true", "0 trust true"),
         ("", |m| m.hold(PF_ADDRESS), ONE, "count cannot change while the card is held by pod a/b"),
         (
@@ -285,6 +288,7 @@ fn functions_in_use_stay_as_they_are() {
             "count cannot change while function 0 (0000:01:10.0) is held by a pod, for all that is known while \
              device-manager does not answer",
         ),
+        // The first functions can be created even while the holders are unknown, since no function is removed.
         (
             "",
             |m| {
@@ -348,6 +352,7 @@ fn a_function_that_a_pod_gets_after_planning_is_not_changed() {
 #[test]
 fn a_refused_step_stops_only_its_own_function() {
     check(&[
+        // Function 0 has no driver yet. It is blocked from getting one, because it would run without its VLAN.
         (
             "",
             |m| {
@@ -399,6 +404,7 @@ fn impossible_entries_say_why() {
 
 #[test]
 fn a_card_needs_exactly_one_entry() {
+    // The selector `sriov` matches the cards a and b. `render` matches only GPUs, so none of the three devices.
     let items = r#"{selector: sriov, count: 1}, {selector: 'address == "b"', count: 2}, {selector: render, count: 3}"#;
     let (jobs, problems) = jobs(&entries(items), &[device("a"), device("b"), Device::default()], &Record::new());
     assert_eq!(jobs.iter().map(|job| job.address.as_str()).collect::<Vec<_>>(), ["a"]);

@@ -62,6 +62,7 @@ fn unusable_replies_are_rejected() {
         (0, kiss(b"INIT"), Rejection::Unsynchronized),
         (0, kiss(b"DENY"), Rejection::Denied),
         (0, kiss(b"RATE"), Rejection::RateExceeded),
+        // The 16 zeros after the kiss code reach to offset 31, and so overwrite the echoed nonce.
         (0, [kiss(b"DENY"), vec![0; 16]].concat(), Rejection::Unrelated), // a kiss code without the nonce
         (8, vec![0, 6], Rejection::Distant),                              // a root dispersion of 6 s
     ] {
@@ -200,6 +201,9 @@ fn a_single_server_is_believed_only_near_the_last_known_time() {
     // The CAs are valid from day 1000 to day 4650. Each row has a title and four times in days: the clock, this boot's
     // start according to NTP (`None` until this boot is synchronized), the last synchronized time, and the time that
     // the server reports. `expected` is true if the server is believed. The battery in the titles is that of the RTC.
+    // One server may set the time at most half a day before the last known time, and at most 30 days ahead. If the
+    // clock has stood still while the machine was off, as it does without a battery, the limit is 365 days ahead. There
+    // is no limit if no time is known, or if the CAs are not valid at the last known time.
     for (case, clock, boot_time, last, told, expected) in [
         ("never synchronized", 2000, None, None, 4000, true),
         ("a paused machine", 2000, Some(2000), Some(2000), 2020, true),
@@ -233,6 +237,7 @@ async fn a_step_of_years_needs_three_agreeing_servers() {
     machine.owns_kernel = false;
     let limit = Limit { authorities: 0..=i64::MAX };
     let right: fn(&[u8; LENGTH]) -> [u8; LENGTH] = |asked| reply(asked, Timestamp::now());
+    // 20,000 hours are more than two years, far beyond the 30 days by which a single server may advance the clock.
     let ahead: fn(&[u8; LENGTH]) -> [u8; LENGTH] =
         |asked| reply(asked, Timestamp::now() + SignedDuration::from_hours(20_000));
     // The rows build on each other: once three servers have confirmed the new time, one server is enough.

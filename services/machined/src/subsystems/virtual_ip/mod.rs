@@ -37,6 +37,7 @@ pub(crate) async fn run(machine: Arc<Machine>, mut updates: Subscription, shutdo
     let virtual_ip_of = |config: &Config| config.cluster.virtual_ip.filter(|_| config.role != Role::Worker);
     loop {
         let wanted = virtual_ip_of(&updates.begin());
+        // `None` means that the configuration has not been tried yet. An empty list will mean that it is applied.
         let problems = LiveProblems::new(None);
         let mut port = None;
         let is_shutting_down = tokio::select! {

@@ -185,10 +185,13 @@ mod tests {
         // If several routers of equal priority are active, the highest address wins.
         assert_eq!(run(&mut routers, now, connected), [2]);
         // In each step, the router `index` gets a new priority, after which `holder` has the address.
+        // Router 0 preempts router 2, and keeps the address when router 1 only equals its priority. It hands over to
+        // router 1 when it drops to 40, and router 1 keeps the address when all three are at 40.
         for (index, priority, holder) in [(0, 50, 0), (1, 50, 0), (2, 40, 0), (0, 40, 1), (1, 40, 1)] {
             routers[index].step(Event::Priority(priority), *now);
             assert_eq!(run(&mut routers, now, connected), [holder], "after {index} got {priority}");
         }
+        // In a partition, every router becomes active. Afterwards, the highest address again breaks the tie.
         assert_eq!(run(&mut routers, now, partitioned), [0, 1, 2]);
         assert_eq!(run(&mut routers, now, connected), [2]);
     }

@@ -137,6 +137,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_endless_line_ends_the_watch() {
+        // Only the first line, `{}`, becomes an event. The endless spaces after it exceed the limit on a line.
         let endless = stream::repeat(Bytes::from(vec![b' '; 1 << 20]));
         assert_eq!(events(stream::iter([Bytes::from("{}\n")]).chain(endless).map(Ok).boxed()).count().await, 1);
     }

@@ -15,7 +15,8 @@ use serde_json::{Value, json};
 
 use super::{CANDIDATE, NodeDetails, TO_BE_DELETED};
 
-/// The prefixes of taints that describe a temporary state of one Node. They are not recorded.
+/// The prefixes of taints that describe a temporary state of one Node. They are not recorded. The last two are the
+/// autoscaler's own taints, for an unneeded Node and for a Node that is being drained.
 const TEMPORARY_TAINTS: [&str; 4] =
     ["node.kubernetes.io/", "node.cloudprovider.kubernetes.io/", CANDIDATE, TO_BE_DELETED];
 /// The prefixes of labels that are not restored. Controllers set these labels again on the new Node. A restored label
@@ -106,7 +107,8 @@ impl RecordedNode {
         self.taints.iter().filter(is_missing).cloned().collect()
     }
 
-    /// Returns true if the new Node offers everything that the recorded one did.
+    /// Returns true if the new Node offers everything that the recorded one did. Extended resources and labels are
+    /// compared by name. ResourceSlices, CSI drivers and storage capacities are only counted.
     ///
     /// Device and storage drivers register some time after a Node becomes Ready. If the record were dropped before
     /// then, the pods that need those drivers would wake a second Machine.

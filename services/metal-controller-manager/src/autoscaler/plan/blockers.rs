@@ -52,7 +52,8 @@ pub fn check_machine(pass: &Pass<'_>, context: &MachineContext<'_>, cache: &Cach
     if let Some(volume) = pass.facts.local_volumes.get(name).next() {
         return Err(reason("LocalVolume", format!("it holds {volume}")));
     }
-    // The simulation of the scale-up has added the pending pods to the nodes on which they fit.
+    // The reason "PodsExpected" means that the Machine stays awake for pods that are not scheduled yet. The simulation
+    // of the scale-up has added those pending pods to the nodes on which they fit.
     let info = cache.node_info(slot);
     if info.pods.iter().any(|pod| pass.facts.pending.contains_key(&pod.uid)) {
         return Err(reason("PodsExpected", "pending pods need it"));

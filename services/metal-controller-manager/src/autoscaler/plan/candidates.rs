@@ -26,7 +26,7 @@ pub struct ScaleUpCandidates {
     /// The node that each Machine would become, indexed like the contexts. [`NodeInfo::exists`] is true only for a
     /// draining Machine, which still has a real Node. For a Machine that is simply running, the entry is empty.
     nodes: Vec<NodeInfo>,
-    /// The Machines that can still be chosen, the best one first.
+    /// The Machines that can still be chosen, the best one first. Their `index` refers to `nodes`, and is not a slot.
     available: Vec<NodeCapacity>,
     /// The numbers of sleeping Machines that cannot be chosen, by reason.
     pub unavailable: ReasonCounts,
@@ -114,7 +114,8 @@ impl ScaleUpCandidates {
         contexts: &[MachineContext<'_>],
         simulation: &mut Simulation<'_>,
     ) -> BTreeSet<usize> {
-        // A Node whose drain was cancelled may still have the taint, which this pass is going to remove.
+        // A Node whose drain was cancelled (its Machine is `Kept` again) may still have the drain's taint. This pass is
+        // going to remove the taint unless the Machine is paused, so the simulation removes it too.
         for context in contexts {
             let is_kept = context.state() == ScalingState::Kept && context.pool.is_some();
             if let Some(node) = context.node
@@ -151,6 +152,8 @@ impl ScaleUpCandidates {
         let context = &mut contexts[index];
         let message = format!("the pod {} needs it", pod.key());
         if context.is_awake() {
+            // An awake candidate is a draining Machine. Setting it to `Kept` cancels the drain, and the reason says
+            // that it stays on because a pod is expected to be scheduled there.
             context.enter(ScalingState::Kept, reason("PodsExpected", message));
         } else if let Some((pool_index, pool)) = context.pool {
             context.wake(&message);
@@ -206,6 +209,7 @@ fn add_to_simulation(pass: &Pass<'_>, simulation: &mut Simulation<'_>, info: &No
     let existing_pods = simulation.cache.node_info(slot).pods.iter();
     let existing: Vec<&Drainability> = existing_pods.filter_map(|pod| pass.facts.drainability.get(&pod.uid)).collect();
     // Each expected pod has the UID of its DaemonSet.
+    // The slot is appended to that UID, so that the copies on different nodes are distinct pods.
     for expected in &info.pods {
         if !existing.iter().any(|pod| matches!(pod, Drainability::Daemon(owner) if **owner == *expected.uid)) {
             simulation.place(&Pod { uid: format!("{}/{slot}", expected.uid).into(), ..Pod::clone(expected) }, slot);

@@ -102,7 +102,8 @@ impl<'a> MachineContext<'a> {
             Some(last_node) if machine.object.should_sleep() => context.follow_sleep(pass, last_node),
             // A Machine that has a recorded Node but should not sleep has been woken.
             Some(last_node) => context.follow_wake_up(pass, cache, last_node),
-            // Without a recorded Node, the Machine is neither asleep nor waking. Without a pool, it is not drained.
+            // Without a recorded Node, the Machine cannot be asleep or waking, so such a state is out of date. A
+            // Machine without an autoscaling pool is reset from any state, because it must not be drained either.
             None if context.pool.is_none() || !context.is_awake() => context.reset(),
             None => {}
         }
@@ -118,6 +119,7 @@ impl<'a> MachineContext<'a> {
             Err(obstacle) => obstacle,
         };
         self.enter(ScalingState::Asleep, explanation);
+        // The Node still exists and no power operation is running, so the shutdown has not begun yet.
         let awaits_shutdown = self.node.is_some() && machine.active_operation().is_none();
         if self.pool.is_none() {
             self.wake("it is in no pool with sleepAfter");

@@ -118,6 +118,8 @@ impl Planner {
     /// Makes one pass. `cpu_clock` returns the CPU time of this thread, and is used to limit the time that is spent on
     /// the pods of each namespace.
     pub fn plan(&mut self, snapshot: &Snapshot, cluster: &mut ClusterState, cpu_clock: &dyn Fn() -> Duration) -> Plan {
+        // The filters of the scheduler must also find the devices and storage of sleeping Machines, which are recorded
+        // in `status.lastNode`.
         cluster.sync_recorded_resources(&snapshot.machines);
         let pass = Pass { snapshot, facts: &cluster.facts, next_pass: Cell::new(snapshot.now + MAX_PASS_INTERVAL) };
         let mut contexts = Vec::new();

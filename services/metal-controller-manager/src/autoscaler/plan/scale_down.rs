@@ -3,6 +3,9 @@
 //!
 //! A *slot* is the index of a node in the scheduler's cache. [`NodeSearch`] gives each namespace a *budget* of CPU
 //! time. If a pod cannot be checked within that budget, its Machine stays awake.
+//!
+//! A running Machine is *Kept* while the autoscaler leaves it alone, and *Unneeded* while its pods would fit elsewhere.
+//! Once it has been Unneeded for its pool's `sleepAfter`, it is *Draining*, and finally *Asleep* (powered off).
 
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
@@ -50,6 +53,7 @@ pub fn find_unneeded(
     // Prefer the destinations that are least likely to be drained. Nodes that are not candidates have no rank and sort
     // first. The candidates follow, from the last-ranked to the first-ranked.
     destinations.sort_by_cached_key(|node| ranks.get(&node.index).copied().map(Reverse));
+    // The number of ready Machines that would stay on in each pool. It must not fall below the pool's `minOn`.
     let mut remaining_by_pool =
         count_by_pool(pass, contexts, |context| context.is_on() && context.is_awake() && context.is_ready());
     let mut receiving_slots = HashSet::new();
@@ -127,6 +131,7 @@ fn move_pods(
     let mut replacements = Vec::new();
     for pod in &pods {
         let checked = search.within_budget(pod, |_| -> Result<(), Reason> {
+            // An error means that the pod blocks the drain. Only a pod that will be replaced needs room elsewhere.
             if blockers::check_pod(pass, context, pod)? == Replacement::Needed {
                 replacements.push(simulation.evict(pod));
             }

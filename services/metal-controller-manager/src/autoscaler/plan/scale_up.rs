@@ -90,7 +90,8 @@ fn are_interchangeable(a: &Pod, b: &Pod) -> bool {
 }
 
 /// Handles a pod that is expendable (of very low priority), that the scheduler has nominated to a node, or that still
-/// fits on the upcoming node in `hinted_slot`. Returns `None` for all other pods.
+/// fits on the upcoming node in `hinted_slot`. Returns `None` for all other pods, and for a nominated or hinted pod
+/// whose namespace has used up its budget.
 fn place_without_search(
     simulation: &mut Simulation<'_>,
     search: &mut NodeSearch<'_>,
@@ -101,6 +102,7 @@ fn place_without_search(
         return Some(ScaleUpStatus::NotTriggered("its priority is below -10".into()));
     }
     if let Some(nominated_slot) = simulation.cache.slot(pod.nominated_node_name()) {
+        // The pod wakes no Machine, but it is placed so that other pods cannot count on its room.
         return search.within_budget(pod, |_| {
             simulation.place(pod, nominated_slot);
             ScaleUpStatus::NotTriggered("it is nominated to a node".into())

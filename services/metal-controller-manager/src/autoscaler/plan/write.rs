@@ -26,7 +26,8 @@ pub struct Write {
     pub requires_empty_node: bool,
     pub status_patch: Option<Value>,
     pub event: Option<Event>,
-    /// False for a write that can be postponed, because it neither wakes nor drains the Machine.
+    /// True if the write restores a woken Machine's Node, or has an Event because a wake-up or a drain has changed its
+    /// state. Only a limited number of other writes are made in one pass, and the rest are postponed.
     pub is_urgent: bool,
 }
 
@@ -37,7 +38,8 @@ pub struct Write {
 pub fn for_machine(snapshot: &Snapshot, context: &MachineContext<'_>) -> Option<Write> {
     let machine = context.machine;
     let is_paused = machine.object.spec.paused;
-    // If a running Machine is in no autoscaled pool, the autoscaler removes its own taints and its own status.
+    // If a running Machine is in no autoscaled pool, the autoscaler removes its own taints and `status.autoscaler`.
+    // That field is what `machine.status()` returns, and what the next two comments call the status.
     let is_unmanaged = context.pool.is_none() && context.is_awake();
     let is_tainted = context.node.is_some_and(|node| node.has_taint(CANDIDATE) || node.has_taint(TO_BE_DELETED));
     // The status is written before the first taint and removed after the last one, so a status shows that the taints

@@ -73,7 +73,8 @@ impl_object!(Node, NODES);
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Health {
     Ready,
-    /// The kubelet itself has reported that it is not ready, so the server had power at that time.
+    /// The kubelet itself has reported that it is not ready, so the server had power at that time. A Node without a
+    /// valid Ready condition also gets this value.
     NotReady,
     /// The kubelet has stopped reporting.
     Unknown,

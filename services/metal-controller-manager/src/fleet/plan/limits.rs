@@ -121,6 +121,7 @@ impl<'a> Limits<'a> {
     ///
     /// If many Nodes fail at once, they probably share a cause, such as the network, that no power cycle can fix.
     pub fn check_pool(&self, pool: &Pool) -> Result<(), Reason> {
+        // `pool.repair` is an error, with the reason, if the pool has no usable repair policy.
         let policy = pool.repair.as_ref().map_err(Reason::clone)?;
         let own_node = self.snapshot.own_node.as_str();
         // In the next two cases, the controller may be cut off from Nodes that are in fact healthy.
@@ -131,6 +132,7 @@ impl<'a> Limits<'a> {
             return Err(reason("CutOff", "most Nodes are not Ready, so the fault may be the control plane's"));
         }
         let count = self.count(pool);
+        // `max_unhealthy` is a number, or a percentage of the expected Machines.
         let limit = intstr::scaled_value(&json!(policy.max_unhealthy), count.expected, Round::Up).unwrap_or(0);
         if count.unhealthy > limit {
             return Err(reason("TooManyUnhealthy", format!("more than {limit} of the pool's Machines are unhealthy")));

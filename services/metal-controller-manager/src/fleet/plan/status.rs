@@ -88,6 +88,8 @@ fn blocking_reason(context: &MachineContext<'_>, decision: &Result<Decision, Rea
                 return Some(error.clone());
             }
             // A power command is overdue if the BMC has not confirmed it in time. Wake-on-LAN gives no confirmation.
+            // A change of power is awaited in the steps PoweringOff and PoweringOn, and in every step of an operation
+            // that the autoscaler has requested to put the server to sleep.
             let awaits_power_change =
                 matches!(machine.operation_step(), Some(OperationStep::PoweringOff | OperationStep::PoweringOn))
                     || machine.operation_cause() == Some(Cause::Sleep);

@@ -110,6 +110,7 @@ fn idle(context: &MachineContext<'_>) -> Result<Decision, Reason> {
     }
     // If the cache of Nodes lags, a Sleep operation can end while its shutdown request is still on the Node. The
     // operation is then reopened, so that the server is started again after its shutdown.
+    // The request matters only while the Node is still Ready or is already shutting down.
     if context.node.is_some_and(|node| node.is_shutdown_requested && (is_ready || node.is_shutting_down))
         && machine.operation_cause() == Some(Cause::Sleep)
     {
@@ -121,7 +122,7 @@ fn idle(context: &MachineContext<'_>) -> Result<Decision, Reason> {
     // A repair that has used up its retries is not begun again.
     let repair = if has_failed(Cause::Repair) { Ok(Decision::Wait) } else { begin_repair(context) };
     // The autoscaler still waits for a server whose Sleep operation was replaced, for example by an Install operation
-    // whose erase request was then withdrawn.
+    // that the administrator then called off by removing `spec.erase`.
     let has_missed_wake_up = machine.should_wake() && context.node.is_none() && !machine.is_provisioning();
     let has_failed_to_wake = has_failed(Cause::Sleep) && !sleep::is_wanted(context);
     let should_be_on = machine.spec.power == PowerPolicy::On || has_missed_wake_up || has_failed_to_wake;

@@ -78,7 +78,8 @@ async fn start(cluster: &Cluster) -> Rack {
 }
 
 /// Adds three safety rules: a server gets the out-of-service taint only while it is off, a tainted server is powered
-/// on only after its pod is gone, and at most [`MAX_UNHEALTHY`] servers are being repaired at once.
+/// on only after its pod is gone, and at most [`MAX_UNHEALTHY`] servers are being repaired at once. A server whose
+/// Node is Ready again no longer counts, even if its repair has yet to be marked as finished.
 fn add_invariants(cluster: &Cluster, rack: &Rack) {
     let is_on = rack.power_probe();
     let mut tainted = BTreeSet::new();
@@ -112,6 +113,8 @@ fn patch_machine(cluster: &Cluster, index: usize, patch: &Value) {
     assert!(cluster.patch(MACHINES, "", &name(index), patch));
 }
 
+/// Waits until a Machine's condition `Blocked` has this reason. "TooManyUnhealthy" means that the pool exceeds
+/// [`MAX_UNHEALTHY`], and "Quorum" that a power-off would cost the control plane its majority.
 async fn wait_until_blocked(cluster: &Cluster, index: usize, reason: &str) {
     let is_blocked = || {
         let conditions = machine(cluster, index).status.fleet.conditions;

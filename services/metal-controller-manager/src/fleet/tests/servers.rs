@@ -1,6 +1,6 @@
 //! Simulated servers for the tests of the real controller: their power, their BMCs, and the Nodes that reflect both.
 //!
-//! A server carries out every command that reaches it, after asserting that the command does no harm.
+//! Every power-off command that reaches a BMC is first asserted to do no harm, even if the BMC then drops it.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -120,8 +120,8 @@ impl Rack {
         }
     }
 
-    /// Asserts that the Machine records an operation, that a repair has waited for [`REPAIR_AFTER`], and that a
-    /// majority of the control plane stays up.
+    /// Asserts that the Machine records an operation, that a repair of a running server has waited for
+    /// [`REPAIR_AFTER`], and that a majority of the control plane stays up.
     fn assert_power_off_is_safe(&self, index: usize) {
         let machine: Machine = self.cluster.get("", &name(index)).unwrap();
         assert!(machine.active_operation().is_some(), "server {index} is powered off without a recorded operation");

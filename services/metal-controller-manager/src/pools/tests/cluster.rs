@@ -234,6 +234,7 @@ fn a_warning_is_recorded_once() {
 struct Work {
     cache_reads: u64,
     allocator_steps: u64,
+    /// The requests to the API server, without those for Leases and Events.
     requests: usize,
 }
 
@@ -302,7 +303,8 @@ fn work_among(count: u32) -> Vec<Work> {
 #[test]
 fn the_work_for_one_service_does_not_grow_with_the_cluster() {
     let among_few = work_among(50);
-    // Each change in `work_among` causes one request if a Service gets an address, and none otherwise.
+    // Each change in `work_among` causes one request if a Service gets an address, and none otherwise. Requests
+    // for Events, such as the warning about `waiting`, are not counted.
     assert_eq!(Vec::from_iter(among_few.iter().map(|work| work.requests)), [1, 1, 0, 0, 1, 1]);
     assert_eq!(work_among(5000), among_few);
 }

@@ -154,6 +154,8 @@ fn requested_ips_are_granted_or_rejected_by_field() {
         (json!({"loadBalancerClass": "corten.dev/l2"}), json!({}), "1 192.0.2.1"),
         (json!({}), json!({POOL: "b"}), "1 198.51.100.0"),
         (json!({}), json!({POOL: "c"}), "1: there is no address pool \"c\" (annotation corten.dev/load-balancer-pool)"),
+        // Addresses are listed in the order of `ipFamilies`, which has IPv6 first here. 2001:db8:: itself is the
+        // subnet-router anycast address and is skipped, so the first free IPv6 address is 2001:db8::1.
         (dual_stack(), json!({ADDRESSES: "198.51.100.4, 2001:db8::2"}), "1 2001:db8::2 198.51.100.4"),
         (dual_stack(), json!({ADDRESSES: "198.51.100.4"}), "1 2001:db8::1 198.51.100.4"),
         (
@@ -201,6 +203,7 @@ fn a_change_of_families_leaves_the_other_address_alone() {
     let cases: [(Value, &[&str], &[&str]); 4] = [
         (dual_stack(), &["2001:db8::5"], &["1 2001:db8::5 192.0.2.0"]),
         (dual_stack(), &["2001:db8::5", "192.0.2.3"], &[]),
+        // 2001:db9::5 (not db8) is outside the pool, so it is replaced.
         (dual_stack(), &["2001:db9::5", "192.0.2.3"], &["1 2001:db8::1 192.0.2.3"]),
         (json!({}), &["192.0.2.3", "2001:db8::5"], &["1 192.0.2.3"]),
     ];
@@ -264,8 +267,8 @@ fn an_address_is_shared_only_if_keys_ports_pods_and_namespaces_are_compatible() 
         ("key=k", "key=l", "belongs to another Service"),
         ("", "key=k", "belongs to another Service"),
         ("key=", "key=", "belongs to another Service"),
-        // If the owner is `Local` and has a selector, the joiner must be `Local` with the same pods. Otherwise the
-        // joiner must not be `Local`.
+        // If the owner is `Local` and has a selector, the joiner must be `Local` with the same pods. With any other
+        // owner, the joiner must not be `Local`.
         ("key=k Local app=a", "key=k Local app=a", SHARED),
         ("key=k Local app=a", "key=k Local app=b", "the same pods"),
         ("key=k Local app=a", "key=k Local app=a in=other", "the same pods"),

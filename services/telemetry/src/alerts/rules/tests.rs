@@ -65,6 +65,9 @@ fn check(found: &str, expected: &str) {
 ///
 /// The expiry times lie just beyond and just within the thresholds: 93 and 81 days after [`NOW`] for a certificate, and
 /// 370 and 359 days for a CA. The rules run on the node `a`.
+///
+/// Only the healthy store member with the lowest name reports `etcdMembersDown`, so `a` leaves that to a member `0`.
+/// The block `kubernetes-pods` shows that a pod cannot raise an alert by exporting the metrics of another job.
 const CURRENT_VALUE_CASES: &str = r#"
 node-exporter {mountpoint="/var"}
 node_filesystem_avail_bytes@ 11; node_filesystem_size_bytes@ 100; node_filesystem_readonly@ 0 =>
@@ -214,7 +217,8 @@ fn a_crash_loop_is_many_restarts_and_a_short_recent_run() {
 
 #[test]
 fn cluster_rules_fire_for_nodes_and_volumes() {
-    // A backup was due 100 seconds ago, so `volume` is just in time and `old` is overdue.
+    // The metric in `page` below says that a backup is overdue if it is more than 100 seconds old. So `volume` is just
+    // in time, and `old` is overdue.
     let volume = Volume { node: "b".into(), last_backup_or_creation: Some(ago(100)), ..Volume::default() };
     let old = Volume { last_backup_or_creation: Some(ago(101)), ..volume.clone() };
     // The first three columns describe Node b: its conditions Ready and DiskPressure, and whether it fails to respond.

@@ -47,6 +47,7 @@ pub struct Lines {
 impl Lines {
     pub fn push(&mut self, time: i64, severity: u8, SourcePosition { source, offset }: SourcePosition, text: &[u8]) {
         self.timestamps.write(time, NANOSECOND_DIGITS, &mut self.bytes);
+        // The source and the offset are written in hexadecimal.
         let _ = write!(self.bytes, " stdout F:{severity}:{source:x}:{offset:x} ");
         self.bytes.extend_from_slice(text);
         self.bytes.push(b'\n');
@@ -96,6 +97,7 @@ impl Journal {
     /// line holds the position at which copying resumes.
     fn release_before(&self, id: u64) {
         for segment in self.stream.segments().iter().filter(|segment| segment.id < id && segment.released.is_none()) {
+            // A segment counts as released, and thus as eligible, once its field `released` is set.
             let released = self.stream.path(segment.id).metadata().ok().map(|metadata| Released::of(&metadata));
             self.stream.update(segment.id, |segment| segment.released = released);
         }

@@ -46,6 +46,7 @@ pub fn sweep(store: &Store, retention: Option<Retention>, destinations: &[Arc<De
         for segment in stream.segments() {
             let Some(released) = segment.released else { continue };
             let end = Position::at(segment.id, released.size);
+            // A segment is needed while it is within the age limit, or while a destination has yet to receive it.
             let is_needed = retention.is_some_and(|retention| !is_expired(released.time, now, retention.seconds))
                 || destinations.iter().any(|destination| destination.still_needs(stream, end));
             if released.size == 0 || !is_needed {
@@ -225,6 +226,7 @@ mod tests {
     fn files_are_evicted_before_the_disk_is_under_pressure() {
         // Sizes are in MiB. Of the disk's 10,000, the reserve of 15 % and the margin of 256 must stay free: 1756.
         // Each row has the size of the logs, the free space, and the expected limit. The configured limit is 512.
+        // The expected limit is logs + free - 1756, but at most 512 and at least 16 (`MIN_SIZE_LIMIT`).
         for (held, free, want) in [(0, 9000, 512), (512, 1500, 256), (300, 1756, 300), (512, 100, 16)] {
             assert_eq!(size_limit(512 * MIB, held * MIB, free * MIB, 10_000 * MIB), want * MIB, "{held} {free}");
         }

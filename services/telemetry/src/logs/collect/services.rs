@@ -225,11 +225,13 @@ mod tests {
         // The text begins at offset 8 of inode 10, and the file was modified 7 ns after the epoch.
         let lines = String::from_utf8(to_cri_lines(file.as_bytes(), SourcePosition { source: 10, offset: 8 }, 7).bytes)
             .unwrap();
-        // Bytes 17 to 41 of a line run from the seconds to the severity, which follows `F:`.
+        // Bytes 17 to 41 of a line run from the seconds to the severity, which follows `F:`. A line without a
+        // level has the severity 6 (info).
         let heads: Vec<_> = lines.lines().map(|line| &line[17..41]).collect();
         let want = ["00.000000007Z stdout F:6", "01.000002000Z stdout F:4", "01.000002000Z stdout F:6"];
         assert_eq!(heads, [&want[..], &["02.500000000Z stdout F:3", "03.000000000Z stdout F:6"]].concat());
-        // The tags end in the source (10) and the offset after the line (8 + 8), in hexadecimal.
+        // The tags end in two hexadecimal numbers: `a` is the inode 10, and `10` is the offset 16 after the line, which
+        // starts at offset 8 and has 8 bytes.
         assert!(lines.starts_with("1970-01-01T00:00:00.000000007Z stdout F:6:a:10 no time\n"), "{lines}");
     }
 }

@@ -78,6 +78,8 @@ impl Merge {
     }
 
     /// Does a bounded amount of work, and appends the resulting lines to `out` as JSON. Blocks.
+    ///
+    /// The result says when to call again: at once (`More`), after a short delay (`Soon`), or after a write (`Done`).
     pub fn step(&mut self, out: &mut Vec<u8>) -> Progress {
         if self.heap.is_empty() {
             self.begin_round();
@@ -191,9 +193,9 @@ impl Merge {
         if workload.is_none() && self.selector.is_none() {
             return true;
         }
-        let pod = stream.pod_metadata();
-        let is_in_workload = workload.is_none() || *workload == pod.workload || *workload == pod.owner;
-        let label = |key: &str| pod.labels.get(key).map(String::as_str);
+        let metadata = stream.pod_metadata();
+        let is_in_workload = workload.is_none() || *workload == metadata.workload || *workload == metadata.owner;
+        let label = |key: &str| metadata.labels.get(key).map(String::as_str);
         is_in_workload && self.selector.as_ref().is_none_or(|selector| selector.matches_by(label))
     }
 }

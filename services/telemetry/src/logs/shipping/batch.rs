@@ -281,7 +281,7 @@ mod tests {
 
     #[test]
     fn syslog_has_six_digits_of_a_second_and_either_framing() {
-        // The priority 14 is user.info, and 28 is daemon.warning.
+        // The priority 14 is user.info, and 28 is daemon.warning. The NUL byte in the pod's line becomes a space.
         let pod = "<14>1 1970-01-01T00:16:40.123456Z n1 app - stderr [corten@32473 namespace=\"shop\" pod=\"web-0\" \
             container=\"app\" site=\"a\\\"\\]\"] a \"\u{fffd}";
         let service =

@@ -153,7 +153,8 @@ impl Transport {
         }
     }
 
-    /// Closes the connection at shutdown. Returns true if there is no sign that sent lines were lost.
+    /// Closes the connection at shutdown. Returns true if there is no sign that sent lines were lost. Returns false if
+    /// there is no connection to close, which is always the case with HTTP.
     pub async fn close(&mut self) -> bool {
         let closed = async {
             match self {

@@ -135,6 +135,7 @@ async fn a_deleted_pod_stays_until_it_expires_or_retention_is_off() {
 async fn a_service_is_copied_once_across_restarts_and_rotations() {
     let node = Node::new();
     let query = Query { services: vec!["kubelet".into()], ..Query::default() };
+    // The line "two" is incomplete during the first run of the service, and is completed before the second.
     node.append("services/kubelet.log", "one\ntw");
     node.start(&Settings::default()).await.stop().await;
     node.append("services/kubelet.log", "o\n");
@@ -156,7 +157,8 @@ async fn a_tenant_cannot_use_up_the_queries_of_others() {
     assert_eq!(held.len(), 16);
     // Twenty more namespaces try to open twenty queries each.
     held.extend((0..400).filter_map(|index| open(&format!("n{}", index / 20))));
-    // The total stays near 128, and both a new namespace and a query without a namespace are still admitted.
+    // Seven of them get 16 each, which makes 128, and the other 13 get one each, which makes 141. Both a new namespace
+    // and a query without a namespace are still admitted.
     assert!(held.len() < 150 && open("modest").is_some() && service.logs.query(Query::default()).is_ok());
     held.clear();
     assert!(open("greedy").is_some());

@@ -225,6 +225,7 @@ async fn lines_are_repeated_after_a_reset_but_not_after_an_orderly_close() {
     let _service = node.start(&settings).await;
     let accept = async || within(listener.accept()).await.unwrap().0;
     node.log("a_p", [(1, "one")]);
+    // `first_line` reads the line and then closes the connection in an orderly way, so "one" is not sent again.
     assert!(first_line(accept().await).await.ends_with("] one"));
     node.log("a_p", [(2, "two")]);
     // Closing a connection that has unread bytes sends a reset.

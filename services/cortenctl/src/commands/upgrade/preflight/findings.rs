@@ -69,6 +69,7 @@ pub(super) fn of_object(resource: &Resource, listed: &Value) -> Vec<Finding> {
         }
     }
     found.extend(
+        // Each `field` is a message of the form `unknown field "PATH"`.
         unknown_fields.iter().map(|field| Effect::Warns.of(&subject, format!("its next update drops an {field}"))),
     );
     found.extend(
@@ -163,6 +164,7 @@ mod tests {
         let resize = json!([{"resourceName": "cpu", "restartPolicy": "RestartContainer"}]);
         let resizable_init = json!({"initContainers": [{"name": "i", "image": "i", "resizePolicy": resize}]});
         let volume_without_reference = json!({"volumes": [{"name": "v", "image": {}}]});
+        // A running pod may have ephemeral containers, although a new pod may not. That must cause no finding.
         let debugged = json!({"ephemeralContainers": [{"name": "e", "image": "i"}]});
         let policy = json!({"podSelector": {}, "ingress": [{"from": [{"ipBlock": {"cidr": "10.0.0.1/8"}}]}]});
         // `want` is the effect and a part of the text of an expected finding, or `None` if there must be no finding.
@@ -172,6 +174,7 @@ mod tests {
             ("apps", "deployments", workload(1, &leading_zero_ip), Some((Blocks, "leading 0s"))),
             ("apps", "deployments", workload(1, &resizable_init), Some((Blocks, "resizePolicy"))),
             ("apps", "deployments", workload(1, &volume_without_reference), Some((Blocks, "reference"))),
+            // This Kubernetes version does not know the field `workloadRef`, so an update would drop it.
             ("", "pods", pod(&json!({"workloadRef": {"name": "w"}})), Some((Warns, "workloadRef"))),
             ("networking.k8s.io", "networkpolicies", policy, Some((Warns, "beyond the prefix length"))),
         ] {

@@ -63,6 +63,7 @@ impl Survey {
             let config = client.get_config(GetConfigRequest {}).await?.into_inner().stored;
             let now: Level = version.kubernetes.parse()?;
             let is_control_plane = version.mode() == Mode::ControlPlane;
+            // `next` is the machine's level after the upgrade. No upgrade is planned yet, so it equals `now`.
             anyhow::Ok((Member { name: version.hostname, is_control_plane, now, next: now }, config))
         };
         let addresses = machines.addresses();

@@ -83,6 +83,7 @@ fn disarm(paths: &Paths) -> Result<(), FileError> {
 /// I/O.
 fn pending(paths: &Paths) -> Option<Pending> {
     let Record { fields, timeout } = serde_json::from_slice(&std::fs::read(paths.at(RECORD)).ok()?).ok()?;
+    // `config::kept` is the configuration that this boot uses, apart from any temporary configuration on trial.
     let patch = plan::difference(&plan::fields(config::kept(paths).ok()?.tree()), &fields);
     // The patch is empty while the change is only staged for the next boot.
     (!patch.is_empty()).then_some(Pending { patch, timeout })
@@ -174,8 +175,9 @@ async fn conclude(machine: Arc<Machine>, change: Pending, is_cut_off: bool) -> R
     Ok(())
 }
 
-/// Returns true if another control-plane machine answers. A sole control-plane machine has nobody to ask. On such a
-/// machine, having an address counts as success, provided that only the settings of kernel drivers have changed.
+/// Returns true if the boot has finished and another control-plane machine answers. A sole control-plane machine has
+/// nobody to ask. On such a machine, having an address counts as success, provided that only the settings of kernel
+/// drivers have changed.
 async fn is_connected(machine: &Machine, config: &Config, change: &Pending) -> bool {
     if *machine.phase.borrow() != Phase::Running {
         return false;

@@ -169,7 +169,8 @@ fn an_address_in_use_is_declined() {
 
 #[test]
 fn very_short_lease_times_are_raised() {
-    // `expected` is the corrected (t1, t2, lifetime). A renewal is never due in less than 2 s.
+    // `expected` is the corrected (t1, t2, lifetime). The lifetime is raised to at least 4 s. A time below 2 s is
+    // replaced by its default: half of the lifetime for t1, and the lifetime less an eighth (rounded down) for t2.
     for (t1, t2, lifetime, expected) in [(0, 0, 1, (2, 4, 4)), (1, 1, 800, (400, 700, 800)), (1, 2, 3, (2, 2, 4))] {
         assert_eq!(super::timers(Some(t1), Some(t2), lifetime), expected);
     }

@@ -54,6 +54,8 @@ pub(super) fn encode(message: &Outgoing, identity: Identity) -> Option<Vec<u8>> 
     let kind = match message {
         Outgoing::Discover => MessageType::Discover,
         Outgoing::Decline { .. } => MessageType::Decline,
+        // A Request accepts an offer (`Select`), renews a lease (`Extend`), or checks that a lease is still valid on
+        // this network (`Confirm`).
         _ => MessageType::Request,
     };
     packet.opts_mut().insert(DhcpOption::MessageType(kind));
@@ -130,6 +132,7 @@ fn options(packet: &[u8]) -> impl Iterator<Item = DhcpOption> {
     let further = OVERLOADED.into_iter().filter(|(bit, _)| bits & bit != 0).map(|(_, field)| &packet[field]);
     let mut by_code = BTreeMap::<u8, Vec<u8>>::new();
     for part in parts(&packet[OPTIONS..]).chain(further.flat_map(parts)) {
+        // Each part keeps its code and length bytes, because dhcproto joins adjacent parts with the same code.
         by_code.entry(part[0]).or_default().extend(part);
     }
     by_code.into_values().filter_map(|bytes| DhcpOption::from_bytes(&bytes).ok())
@@ -289,6 +292,8 @@ mod tests {
 
     #[test]
     fn requests_conform_to_rfc() {
+        // A request that accepts an offer (`Select`) names the address and the server in options. A request that renews
+        // a lease (`Extend`) has the address in `ciaddr`, and must have neither option (RFC 2131, table 5).
         let select = Outgoing::Select { address: "10.0.2.15".parse().unwrap(), server: vec![10, 0, 2, 2] };
         let packet = Message::from_bytes(&encode(&select, CLIENT).unwrap()).unwrap();
         assert!(packet.ciaddr().is_unspecified() && packet.flags().broadcast());

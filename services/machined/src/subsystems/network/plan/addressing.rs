@@ -106,8 +106,9 @@ impl Planner<'_> {
         fixed.filter(|route| !self.is_premature(route, managed)).chain(leased).collect()
     }
 
-    /// Returns true if the kernel would refuse a static route for now: the link still waits for a dynamic address, or
-    /// the route's source address is tentative (duplicate address detection has not finished).
+    /// Returns true if the kernel would refuse a static route for now: the link uses DHCP or SLAAC and has no global
+    /// address of the route's family yet, or the route's source address is tentative (duplicate address detection has
+    /// not finished).
     fn is_premature(&self, route: &Route, (link, wanted): Managed<'_>) -> bool {
         let settings = &wanted.settings;
         let is_ipv4 = route.destination.addr().is_ipv4();

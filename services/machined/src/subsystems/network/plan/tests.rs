@@ -1,4 +1,5 @@
 //! Runs plans against a model of the kernel, with the NICs `eth0` and `eth1` (driver `igb`) and `eth2`.
+//! The NIC `ethN` has the bus path `0000:03:00.N` and the MAC address `02:00:00:00:00:0N`.
 //!
 //! Each step is written as its link's name and an action. `+` adds an address or a route, and `-` deletes it. A route
 //! is shown with its destination and its metric.
@@ -215,6 +216,7 @@ fn a_lease_is_kept_when_the_carrier_is_lost_or_other_settings_change() {
     let mut model = Model::new();
     let (_, plan) = model.settle(DHCP);
     model.lease(&plan, "10.0.0.5/24");
+    // 1024 is also the default metric of routes from DHCP. Only the first link gets the default route.
     assert_eq!(model.settle(DHCP).0, "eth0 +10.0.0.5/24, eth1 +10.0.0.5/24, eth0 +route 0.0.0.0/0 1024");
     // eth0 loses its carrier. The default route moves to eth1 and the DHCP client of eth0 stops, but both leases stay.
     model.kernel.links[0].carrier = false;
@@ -232,6 +234,7 @@ fn routes_wait_for_the_lease_and_reach_a_gateway_outside_it() {
     let (steps, plan) = model.settle(DHCP);
     assert_eq!(steps, "eth0 slaac true, eth0 up");
     model.lease(&plan, "192.0.2.5/32");
+    // The gateway 10.0.0.1 is outside the leased /32, so a route to the gateway itself comes first.
     let routes = "eth0 +route 10.0.0.1/32 1024, eth0 +route 0.0.0.0/0 1024, eth0 +route 10.9.0.0/16 0";
     assert_eq!(model.settle(DHCP).0, format!("eth0 +192.0.2.5/32, {routes}"));
 }

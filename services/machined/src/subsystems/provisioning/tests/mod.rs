@@ -2,6 +2,7 @@
 //!
 //! Provisioning boots a *server* (the hardware) from the network, and installs Corten on it. A *Machine* is the API
 //! object for a server. Its `spec.erase` is an *erase request*, which names a disk and can be used only once.
+//! `awaitsNode` in its status means that the server is installed and may have received its configuration.
 //! Single letters stand for MAC addresses, serial numbers and UUIDs.
 
 mod simulation;
@@ -70,7 +71,8 @@ fn server(macs: &str, disks: &str) -> Server {
 
 #[test]
 fn data_is_only_erased_by_a_new_request() {
-    // The erasure of disk `a` has begun during the current boot. `spentOrders` lists the used values of `spec.erase`.
+    // The erasure of disk `a` has begun during the current boot. `spentOrders` lists the used values of `spec.erase`,
+    // and `erasingOn` is the fingerprint of the boot in which the erasure began.
     let begun = "spentOrders: [a], erasing: a, erasingOn: now";
     // Columns: the Machine's spec, its `status.provisioning`, the disk selector's pattern for serial numbers, the disks
     // (see `server`), and either the expected action with its device or the reason of an error.
@@ -129,6 +131,7 @@ fn only_machines_that_need_provisioning_may_boot_from_the_network() {
         ("accepted: true", "hardware: {architecture: amd64}", false),
         ("accepted: true", "lastNode: {}", false),
         ("accepted: true", "provisioning: {step: Failed, awaitsNode: true}", false),
+        // An unknown step makes the Machine undecodable, so its server is left alone.
         ("accepted: true", "provisioning: {step: OfALaterRelease}", false),
         // An unused erase request allows a network boot again, except on a control-plane machine.
         ("erase: a", "provisioning: {hadNode: true}", true),
@@ -157,9 +160,12 @@ fn disks_stay_unmounted_before_acceptance_and_before_erasure() {
     // A server boots either the regular image or the maintenance image, which mounts no disk. `expected` counts the MAC
     // addresses that get the regular image: first if that image is unsigned, and then if it is signed.
     for (spec, status, expected) in [
+        // A new server gets the regular image once it is accepted, with or without an erase request.
         ("accepted: false", "", [0, 0]),
         ("accepted: true", "", [1, 1]),
         ("accepted: true, erase: a", "", [1, 1]),
+        // A server that may hold a configuration gets the maintenance image only if it is accepted and is to be erased.
+        // That image is never signed, so it is not used if the regular one is: Secure Boot would refuse it.
         ("accepted: false, erase: a", "lastNode: {}", [1, 1]),
         ("accepted: true, erase: a", "lastNode: {}", [0, 1]),
         ("accepted: true, erase: a", "provisioning: {step: Failed, awaitsNode: true}", [0, 1]),
@@ -210,6 +216,7 @@ fn discovery_is_limited_and_reuses_no_mac_address_or_uuid() {
         ("", 1, "b", Err("NotFound")),
         ("", MAX_WAITING, "a", Err("TooMany")),
     ] {
+        // The name marks these Machines as discovered. They are not accepted, so they count as waiting.
         let snapshot = snapshot(vec![machine("m-0", others, ""); count]);
         let made = snapshot.new_machine("a", &server(macs, ""));
         assert_eq!(made.map(|machine| machine["spec"].clone()).map_err(|error| error.name), expected.map(yaml));

@@ -3,7 +3,8 @@
 //! the faults have ended, every server that may join must do so.
 //!
 //! An *attempt* is one run of the task that provisions a Machine. A *tick* is one simulated minute. A server's index in
-//! `World::hosts` also serves as its MAC address and as the UID of its Machine.
+//! `World::hosts` also serves as its MAC address and as the UID of its Machine. An *erase request* is a value of the
+//! Machine's `spec.erase`. It permits erasing the server's disk, and each value can be used only once.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::Ipv4Addr;
@@ -128,7 +129,7 @@ fn disturb(host: &mut Host, erase_requests: &mut u32, random: &mut SmallRng) {
     match event {
         // The administrator accepts the Machine, except for one in a hundred, which is never accepted.
         0..20 => machine.spec.accepted = !machine.metadata.uid.ends_with("00"),
-        // The administrator withdraws the acceptance.
+        // The administrator withdraws the acceptance, unless the server may already be configured or has had a Node.
         20..22 if !machine.status.awaits_node && !machine.others_saw_node => machine.spec.accepted = false,
         // The power fails.
         22..24 => host.is_in_maintenance = false,

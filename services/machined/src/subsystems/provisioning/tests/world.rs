@@ -1,6 +1,8 @@
 //! A simulated [`Environment`] for provisioning, which installs and configures servers that have booted from the
 //! network. A simulated server does whatever it is told. The test fails if a call destroys data without an erase
 //! request, or reaches a server whose Machine is not accepted or that has had a Node.
+//!
+//! An *erase request* is a value of the Machine's `spec.erase`, with which an administrator permits erasing the disk.
 
 use std::cell::{Cell, RefCell};
 use std::net::Ipv4Addr;
@@ -34,7 +36,8 @@ pub(super) struct Host {
     pub(super) is_in_maintenance: bool,
     /// True if the server has booted the maintenance image, which accepts no configuration.
     pub(super) is_install_only: bool,
-    /// The contents of the server's only disk: [`BLANK`], [`WITHOUT_DATA`] or [`DATA`].
+    /// The contents of the server's only disk: [`BLANK`], [`WITHOUT_DATA`] (Corten is installed, but has stored nothing
+    /// yet) or [`DATA`].
     pub(super) contents: &'static str,
     pub(super) is_configured: bool,
     pub(super) has_token: bool,

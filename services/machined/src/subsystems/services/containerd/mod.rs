@@ -75,6 +75,8 @@ fn logins(registries: &Registries) -> BTreeMap<&str, Vec<AuthConfig>> {
         (key, mirrors.chain(fallback).filter_map(login).collect())
     };
     let names = registries.mirrors.keys().chain(registries.config.keys()).map(String::as_str);
+    // `docker.io` is always listed, because its credentials are configured under the host of Docker Hub, which has a
+    // different name.
     names.chain(["docker.io"]).map(logins_of).collect()
 }
 

@@ -15,6 +15,7 @@ use crate::autoscaler::pod_events::PodEventQueue;
 
 #[test]
 fn a_costly_namespace_holds_up_only_itself() {
+    // The cluster has the single Machine `a`, which is asleep.
     let mut cluster = Cluster::new(&["a"]).after_scale_down();
     // Each pod has a different size, so each needs its own search. None fits on the Machine's four CPUs.
     for number in 0..1000 {
@@ -29,6 +30,7 @@ fn a_costly_namespace_holds_up_only_itself() {
     assert!(time.get() < Duration::from_secs(1));
     // `pod_statuses` lists, for each pod, why it waits or which Machine wakes for it.
     // The first large pods are checked, the rest are skipped, and `modest` still wakes the Machine `a`.
+    // The statuses are joined by "; ". "it waits for those before it" ends the status of a skipped pod.
     assert!(pod_statuses(&plan).starts_with("1 Insufficient cpu; "));
     assert!(pod_statuses(&plan).ends_with("it waits for those before it; a"));
 
@@ -96,6 +98,7 @@ fn load(cluster: &mut Cluster, replicas: usize, is_hopeless: bool) {
         let base =
             with(requests, &json!({"metadata": {"namespace": format!("n{}", workload % 50), "labels": {"app": app}}}));
         for name in (0..replicas).map(|number| format!("{app}-{number}")) {
+            // `device_claim` and `volume_claim` create their claims in the namespace `n`.
             let in_namespace_of_claims = json!({"metadata": {"namespace": "n"}});
             // The width of each range is the percentage of workloads that have this constraint.
             let patch = match constraint {
@@ -120,6 +123,7 @@ fn load(cluster: &mut Cluster, replicas: usize, is_hopeless: bool) {
 fn soak_a_decision_for_a_thousand_machines() {
     // The columns are a name, the replicas per workload, and whether the pods fit nowhere.
     let cases = [
+        // `load` adds no pods if a workload would have more than 10,000.
         ("no pending pods", 20_000, false),
         ("500 workloads", 20, false),
         ("all distinct", 1, false),

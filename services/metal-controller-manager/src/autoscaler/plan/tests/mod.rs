@@ -131,6 +131,7 @@ impl Cluster {
             // The CPU clock always reads zero, so that the planner's time limits never apply.
             let plan = self.planner.plan(&snapshot, &mut self.state, &Duration::default);
             // The planner simulates changes in the scheduler's cache, and must leave the nodes and pods as they were.
+            // `drainability` has one entry for each pod that has a node, so its length is the true number of such pods.
             let cache = &self.state.cache;
             let sizes = (cache.nodes().count(), cache.num_assigned_pods());
             assert_eq!(sizes, (self.nodes.len(), self.state.facts.drainability.len()), "the simulation is rolled back");

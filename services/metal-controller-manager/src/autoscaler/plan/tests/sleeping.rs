@@ -4,6 +4,9 @@
 //! order of their names (`-` if it has none). `cluster.pod` takes a name, a node (empty for a pending pod), a CPU
 //! request and a patch. By default, a Machine has four CPUs, and is drained after 60 seconds of being unneeded.
 //! `cluster.after(seconds)` advances the clock without a check, and `PLAIN` is the empty patch.
+//!
+//! The reason `PodsExpected` means that a Machine stays awake for a pending pod, or for the pods of an unneeded
+//! Machine. `CannotWake` means that a Machine lacks the conditions which show that it could be started again.
 
 use super::*;
 use crate::autoscaler::kinds::{CANDIDATE, TO_BE_DELETED};
@@ -93,6 +96,7 @@ fn a_reason_to_stay_awake_also_undoes_a_drain() {
             "CannotWake",
         ),
         (|cluster| cluster.pool["minOn"] = 2.into(), "MinOn"),
+        // A pending pod with three CPUs fits on `a`, but not on `b`, which has only two free.
         (|cluster| cluster.pod("new", "", "3", &PLAIN), "PodsExpected"),
         (
             |cluster| {

@@ -8,7 +8,10 @@
 //! order of their names (`-` if it has none). `cluster.pod` takes a name, a node (empty for a pending pod), a CPU
 //! request and a patch. By default, a Machine has four CPUs, and is drained after 60 seconds of being unneeded.
 //! `pod_statuses` lists, for each pending pod, the Machine that wakes for it, `fits` for a running node, or the reason
-//! that the pod waits.
+//! that the pod waits. A number in such a reason counts Machines: `3 Insufficient cpu` means that three are too small.
+//!
+//! The reason `PodsExpected` means that a running Machine stays on because pending pods need it. `MinOn` means that it
+//! stays on for its pool's `minOn`, and `PowerPolicy` that it stays on because `spec.power` is not `Auto`.
 
 use super::*;
 
@@ -112,7 +115,7 @@ fn devices_count_while_asleep_and_until_their_driver_is_back() {
     cluster.expect(0, "Asleep PodsExpected Asleep");
     cluster.pod("q", "", "1", &q);
     cluster.pod("r", "", "1", &r);
-    // There are two devices for three pods.
+    // There are two devices for three pods. One pod wakes `c`, one fits on the running `b`, and one must wait.
     assert_eq!(pod_statuses(&cluster.after(0)), "c; fits; 1 cannot allocate all claims");
 }
 

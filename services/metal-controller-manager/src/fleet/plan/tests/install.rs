@@ -39,7 +39,8 @@ fn a_server_is_started_if_it_is_off_and_accepted() {
 #[test]
 fn an_erase_request_cuts_the_power_once_even_if_the_leader_changes() {
     let cycle = "PoweringOff ForceOff! PoweringOn Network!";
-    // The controller on server 1 takes over as the leader after each entry of the history in turn.
+    // The controller on server 1 takes over as the leader after each entry of the history in turn. `until` runs until
+    // that entry appears, and is not a check, so the next `expect` still sees the whole cycle.
     for entry in cycle.split(' ') {
         let mut world = awaited(Some("serial"));
         until(&mut world, entry);
@@ -59,7 +60,7 @@ fn an_erase_request_cuts_the_power_once_even_if_the_leader_changes() {
 fn any_doubt_prevents_the_power_cycle_of_an_erase_request() {
     // The columns are a change to the cluster, the expected history, and the expected reason of Blocked.
     let table: [(Change, &str, &str); 8] = [
-        // Without an erase request, the server is not started either while its power state is unclear.
+        // This row has no erase request. It shows that even a plain power-on waits while the power state is unclear.
         (
             |world| {
                 world.servers[WORKER].bmc = BmcBehavior::Stuck(Power::Changing);

@@ -107,7 +107,9 @@ fn a_repair_that_is_unsafe_or_over_a_limit_is_blocked_with_a_reason() {
         (|world| world.node(WORKER).out_of_service = Some(TaintOwner::Foreign), "OutOfService"),
         (|world| world.machine(WORKER).spec.bmc = None, "NoBMC"),
         (|world| world.servers[WORKER].bmc = BmcBehavior::Unreachable, "Unreachable"),
+        // The BMC already reported Off while the Node was still Ready, so it is not trusted.
         (|world| world.servers[WORKER].bmc = BmcBehavior::Stuck(Power::Off), "Contradicted"),
+        // The worker's BMC address leads to the BMC of server 6.
         (|world| world.servers[WORKER].bmc = BmcBehavior::Miswired(6), "WrongServer"),
         (
             |world| (world.servers[WORKER].bmc, world.servers[WORKER].has_ipmi) = (BmcBehavior::Miswired(6), true),
@@ -198,6 +200,7 @@ fn a_server_is_not_started_while_the_cache_lacks_its_new_taint() {
 fn a_server_is_left_off_after_the_last_retry() {
     let mut world = hung(|world| world.servers[WORKER].fault = Some(Fault::Broken));
     // The pool allows one retry, so the server is started twice.
+    // The third repair only fences the server, and then ends with Failed.
     let again = "PoweringOn On! PoweringOff ForceOff! Fenced";
     expect(&mut world, WORKER, &format!("{FENCED} {again} {again} Failed"), "None");
     // An administrator fixes the server and asks for power.
@@ -277,6 +280,7 @@ fn a_wrong_password_is_rarely_tried_and_wake_on_lan_needs_no_power_state() {
 
 #[test]
 fn a_new_node_gets_a_machine_and_fills_in_only_missing_spec_fields() {
+    // The invalid MAC address must be ignored. The UUID of index 10 ends in a letter, which must become lowercase.
     let annotations = json!({"corten.dev/macs": format!("{},nonsense", mac(1))});
     let status = json!({"nodeInfo": {"systemUUID": uuid(10).to_uppercase()}});
     let node = parse::<Node>(&json!({"metadata": {"name": "new", "annotations": annotations}, "status": status}));

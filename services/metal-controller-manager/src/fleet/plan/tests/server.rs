@@ -152,6 +152,7 @@ impl Server {
             return if time - self.heartbeat > NODE_GRACE_SECONDS { Health::Unknown } else { before };
         }
         self.heartbeat = time;
+        // The server runs, so the only possible fault is `KubeletNotReady`.
         if self.fault.is_some() {
             return Health::NotReady;
         }

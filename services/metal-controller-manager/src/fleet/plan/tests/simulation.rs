@@ -117,6 +117,7 @@ fn check(world: &World) {
         let machine = &world.api.machines[index];
         let (node, status) = (&world.api.nodes[index], &machine.status.fleet);
         // IPMI reports no MAC addresses, so a server with IPMI and the shared UUID cannot be identified.
+        // Wake-on-LAN cannot switch a server off, so it does not count as control either.
         let is_controllable = matches!(server.bmc, BmcBehavior::Normal | BmcBehavior::Slow)
             && !(index >= 900 && server.has_ipmi)
             && !machine.uses_wake_on_lan();
@@ -128,6 +129,7 @@ fn check(world: &World) {
                 Some(ProvisioningStep::Booting) => !server.is_off,
                 // Without a Node, a cycle of `spec.power` ends as soon as the server is on.
                 _ if machine.operation_cause() == Some(Cause::Request) => machine.active_operation().is_none(),
+                // Otherwise, only a server that started the simulation without a Node may lack one.
                 _ => NEW.contains(&index),
             }
         } else {
@@ -168,15 +170,16 @@ fn autoscale(world: &mut World, random: &mut StdRng) {
 /// Simulates machined, which asks for the network boot of a random new server.
 fn provision(world: &mut World, random: &mut StdRng) {
     let index = random.random_range(NEW);
+    // `spec.erase` is the owner's request to erase a server and install it anew. Half of the new servers have one.
     if world.machine(index).status.provisioning.is_none() {
         world.machine(index).spec.erase = random.random_bool(0.5).then(|| "serial".into());
         world.set_provisioning_step(index, ProvisioningStep::Booting);
     }
     install(world);
     // A server that has a Node must not be reinstalled, even if machined asks for it by mistake.
-    let healthy = random.random_range(INSTALLED);
-    world.machine(healthy).spec.erase = Some("serial".into());
-    world.set_provisioning_step(healthy, ProvisioningStep::Booting);
+    let installed = random.random_range(INSTALLED);
+    world.machine(installed).spec.erase = Some("serial".into());
+    world.set_provisioning_step(installed, ProvisioningStep::Booting);
 }
 
 /// Advances the provisioning of all servers that [`provision`] may have chosen.

@@ -31,12 +31,14 @@ fn asleep() -> World {
 
 #[test]
 fn a_server_sleeps_and_wakes_across_leader_changes() {
+    // The kinds of server: one with a normal BMC, one with a slow BMC, and one that uses Wake-on-LAN.
     let table: [Change; 3] =
         [|_| {}, |world| world.servers[WORKER].bmc = BmcBehavior::Slow, |world| world.use_wake_on_lan(WORKER)];
     // For each kind of server, a new leader takes over after each entry of the history in turn.
     for (prepare, entry) in table.into_iter().flat_map(|prepare| ASLEEP.split(' ').map(move |entry| (prepare, entry))) {
         let mut world = drained(prepare);
         until(&mut world, entry);
+        // The argument is the index of the control-plane server that becomes the leader.
         world.elect(1);
         expect(&mut world, WORKER, ASLEEP, "None");
         assert!(world.servers[WORKER].is_off && world.machine(WORKER).status.fleet.phase == "Asleep");
@@ -92,9 +94,12 @@ fn a_server_that_cannot_wake_or_is_not_drained_stays_on() {
     let table: [(Change, &str); 8] = [
         (|world| world.machine(WORKER).spec.bmc = None, "NoBMC"),
         (|world| world.servers[WORKER].bmc = BmcBehavior::Unreachable, "Unreachable"),
+        // The worker's BMC controls server 6 instead.
         (|world| world.servers[WORKER].bmc = BmcBehavior::Miswired(6), "WrongServer"),
+        // The BMC reports Off although the Node stays Ready.
         (|world| world.servers[WORKER].bmc = BmcBehavior::Stuck(Power::Off), "Contradicted"),
         (|world| world.machine(WORKER).spec.paused = true, "Paused"),
+        // In the last three rows, the server is not meant to sleep at all, so nothing counts as blocked.
         (|world| world.machine(WORKER).spec.power = PowerPolicy::On, "None"),
         (|world| world.node(WORKER).is_control_plane = true, "None"),
         (|world| world.node(WORKER).is_to_be_deleted = false, "None"),
@@ -147,6 +152,7 @@ fn a_pod_that_tolerates_everything_only_delays_the_sleep() {
 fn a_server_that_starts_unasked_stays_on_until_it_is_drained_again() {
     let mut world = asleep();
     // Someone powers the server on. While it is blank (has no operating system), it registers no Node.
+    // The reason `Started` says that a server which should be asleep is on.
     world.servers[WORKER].is_off = false;
     world.servers[WORKER].is_blank = true;
     expect(&mut world, WORKER, "", "Started");
@@ -190,7 +196,9 @@ fn sleeping_servers_are_not_unhealthy_even_while_they_have_nodes() {
         world.set_sleep(index, true);
         world.servers[index].bmc = BmcBehavior::Stuck(Power::On);
     }
+    // This is the history of a repair: the server is forced off and its Node tainted, and then it is started again.
     expect(&mut world, WORKER, &format!("{FENCED} {RETURNED}"), "None");
+    // Server 3 is one of the sleepers. Its BMC keeps reporting On, so the power-off is never confirmed.
     expect(&mut world, 3, "ShuttingDown annotate PoweringOff ForceOff!", "NotConfirmed");
 }
 

@@ -274,7 +274,8 @@ impl World {
     }
 
     /// Simulates the checks that a real job makes just before it sends a command. The leader must be connected to the
-    /// API server, and a power-off must leave enough other control planes running for a quorum.
+    /// API server, and a power-off must leave enough other control planes running for a quorum. The reason `Dropped`
+    /// exists only in this simulation, and stands for a failure of either check.
     fn check_before_command(&self, job: &Job, action: Action) -> Result<(), Reason> {
         let is_peer = |voter: &usize| job.quorum.peers.contains(&self.api.nodes[*voter].address.unwrap());
         let lacks_quorum = action != Action::On && self.voters().filter(is_peer).count() < job.quorum.needed;
