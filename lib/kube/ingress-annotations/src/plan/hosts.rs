@@ -14,7 +14,7 @@ use gateway_class::claims::toggle_www;
 use http::StatusCode;
 
 use super::matching::{Matcher, Precedence};
-use super::{ACME_CHALLENGE_PATH, Action, Claims, Entry, Host, Location, Plan};
+use super::{Action, Claims, Entry, Host, Location, Plan, is_acme_challenge};
 use crate::Finding;
 use crate::annotations::routing::{MAX_ALIASES, Redirect};
 
@@ -87,7 +87,7 @@ impl<'a> Plan<'a> {
             return Action::Close;
         }
         // The restriction spares Ingresses of other classes than nginx, and the path of ACME challenges.
-        let is_subject_to_restriction = annotations.has_nginx_class && !entry.path.starts_with(ACME_CHALLENGE_PATH);
+        let is_subject_to_restriction = annotations.has_nginx_class && !is_acme_challenge(entry.path);
         // `auth.host` is `None` if the `auth-url` takes its host from the request.
         let auth_uses_host = annotations.access.external.as_ref().is_some_and(|auth| auth.host.is_none());
         let fault = if is_subject_to_restriction && let Some(restriction) = restriction {

@@ -32,6 +32,12 @@ const MAX_ENTRIES: usize = 1000;
 /// The path of ACME's HTTP-01 challenges (RFC 8555, 8.3), which are requested without TLS or credentials.
 const ACME_CHALLENGE_PATH: &str = "/.well-known/acme-challenge";
 
+/// Returns true if a path of an Ingress can match nothing but ACME challenges.
+fn is_acme_challenge(path: &str) -> bool {
+    // With an alternation, a regular expression could match other paths and exempt them too.
+    path.starts_with(ACME_CHALLENGE_PATH) && !path.contains('|')
+}
+
 #[derive(Debug)]
 pub struct Plan<'a> {
     /// The Ingresses in the order given. Everything else refers to an Ingress by its index here.
@@ -86,8 +92,7 @@ pub struct Location<'a> {
 impl Location<'_> {
     /// Returns whether the location serves ACME challenges, which are exempt from authentication and HTTPS redirects.
     pub fn is_acme_challenge(&self) -> bool {
-        // With an alternation, a regular expression could match other paths and exempt them too.
-        self.path.starts_with(ACME_CHALLENGE_PATH) && !self.path.contains('|')
+        is_acme_challenge(self.path)
     }
 
     /// Returns the `Path` of an affinity cookie. For a pattern, that is the directory that contains all its matches.
