@@ -107,6 +107,7 @@ pub(crate) async fn run(args: Install, global: &Global) -> anyhow::Result<()> {
         };
         confirm::ask(global, &format!("erase {disk} of {machine}"))?;
     }
+    // `identify_single` has made sure that there is exactly one address.
     let address = global.nodes.concat();
     let _progress = Progress::spinner(&format!("{address}: installing"));
     installation.send(&address, &mut client, progress::println).await

@@ -52,6 +52,7 @@ async fn lab_with_bfd(router: Router, multiplier: u8) -> Lab {
 #[tokio::test]
 #[ignore = "needs root and the BGP routers that cargo verify unpacks"]
 async fn bfd_ends_a_silent_session_on_both_sides() {
+    // With 15 intervals of 300 ms, a busy host does not make the session fail by itself.
     let lab = lab_with_bfd(Bird, 15).await;
     lab.until_routes(1).await;
     lab.until_bfd(true).await;
@@ -72,9 +73,14 @@ async fn soak_bfd_withdraws_the_route_of_a_dead_node() {
             lab.until_routes(1).await;
             lab.until_bfd(true).await;
             // The route must stay while the link works.
-            assert!(tokio::time::timeout(Duration::from_secs(3), lab.until_routes(0)).await.is_err(), "it flaps");
+            assert!(
+                tokio::time::timeout(Duration::from_secs(3), lab.until_routes(0)).await.is_err(),
+                "the route flaps"
+            );
             on_node(CUT).await;
-            tokio::time::timeout(Duration::from_secs(10), lab.until_routes(0)).await.expect("the route stays");
+            tokio::time::timeout(Duration::from_secs(10), lab.until_routes(0))
+                .await
+                .expect("the route was not withdrawn");
             lab.until_bfd(false).await;
             on_node(UNDO_CUT).await;
         }

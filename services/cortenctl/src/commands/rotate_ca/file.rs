@@ -19,7 +19,9 @@ pub(super) enum SecretsFileError {
     OtherRotation,
     #[error("it was not made for a rotation of this cluster; name a new file with --secrets, or use it with --force")]
     Unknown,
-    #[error("its rotation is over and nothing was replaced now; for another one, name a new file with --secrets")]
+    #[error(
+        "its rotation has already finished, so nothing was changed; to rotate again, name a new file with --secrets"
+    )]
     AlreadyCompleted,
 }
 
@@ -41,7 +43,7 @@ pub(super) fn check(
 
     let rotating: Vec<&Document> = machines.iter().copied().filter(|machine| machine.is_rotating()).collect();
     if !rotating.is_empty() {
-        // Check all rotating machines, because a worker has only two of the four CAs and keys.
+        // A worker holds only some of the cluster's CAs and keys, so it alone cannot show that the whole file matches.
         if !rotating.iter().all(|machine| trusts_new(machine) && trusts_replaced(machine)) {
             return Err(if is_foreign { SecretsFileError::OtherCluster } else { SecretsFileError::OtherRotation });
         }

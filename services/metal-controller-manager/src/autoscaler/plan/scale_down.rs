@@ -6,6 +6,8 @@
 //!
 //! A running Machine is *Kept* while the autoscaler leaves it alone, and *Unneeded* while its pods would fit elsewhere.
 //! Once it has been Unneeded for its pool's `sleepAfter`, it is *Draining*, and finally *Asleep* (powered off).
+//! The last step is taken by writing `status.lastNode`, a copy of the Node from which scale-up later tells which pods
+//! would fit on the sleeping server.
 
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
@@ -54,6 +56,7 @@ pub fn find_unneeded(
     // first. The candidates follow, from the last-ranked to the first-ranked.
     destinations.sort_by_cached_key(|node| ranks.get(&node.index).copied().map(Reverse));
     // The number of ready Machines that would stay on in each pool. It must not fall below the pool's `minOn`.
+    // `is_on` also counts Machines that are still waking, which `is_awake` leaves out.
     let mut remaining_by_pool =
         count_by_pool(pass, contexts, |context| context.is_on() && context.is_awake() && context.is_ready());
     let mut receiving_slots = HashSet::new();
