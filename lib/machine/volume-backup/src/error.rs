@@ -33,7 +33,8 @@ pub enum Error {
 }
 
 impl Error {
-    /// Returns true if the backup does not exist. A backup with a missing pack gives [`Error::Lost`] instead.
+    /// Returns true if the backup does not exist. A backup that lacks one of its data objects gives [`Error::Lost`]
+    /// instead.
     #[must_use]
     pub fn is_not_found(&self) -> bool {
         matches!(self, Error::NotFound(_))

@@ -2,7 +2,8 @@
 //!
 //! The leader keeps a TCP connection to the gateway on each node. A gateway sends one byte once its routes are
 //! loaded, and closes the connection just before stopping. If the gateway crashes, the kernel closes the connection. A
-//! healthy gateway also closes the connection every few minutes, so after a normal close the leader first reconnects.
+//! healthy gateway also closes the connection every few minutes, so after a normal close the leader
+//! reconnects at once, and marks the node as not serving only if that fails.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};

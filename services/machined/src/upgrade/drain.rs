@@ -32,7 +32,8 @@ pub(crate) enum Error {
 /// The Node cannot be read or cordoned, or pods remain after `timeout`. The Node stays cordoned after an error.
 pub(crate) async fn drain(api: &Client, name: &str, timeout: Duration) -> Result<String, Error> {
     let node = match api.get(NODES, None, name).await {
-        // A missing Node counts as neither tainted nor cordoned. If there is another Node, the cordon below fails.
+        // A missing Node counts as neither tainted nor cordoned. That is no error yet, because the drain may be
+        // skipped. Otherwise, cordoning it fails below.
         Err(error) if error.is_not_found() => Value::Null,
         found => found?,
     };
@@ -136,9 +137,9 @@ fn has_control_plane_taint(node: &Value) -> bool {
     taints.any(|taint| taint["key"] == "node-role.kubernetes.io/control-plane" && taint["effect"] == "NoSchedule")
 }
 
-/// Returns true if a node could take the drained pods. A node that is cordoned or not Ready counts too, since that is
-/// when disruption budgets matter most. The pods are assumed to tolerate the control-plane taint if the drained node
-/// has that taint too.
+/// Returns true if a node could take the drained pods. Cordoned and unready nodes count too.
+/// Otherwise the drain, and with it all disruption budgets, would be skipped just when other nodes are down. The pods
+/// are assumed to tolerate the control-plane taint if the drained node has that taint too.
 fn could_take_pods(node: &Value, pods_tolerate_taint: bool) -> bool {
     pods_tolerate_taint || !has_control_plane_taint(node)
 }

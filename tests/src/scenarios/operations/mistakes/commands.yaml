@@ -243,7 +243,7 @@ mutating:
     misspelt: [--yes --until dorp, invalid value]
     mistakes: [[--yes -n $FIRST --until drop, would lock out $WORKER]]
     asks: make $FIRST, $WORKER refuse all credentials from the old authorities (machine)
-    again: nothing was replaced now
+    again: nothing was changed
 
   - command: store restore
     meant: -n $FIRST own.snapshot
