@@ -52,8 +52,8 @@ pub struct BrowserConnection {
     pub address: IpAddr,
     pub pre_auth_limits: PreAuthLimits,
     active_session: Mutex<Option<Arc<ActiveSession>>>,
-    /// Held while the body of an unauthenticated request is read. The request limit per tenant does not cover such a
-    /// request, so a connection may send only one at a time.
+    /// Held while the body of an unauthenticated request is read. Other requests are limited per user. These have no
+    /// user, so a connection may send only one at a time.
     anonymous: Mutex<()>,
 }
 

@@ -26,6 +26,7 @@ pub(crate) enum Error {
     NotBlank { disk: String, remedy: &'static str },
     #[error("{disk} {reason}")]
     Unsuitable { disk: String, reason: &'static str },
+    /// The disk is part of a device, such as an NVMe controller, that device-manager has allocated to pods.
     #[error("{disk} belongs to device {device}, which is in use by {holders}")]
     Allocated { disk: String, device: String, holders: String },
     #[error("{0} may be in use by a pod: device-manager does not answer")]

@@ -67,7 +67,7 @@ fn backups(page: &mut Page, machine: &Machine, running: &Running) {
     let schedule =
         running.config.cluster.storage.backups.as_ref().and_then(|backups| cron::parse(&backups.schedule).ok());
     if let Some(due) = schedule.and_then(|schedule| due(&schedule, Timestamp::now())) {
-        let help = "Unix time from which every volume with scheduled backups should have one by now.";
+        let help = "Unix time of the latest scheduled backup of volumes that should have finished by now.";
         page.single("corten_volume_backups_due_timestamp_seconds", Gauge, help, due.as_second());
     }
 }

@@ -129,11 +129,15 @@ impl Task {
 
     /// Schedules a new plan after an event of the kernel, unless it is about one of the pods' many links.
     async fn note_change(&mut self, link: Option<Link>) {
+        if self.is_stale {
+            return;
+        }
         self.is_stale = match link {
             // A link that the last plan did not want matters only if it is a NIC.
-            Some(link) if !self.is_stale && !self.names.contains(&link.name) => {
+            Some(link) if !self.names.contains(&link.name) => {
                 NETWORK.with_paths(&self.paths, move |paths| Nic::read(&link, paths).is_some()).await
             }
+            // The event is about one of our links, or does not say which link it is about.
             _ => true,
         };
     }
