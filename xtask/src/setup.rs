@@ -62,6 +62,7 @@ pub fn prepare() -> Result<()> {
 /// Installs what unit tests need. The API checks and the end-to-end scenarios fetch their other tools themselves.
 pub fn install() -> Result<()> {
     image::ensure_tools(TOOLS)?;
+    // Upstream's serialized objects, for the tests of the wire format, come from the next Debian release.
     let fixtures =
         image::package_folder_of_next("golang-k8s-api-dev", "usr/share/gocode/src/k8s.io/api/testdata/HEAD")?;
     link(&fixtures, "wire-fixtures")?;
@@ -70,6 +71,7 @@ pub fn install() -> Result<()> {
     let routers = image::workspace_root().join(".corten/routers");
     let _ = fs::remove_dir_all(&routers);
     fs::create_dir_all(&routers)?;
+    // dash is the shell of that tree.
     image::unpack_packages(&["dash", "frr", "bird2", "openbgpd"], &routers)?;
     // The exporter is only unpacked too. Installing it would serve the host's metrics to the network.
     let exporter = image::files_of(&["prometheus-node-exporter"], &["usr/bin/prometheus-node-exporter"])?;

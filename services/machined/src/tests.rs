@@ -87,6 +87,7 @@ fn all_files(config: &Config) -> BTreeMap<String, String> {
     entries.into_iter().map(|e| (e.path, e.content)).collect()
 }
 
+/// The pod CA signs the SPIFFE certificates of pods. Its key is derived from the service account key.
 #[test]
 fn the_pod_ca_is_deterministic_and_only_the_controller_manager_reads_it() {
     let config = config::check("c", &document().0).unwrap();
@@ -507,6 +508,7 @@ async fn admin_can_inspect_and_modify_machine() {
     let kubeconfig = String::from_utf8(admin.kubeconfig(request).await.unwrap().into_inner().kubeconfig).unwrap();
     assert!(kubeconfig.contains("server: \"https://10.0.2.15:6443\""));
     assert!(!admin.processes(ProcessesRequest {}).await.unwrap().into_inner().processes.is_empty());
+    // The fake PID 1 reports no stages, so the first is machined's own.
     assert_eq!(admin.boot_report(BootReportRequest {}).await.unwrap().into_inner().stages[0].name, "pki");
 }
 
@@ -531,6 +533,7 @@ async fn a_control_plane_without_data_waits_for_one_bootstrap() {
     let served = serve().await;
     let mut admin = served.connect(Some(served.client("os:admin"))).await;
     let running = services::start(&served.machine, Arc::new(configuration()), node(), None).await.unwrap();
+    // Without store data, a control plane starts only the services of a worker.
     assert_eq!(crate::subsystems::membership::first_target(&served.machine, &running).await, Target::Worker);
     let waits = admin.store_members(StoreRequest {}).await.unwrap_err();
     assert!(waits.message().contains("cortenctl bootstrap -n 10.0.2.15"), "{waits}");

@@ -92,7 +92,11 @@ fn erase<T: LocalData>(plan: &mut Plan<'_>, local: &T) {
 /// Returns the message for a source that cannot be erased because of these unfinished copies, if there are any.
 fn describe_first_copy(copies: &[Arc<impl LocalData>]) -> Option<String> {
     let copy = copies.first()?;
-    Some(format!("is erased once {} is copied from it, or {:?} is deleted", copy.name(), copy.spec().claim_ref.name))
+    Some(format!(
+        "cannot be erased until the copy {} has finished or its claim {:?} is deleted",
+        copy.name(),
+        copy.spec().claim_ref.name
+    ))
 }
 
 /// Warns the claim if no pod can use its volume.
@@ -106,7 +110,7 @@ fn warn_if_unusable(plan: &mut Plan<'_>, local: &LocalVolume, claim: &Claim) {
         }
         (None, _) => unreachable("which has left the cluster"),
         (Some(node), _) if node.ready_status() == Some("Unknown") => {
-            unreachable("which does not respond; it is back when the node is")
+            unreachable("which does not respond; the volume will be available again when the node returns")
         }
         // If the volume is smaller than its spec, the problem is a failed expansion, which leaves it usable.
         (_, Some(problem)) if local.status.bytes >= local.spec.bytes => {
@@ -126,7 +130,9 @@ fn recovery_advice(local: &LocalVolume) -> String {
             backup.time
         ),
         // A volume that is a plain directory cannot be backed up, so there are no older backups to point to.
-        None if local.spec.layout.format == Format::Directory => format!("If it stays away, {start_over}"),
+        None if local.spec.layout.format == Format::Directory => {
+            format!("If the volume does not become available again, {start_over}")
+        }
         None => {
             format!("This volume has no backup; cortenctl volumes backups {claim} lists older ones. Or {start_over}")
         }

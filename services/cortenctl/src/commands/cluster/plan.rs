@@ -101,6 +101,7 @@ fn configure(target: &Target, state: &State) -> Option<Step> {
         State::Member { .. } | State::Locked => return None,
         State::Uninstalled(_) => Vec::new(),
         State::Unconfigured { dry_run } => vec![dry_run.clone()],
+        // The note continues the step "configure as a worker".
         State::Joining { reason } => vec![format!("again and with a new token, since it has not joined: {reason}")],
     };
     if target.final_address != target.address {
