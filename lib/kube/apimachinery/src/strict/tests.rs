@@ -132,3 +132,10 @@ fn untyped_text_keeps_everything_and_notices_duplicates() {
     assert_eq!(type_meta(br#"{"kind": null}"#).unwrap(), TypeMeta::default());
     assert!(type_meta(b"{").is_err());
 }
+
+#[test]
+fn a_time_that_could_not_be_written_back_is_refused() {
+    let created_at = |time: &str| deployment(&json!({"metadata": {"creationTimestamp": time}}).to_string());
+    assert!(created_at("0000-01-01T01:00:00+01:00").is_ok());
+    assert!(created_at("0000-01-01T00:59:59+01:00").is_err_and(|error| error.to_string().contains("before the year")));
+}

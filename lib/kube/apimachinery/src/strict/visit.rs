@@ -17,6 +17,8 @@ use std::fmt;
 
 /// The beginning of the year 1 in seconds since 1970: Go's zero time.
 const ZERO_TIME: i64 = -62_135_596_800;
+/// 0000-01-01T00:00:00Z in Unix seconds.
+const START_OF_YEAR_ZERO: i64 = -62_167_219_200;
 
 /// The schema and path of the next value.
 #[derive(Clone, Copy)]
@@ -85,6 +87,10 @@ impl<'p, 'a> Seed<'p, 'a> {
         write: fn(Timestamp) -> String,
     ) -> Result<Value, E> {
         let time = read.map_err(|e| self.fail(e.to_string()))?;
+        // An offset can move a time into a negative year. RFC 3339 cannot write that, so it could not be read again.
+        if time.as_second() < START_OF_YEAR_ZERO {
+            return Err(self.fail("the time is before the year 0000 in UTC".to_owned()));
+        }
         Ok(if time.as_second() == ZERO_TIME { Value::Null } else { Value::String(write(time)) })
     }
 
