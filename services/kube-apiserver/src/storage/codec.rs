@@ -62,7 +62,7 @@ impl Stored {
 
     /// Decodes a part of the object.
     pub fn masked(&self, mask: &FieldMask) -> Value {
-        // The text was parsed before or has passed `check_depth`; it cannot fail to parse.
+        // The text was parsed before or has passed `check_readable`; it cannot fail to parse.
         mask.decode(&self.json()).unwrap_or(Value::Null)
     }
 
@@ -173,19 +173,27 @@ fn text(object: &Map<String, Value>, leading: &[&str]) -> (Vec<u8>, usize) {
 /// The most levels of an object in the store. serde_json reads 127, and lists, tables and reviews add their own.
 const DEPTH_MAX: usize = 120;
 
+/// serde_json gives a special meaning to keys with this prefix, and fails to read an object that has one.
+const RESERVED_KEY_PREFIX: &str = "$serde_json::private::";
+
 /// Refuses an object that could not be read again, which would make its whole resource unlistable.
-pub fn check_depth(object: &Value) -> Result<(), ApiError> {
-    if fits(object, DEPTH_MAX) {
-        return Ok(());
-    }
-    Err(ApiError::bad_request(format!("the object with its managedFields has more than {DEPTH_MAX} levels")))
+pub fn check_readable(object: &Value) -> Result<(), ApiError> {
+    check_value(object, DEPTH_MAX)
 }
 
-fn fits(value: &Value, levels: usize) -> bool {
+fn check_value(value: &Value, levels_left: usize) -> Result<(), ApiError> {
     match value {
-        Value::Object(fields) => levels > 0 && fields.values().all(|field| fits(field, levels - 1)),
-        Value::Array(items) => levels > 0 && items.iter().all(|item| fits(item, levels - 1)),
-        _ => true,
+        Value::Object(_) | Value::Array(_) if levels_left == 0 => {
+            Err(ApiError::bad_request(format!("the object with its managedFields has more than {DEPTH_MAX} levels")))
+        }
+        Value::Object(fields) => fields.iter().try_for_each(|(key, field)| {
+            if key.starts_with(RESERVED_KEY_PREFIX) {
+                return Err(ApiError::bad_request(format!("the key {key:?} is reserved and cannot be stored")));
+            }
+            check_value(field, levels_left - 1)
+        }),
+        Value::Array(items) => items.iter().try_for_each(|item| check_value(item, levels_left - 1)),
+        _ => Ok(()),
     }
 }
 
@@ -243,7 +251,7 @@ pub async fn decode_custom(res: &Resource, custom: &Custom, stored: Value, revis
 
 /// Returns what a read would yield after writing `object`, for a dry run.
 pub async fn rehearse(res: &Resource, object: Value, revision: i64) -> Result<Stored, ApiError> {
-    check_depth(&object)?;
+    check_readable(&object)?;
     let Some(custom) = res.custom.as_ref().filter(|custom| !custom.is_storage_version()) else {
         return Ok(encode(res, object, revision));
     };
@@ -319,6 +327,13 @@ mod tests {
 
     use super::*;
     use crate::testing::lookup;
+
+    #[test]
+    fn a_key_that_the_parser_reserves_is_not_stored() {
+        let reserved = format!("{RESERVED_KEY_PREFIX}Example");
+        assert!(check_readable(&json!({"spec": [{"limits": {reserved: "1"}}]})).is_err());
+        assert!(check_readable(&json!({"spec": [{"limits": {"$other": "1"}}]})).is_ok());
+    }
 
     #[test]
     fn uids_round_trip_verbatim() {

@@ -275,7 +275,7 @@ impl Storage {
     /// Turns the tree into text, and frees it before the store is waited for. Callers should not keep trees either:
     /// those of hundreds of waiting writes outgrow the caches of the allocator and of the processor.
     async fn begin_write(&self, res: &Resource, mut object: Value) -> Result<PendingWrite, ApiError> {
-        codec::check_depth(&object)?;
+        codec::check_readable(&object)?;
         if let Some(custom) = &res.custom {
             // Clients watch from the version of their write, which a cache that starts later would find too old.
             let _ = self.cache(res).wait_for_revision(0).await;
@@ -307,7 +307,7 @@ impl Storage {
     ) -> Result<PendingWrite, ApiError> {
         meta::metadata_mut(&mut object).remove("resourceVersion");
         let stored = custom.to_storage(object).await?;
-        codec::check_depth(&stored)?;
+        codec::check_readable(&stored)?;
         let text = serde_json::to_vec(&stored).map_err(ApiError::internal)?;
         let draft = codec::decode_custom(res, custom, stored, 0).await?;
         let key = self.0.store.key(res, &draft.namespace, &draft.name);
