@@ -17,7 +17,7 @@ pub(super) struct Timers<K> {
 
 /// A delayed add to the queue. Dropping it cancels the add.
 struct Timer {
-    /// The time at which the last successful reconciliation asked for the key to be requeued. A retry must not come
+    /// The time at which the requeue that the last successful reconciliation requested is due. A retry must not come
     /// later than this.
     requested: Option<Instant>,
     task: AbortHandle,
