@@ -30,6 +30,7 @@ mod requests;
 mod responses;
 mod resume;
 mod scopes;
+mod service_reuse;
 pub mod session;
 pub mod shell;
 mod surface;
@@ -105,6 +106,13 @@ const CHECKS: &[Check] = &[
         run: |stack| Box::pin(lists::run(stack)),
     },
     plain("scopes", Store::Corten, |stack| Box::pin(scopes::run(stack))),
+    Check {
+        name: "service-reuse",
+        store: Store::Corten,
+        arguments: service_reuse::ARGUMENTS,
+        files: &[],
+        run: |stack| Box::pin(service_reuse::run(stack)),
+    },
     plain("resume", Store::Corten, |stack| Box::pin(resume::run(stack))),
     plain("node-view", Store::Corten, |stack| Box::pin(node_view::run(stack))),
     plain("cold-cache", Store::Corten, |stack| Box::pin(cold_cache::run(stack))),

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use apimachinery::time;
 use daemon::task;
 use serde_json::{Value, json};
+use tokio::task::JoinHandle;
 
 use super::range::Range;
 use super::{Context, invalid};
@@ -60,17 +61,23 @@ async fn try_claim(cx: &Context<'_>, svc: &Value, ip: IpAddr) -> Result<bool, Ap
     if cx.dry_run {
         return Ok(storage.get(res, "", &ip.to_string()).await?.is_none());
     }
-    match storage.create(res, record(ip, namespace, name, cx.now)).await {
-        Ok(_) => return Ok(true),
-        Err(e) if e.code() == 409 => {}
-        Err(e) => return Err(e),
+    // The existing claim can be released between any two of these steps. The address is then free, so start again.
+    loop {
+        match storage.create(res, record(ip, namespace, name, cx.now)).await {
+            Ok(_) => return Ok(true),
+            Err(e) if e.code() == 409 => {}
+            Err(e) => return Err(e),
+        }
+        let Some(found) = storage.get(res, "", &ip.to_string()).await? else { continue };
+        if !is_free(storage, &found, ip, namespace, name, cx.now).await? {
+            return Ok(false);
+        }
+        match storage.swap(res, record(ip, namespace, name, cx.now), found.revision).await? {
+            Swap::Done(_) => return Ok(true),
+            Swap::Conflict(Some(_)) => return Ok(false),
+            Swap::Conflict(None) => {}
+        }
     }
-    let Some(found) = storage.get(res, "", &ip.to_string()).await? else { return Ok(false) };
-    if !is_free(storage, &found, ip, namespace, name, cx.now).await? {
-        return Ok(false);
-    }
-    let taken_over = storage.swap(res, record(ip, namespace, name, cx.now), found.revision).await?;
-    Ok(matches!(taken_over, Swap::Done(_)))
 }
 
 /// Returns true if no Service has the IP and the claim is either from our own earlier attempt or leaked.
@@ -128,23 +135,34 @@ fn record(ip: IpAddr, namespace: &str, name: &str, now: &str) -> Value {
 
 /// Releases addresses in the background, if they still belong to this Service.
 pub fn release(cx: &Context<'_>, svc: &Value, ips: Vec<String>) {
+    release_before(cx, svc, ips, i64::MAX);
+}
+
+/// Like [`release`], but keeps claims that were written after `revision`. Returns the background task, if there is one.
+///
+/// A claim that is newer than the deletion of a Service belongs to a successor with the same name, which may not have
+/// been stored yet.
+pub fn release_before(cx: &Context<'_>, svc: &Value, ips: Vec<String>, revision: i64) -> Option<JoinHandle<()>> {
     if cx.dry_run || ips.is_empty() {
-        return;
+        return None;
     }
     let storage = cx.storage.clone();
     let owner = (str_at(svc, &["metadata", "namespace"]).to_owned(), str_at(svc, &["metadata", "name"]).to_owned());
-    tokio::spawn(task::isolated(async move {
+    Some(tokio::spawn(task::isolated(async move {
         for ip in ips {
-            if let Err(error) = drop_claim(&storage, &ip, &owner).await {
+            if let Err(error) = drop_claim(&storage, &ip, &owner, revision).await {
                 tracing::warn!(%ip, %error, "failed to release a cluster IP; it will be repaired at the next start");
             }
         }
-    }));
+    })))
 }
 
-async fn drop_claim(storage: &Storage, ip: &str, owner: &(String, String)) -> Result<(), ApiError> {
+async fn drop_claim(storage: &Storage, ip: &str, owner: &(String, String), revision: i64) -> Result<(), ApiError> {
     let res = storage.require(GROUP, "ipaddresses")?;
     let Some(found) = storage.get(res, "", ip).await? else { return Ok(()) };
+    if found.revision > revision {
+        return Ok(());
+    }
     let claim = found.object();
     let parent = &claim["spec"]["parentRef"];
     let ours = (str_at(parent, &["namespace"]), str_at(parent, &["name"])) == (owner.0.as_str(), owner.1.as_str());

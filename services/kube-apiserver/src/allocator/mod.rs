@@ -167,13 +167,25 @@ async fn assign_addresses(cx: &Context<'_>, svc: &mut Value, old: Option<&Value>
     Ok(())
 }
 
-/// Releases a Service's IPs and ports in the background; the response does not depend on it.
+/// Releases the IPs and ports of a Service whose creation failed, in the background.
 pub fn release(cx: &Context<'_>, svc: &Value) {
     if cx.dry_run {
         return;
     }
     addresses::release(cx, svc, addresses_of(svc));
     ports::release(cx, node_ports(svc));
+}
+
+/// Releases the IPs and ports of a Service that was deleted at `revision`.
+///
+/// Like upstream's `afterDelete` hook, this finishes before the response is sent, so that the client can give them to
+/// another Service at once. The work continues if the request is cancelled.
+pub async fn release_deleted(cx: &Context<'_>, svc: &Value, revision: i64) {
+    let tasks = [addresses::release_before(cx, svc, addresses_of(svc), revision), ports::release(cx, node_ports(svc))];
+    for task in tasks.into_iter().flatten() {
+        // The task logs its own errors, and the Service is deleted either way.
+        let _ = task.await;
+    }
 }
 
 /// Releases the IPs and ports that an update removed.

@@ -9,6 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use daemon::task;
 use node_services::MACHINE_PORTS;
 use serde_json::{Value, json};
+use tokio::task::JoinHandle;
 
 use super::{Context, invalid, node_ports};
 use crate::storage::{Preconditions, Storage};
@@ -233,19 +234,19 @@ async fn ensure(storage: &Storage, range: (u16, u16)) -> Result<(), ApiError> {
     }
 }
 
-/// Releases ports in the background.
-pub fn release(cx: &Context<'_>, ports: Vec<u16>) {
+/// Releases ports in the background. Returns the background task, if there is one.
+pub fn release(cx: &Context<'_>, ports: Vec<u16>) -> Option<JoinHandle<()>> {
     if ports.is_empty() {
-        return;
+        return None;
     }
     cx.allocators.pending.lock().retain(|(p, _)| !ports.contains(p));
     let storage = cx.storage.clone();
     let range = cx.allocators.ports;
-    tokio::spawn(task::isolated(async move {
+    Some(tokio::spawn(task::isolated(async move {
         if let Err(error) = drop_claims(&storage, range, ports).await {
             tracing::warn!(%error, "failed to release node ports; they will be repaired at the next start");
         }
-    }));
+    })))
 }
 
 async fn drop_claims(storage: &Storage, range: (u16, u16), mut ports: Vec<u16>) -> Result<(), ApiError> {

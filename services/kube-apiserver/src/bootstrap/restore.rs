@@ -1,5 +1,7 @@
 //! Recreates the `kubernetes` and `kube-dns` Services if they are deleted while the server runs.
 
+use std::time::Duration;
+
 use controller::{Action, All};
 use daemon::Failure;
 use parking_lot::Mutex;
@@ -9,6 +11,9 @@ use crate::cache_controller::for_caches;
 use crate::state::Shared;
 use api_resources::errors::ApiError;
 use api_resources::resource::Resource;
+
+/// Time between attempts to create a Service whose address is taken.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Reconciles on every change to Services or their endpoints, until shutdown.
 pub async fn run(state: Shared) {
@@ -23,18 +28,19 @@ pub async fn run(state: Shared) {
     let last_warning = Mutex::new(String::new());
     let reconcile = async |All| {
         match restore(&state, rows).await {
-            Ok(()) => {}
-            // Another Service holds the address. Its deletion starts the next pass, so no retry is needed.
+            Ok(()) => Ok(Action::AwaitChange),
+            // The address is taken. It can become free without any change to a Service: its IPAddress is released only
+            // after its Service is deleted, or may have been leaked and become old enough to take over.
             Err(error) if error.code() == 422 => {
                 let mut last_warning = last_warning.lock();
                 if *last_warning != error.to_string() {
                     tracing::warn!(%error, "failed to restore the default Services");
                     *last_warning = error.to_string();
                 }
+                Ok(Action::Requeue(RETRY_INTERVAL))
             }
-            Err(error) => return Err(Failure::from(error).into()),
+            Err(error) => Err(Failure::from(error).into()),
         }
-        Ok(Action::AwaitChange)
     };
     tokio::select! {
         () = state.shutdown.wait() => {}

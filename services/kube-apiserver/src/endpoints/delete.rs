@@ -207,7 +207,7 @@ pub async fn remove(
             Plan::Remove => match storage.remove(res, &stored).await? {
                 Swap::Done(stored) => {
                     if res.allocates_addresses {
-                        allocator::release(&cx.for_allocator(), &old);
+                        allocator::release_deleted(&cx.for_allocator(), &old, stored.revision).await;
                     }
                     return Ok(Deletion::Removed(stored));
                 }

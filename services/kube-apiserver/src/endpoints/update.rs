@@ -349,7 +349,7 @@ impl<'a> Change<'a> {
         match self.call.state.storage.remove(self.res, stored).await? {
             Swap::Done(removed) => {
                 if self.res.allocates_addresses {
-                    allocator::release(&self.call.context(false).for_allocator(), &new);
+                    allocator::release_deleted(&self.call.context(false).for_allocator(), &new, removed.revision).await;
                 }
                 // The client sees what it wrote, at the version of the removal.
                 Ok(Swap::Done(Arc::new(codec::encode(self.res, new, removed.revision))))
