@@ -29,7 +29,10 @@ pub fn run(peer: Option<&Path>, rounds: usize) -> Result<()> {
         let Times { from_power_on, from_kernel } = boot(&artifacts, &uefi)?;
         let theirs = peer.map(boot_peer).transpose()?;
         println!("round {round}: direct {direct:.1} s, UEFI {from_power_on:.1} s ({from_kernel:.1} s from the kernel)");
-        theirs.inspect(|seconds| println!("round {round}: peer {seconds:.1} s"));
+        if let Some(seconds) = theirs {
+            println!("round {round}: peer {seconds:.1} s");
+        }
+        // Without a peer, dividing by 1 leaves the results in seconds.
         results.push([direct, from_kernel].map(|seconds| seconds / theirs.unwrap_or(1.0)));
     }
     let unit = if peer.is_some() { "of the peer's time (target 0.50)" } else { "s" };

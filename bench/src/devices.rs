@@ -38,7 +38,7 @@ const CLASS: &str = "amd-gpu";
 const RESOURCE: &str = "amd.com/gpu";
 
 pub fn run(rounds: usize) -> Result<()> {
-    crate::program::warn_unless_release("the inventory")?;
+    crate::program::warn_unless_release("the device inventory")?;
     inventory()?;
     let equip = |_: &Context, tree: &Tree| Ok((0..GPUS).try_for_each(|number| add_gpu(tree, number))?);
     with_lab("devicebench", crate::program::image(&Hardware::default())?, equip, |lab| {
@@ -83,7 +83,7 @@ fn inventory() -> Result<()> {
     }
     let (count, time) = scan(tree.root());
     println!("inventory; medians of {SCANS} scans");
-    line(&format!("{count} made functions in tmpfs, ms"), time, TARGET_INVENTORY_MS);
+    line(&format!("{count} fake PCI functions in tmpfs, ms"), time, TARGET_INVENTORY_MS);
     // The kernel computes the files of a real sysfs when they are read. With few devices, fixed costs dominate.
     let (count, time) = scan(Path::new("/"));
     let each = time * 1e3 / f64::from(u32::try_from(count)?.max(1));
@@ -142,7 +142,7 @@ fn hot_plug(lab: &Lab<'_>, rounds: usize) -> Result<()> {
     }
     let slowest = times.iter().copied().fold(0.0, f64::max);
     line("from uevent to allocatable, ms", median(times), TARGET_HOT_PLUG_MS);
-    println!("    at most {slowest:.1}");
+    println!("    the slowest round took {slowest:.1} ms");
     Ok(())
 }
 
@@ -171,7 +171,9 @@ fn pod_starts(lab: &Lab<'_>, rounds: usize) -> Result<()> {
             let [sandbox, create, start] = [0, 1, 2].map(|operation| after[operation] - before[operation]);
             let outside_runtime = on_node - sandbox - create - start;
             let scheduling = whole - on_node;
-            times.extend((round > 0).then_some([on_node, scheduling, outside_runtime, sandbox, create, start]));
+            if round > 0 {
+                times.push([on_node, scheduling, outside_runtime, sandbox, create, start]);
+            }
             lab.delete_pods()?;
             lab.expect_offer(CLASS, RESOURCE, GPUS as usize)?;
         }
@@ -184,14 +186,14 @@ fn pod_starts(lab: &Lab<'_>, rounds: usize) -> Result<()> {
         let added = |part: usize| trimmed_mean(times.iter().zip(&plain).map(|(a, b)| a[part] - b[part]).collect());
         let [(on_node, error), (scheduling, _), (own, own_error)] = [0, 1, 2].map(added);
         line(&format!("{what} adds to a start, ms"), on_node, TARGET_ALLOCATION_MS);
-        println!("    give or take {error:.1}; before that, its scheduling takes {scheduling:.1} longer");
-        println!("    {own:.1} of it, give or take {own_error:.1}, is outside the runtime's calls");
+        println!("    standard error {error:.1} ms; in addition, scheduling takes {scheduling:.1} ms longer");
+        println!("    {own:.1} ± {own_error:.1} ms of the added time is spent outside the container runtime");
         for (operation, (time, error)) in STARTING.iter().zip([3, 4, 5].map(added)) {
-            println!("    {time:.1}, give or take {error:.1}, is in {operation}");
+            println!("    {time:.1} ± {error:.1} ms is spent in {operation}");
         }
     }
     let usual = median(plain.iter().map(|[on_node, ..]| *on_node).collect());
-    println!("    without a device, a start takes {usual:.1} from the binding to Running");
+    println!("    without a device, a start takes {usual:.1} ms from the binding to Running");
     Ok(())
 }
 

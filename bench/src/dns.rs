@@ -214,7 +214,11 @@ fn load(port: u16, queries: &[Vec<u8>], code: u8, count: usize, burst: usize) ->
             times.push(sent[usize::from(response[1]) % NAMES].elapsed());
             let found = response[3] & 0x0f;
             let answers = response[7];
-            ensure!((found, answers) == (code, u8::from(code == 0)), "code {found} with {answers} answers");
+            let expected_answers = if code == 0 { 1 } else { 0 };
+            ensure!(
+                found == code && answers == expected_answers,
+                "got response code {found} with {answers} answers, expected code {code} with {expected_answers}"
+            );
         }
     }
     Ok(times)

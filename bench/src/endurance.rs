@@ -122,8 +122,7 @@ async fn create_and_delete(client: Client, name: String, lifetime: Duration, fai
     }
 }
 
-/// Prints a progress line, and clears the startup latencies in `latencies` for the next interval. The line
-/// calls anonymous memory "own".
+/// Prints a progress line, and clears the startup latencies in `latencies` for the next interval.
 fn print_progress(
     at: Duration,
     created: usize,
@@ -133,9 +132,10 @@ fn print_progress(
 ) {
     latencies.sort();
     let percentile = |percent: usize| latencies.get(latencies.len() * percent / 100).map_or(0, Duration::as_millis);
-    let memory: Vec<String> = memory.iter().map(|(name, [resident, own])| format!("{name} {resident}/{own}")).collect();
+    let memory: Vec<String> =
+        memory.iter().map(|(name, [resident, anonymous])| format!("{name} {resident}/{anonymous}")).collect();
     println!(
-        "  {:>4} s: {created} made, {waiting} not yet Running; {} ran: p50 {} ms, p99 {} ms; MiB resident/own: {}",
+        "  {:>4} s: {created} created, {waiting} pending; {} started: p50 {} ms, p99 {} ms; MiB resident/anonymous: {}",
         at.as_secs(),
         latencies.len(),
         percentile(50),
@@ -220,8 +220,8 @@ async fn watch(client: Client, dead: usize, pods: usize, begun: Instant, done: o
         let Ok(all) = client.list(NODES, None, &ListParams::default()).await else { continue };
         let tainted = |effect: &str| {
             let has = |node: &&Value| {
-                let taints = node["spec"]["taints"].as_array().into_iter().flatten();
-                taints.clone().any(|t| t["key"] == "node.kubernetes.io/unreachable" && t["effect"] == effect)
+                let mut taints = node["spec"]["taints"].as_array().into_iter().flatten();
+                taints.any(|t| t["key"] == "node.kubernetes.io/unreachable" && t["effect"] == effect)
             };
             all.items.iter().filter(has).count()
         };

@@ -84,7 +84,7 @@ impl Stage {
         let client = Client::from_kubeconfig(kubeconfig).with_context(|| kubeconfig.display().to_string())?;
         let nodes = client.list(NODES, None, &ListParams::default()).await?;
         let node =
-            nodes.items.first().and_then(|n| n["metadata"]["name"].as_str()).context("a cluster without nodes")?;
+            nodes.items.first().and_then(|n| n["metadata"]["name"].as_str()).context("the cluster has no nodes")?;
         let params = InformerParams { label_selector: "bench=pods".into(), ..InformerParams::default() };
         let informer = Informer::start(client.clone(), PODS, params);
         informer.synced().await;
@@ -215,13 +215,9 @@ fn report(title: &str, rows: &[Times], before: &HashMap<String, f64>, after: &Ha
     let mean = |part: &dyn Fn(&Times) -> Option<Duration>| {
         rows.iter().filter_map(part).map(|d| d.as_secs_f64() * 1000.0).sum::<f64>() / pods
     };
-    let starting: HashSet<&str> = STARTING.into();
-    // Returns the milliseconds per pod in the `STARTING` operations, or else in status queries.
-    let spent = |is_starting: bool| {
-        let selected = after.iter().filter(|(operation, _)| starting.contains(operation.as_str()) == is_starting);
-        // Teardown calls are not part of startup.
-        let selected =
-            selected.filter(|(operation, _)| !operation.starts_with("stop_") && !operation.starts_with("remove_"));
+    // Returns the milliseconds per pod that were spent in the selected CRI operations.
+    let spent = |is_selected: fn(&str) -> bool| {
+        let selected = after.iter().filter(|(operation, _)| is_selected(operation.as_str()));
         selected.map(|(operation, sum)| sum - before.get(operation).unwrap_or(&0.0)).sum::<f64>() * 1000.0 / pods
     };
     let mut totals: Vec<f64> =
@@ -232,9 +228,11 @@ fn report(title: &str, rows: &[Times], before: &HashMap<String, f64>, after: &Ha
     let api = mean(&|t| Some(t.answered - t.requested));
     let scheduler = mean(&|t| Some(t.bound?.saturating_duration_since(t.answered)));
     let node = mean(&|t| Some(t.running? - t.bound?));
-    let is_starting = true;
-    let runtime = spent(is_starting);
-    let status_queries = spent(!is_starting);
+    let runtime = spent(|operation| STARTING.contains(&operation));
+    // Teardown calls are not part of startup, and all remaining calls are status queries.
+    let status_queries = spent(|operation| {
+        !STARTING.contains(&operation) && !operation.starts_with("stop_") && !operation.starts_with("remove_")
+    });
     let kubelet = node - runtime;
     println!(
         "{title:<20} {:>8.1} {p99:>8.1} {runtime:>8.1} {api:>8.1} {scheduler:>10.1} {kubelet:>8.1} {status_queries:>8.1} {:>8.1}",

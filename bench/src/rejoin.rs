@@ -50,7 +50,9 @@ pub fn run(driver: DriverName, rounds: u8) -> Result<()> {
 /// Powers off the first control plane machine and the worker, and then powers them on one after the other. Returns the
 /// seconds that each took to rejoin, in that order.
 fn cut_and_return(context: &Context) -> Result<[f64; 2]> {
-    let [member, other, _, worker] = &context.cluster.nodes[..] else { return Err(anyhow!("not four nodes")) };
+    let [member, other, _, worker] = &context.cluster.nodes[..] else {
+        return Err(anyhow!("expected a cluster of four nodes"));
+    };
     context.cortenctl(&["health", "--wait", "3m"])?;
     // Watch the Nodes through a machine that stays on.
     context.use_api_server_of(other)?;

@@ -56,7 +56,7 @@ pub async fn run(shape: &Shape, sizes: &Sizes, kubeconfig: Option<&Path>, progra
 pub async fn run_on(shape: &Shape, sizes: &Sizes, kubeconfig: Option<&Path>, stack: Option<&Stack>) -> Result<()> {
     let client = || match (stack, kubeconfig) {
         (Some(stack), _) => stack.client(),
-        (None, path) => Ok(Client::from_kubeconfig(path.context("a kubeconfig")?)?),
+        (None, path) => Ok(Client::from_kubeconfig(path.context("neither a stack nor a kubeconfig was given")?)?),
     };
     let clients: Vec<Client> = (0..CONNECTIONS).map(|_| client()).collect::<Result<_>>()?;
     // The numbers of nodes, of pods that are created before the measurement, and of measured pods.
@@ -159,7 +159,7 @@ fn report(
     println!("{}: {nodes} nodes, {before} pods before, {measured} measured", shape.name);
     println!("  created after {:.2} s, all bound after {:.2} s", created.as_secs_f64(), elapsed.as_secs_f64());
     // The floor is the throughput that upstream's benchmark requires for this shape, or 0 if it requires none.
-    println!("  {rate:.0} pods/s; upstream's floor {}, {:.1} times", shape.floor, rate / shape.floor.max(1.0));
+    println!("  {rate:.0} pods/s, {:.1} times upstream's floor of {}", rate / shape.floor.max(1.0), shape.floor);
     println!("  bound in each second: {seconds:?}");
 }
 

@@ -39,7 +39,9 @@ const PROBE: Host = Host(CLUSTER_IPS, 2);
 /// Measures at each number of Services in `counts`, with `changes` endpoint changes each time. `upstream` is the
 /// directory with upstream's kube-proxy, if it is to be measured too.
 pub fn run(counts: &[u32], changes: usize, upstream: Option<&Path>) -> Result<()> {
-    ensure!(changes > 0 && counts.is_sorted() && counts.first() > Some(&0), "counts must ascend from at least one");
+    ensure!(changes > 0, "--changes must be at least 1");
+    let starts_above_zero = counts.first().is_some_and(|first| *first > 0);
+    ensure!(starts_above_zero && counts.is_sorted(), "--counts must list positive numbers in ascending order");
     let corten = crate::program::corten()?;
     let proxies = [Some(("corten", corten.as_path())), upstream.map(|upstream| ("upstream", upstream))];
     Lab::run(|lab| {
@@ -143,7 +145,7 @@ fn change_times(lab: &Lab, changes: usize) -> Result<String> {
             let answer = scope.spawn(|| lab.at(CLIENT_POD, || answer_of_any(hosts)));
             let start = Instant::now();
             lab.runtime.block_on(lab.set_endpoints("probe", IPv4, endpoints(hosts, IPv4)))?;
-            anyhow::Ok(answer.join().map_err(|_| anyhow!("panicked"))?? - start)
+            anyhow::Ok(answer.join().map_err(|_| anyhow!("the connecting thread panicked"))?? - start)
         })?;
         times.push(time.as_secs_f64() * 1e3);
     }

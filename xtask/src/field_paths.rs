@@ -209,7 +209,7 @@ fn path_at<'a>(tokens: &[&'a str]) -> Option<FieldPath<'a>> {
         [".", "pointer" | "pointer_mut", "(", pointer, ..] => {
             let names = literal(&[*pointer])?.split('/').skip(1);
             // A number in a JSON pointer is a list index, and becomes `None`.
-            Some(names.map(|name| name.parse::<usize>().is_err().then_some(name)).collect())
+            Some(names.map(|name| if name.parse::<usize>().is_ok() { None } else { Some(name) }).collect())
         }
         [before, function, "(", ..] if *before != "." => {
             let (_, position) = ACCESSORS.iter().find(|(name, _)| name == function)?;

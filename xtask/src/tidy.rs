@@ -286,7 +286,11 @@ fn bare_spawns(text: &str) -> impl Iterator<Item = usize> {
         // Find the call's argument, which ends at the matching closing parenthesis.
         let mut depth = 1;
         let is_end = |c: char| {
-            depth += i32::from(c == '(') - i32::from(c == ')');
+            match c {
+                '(' => depth += 1,
+                ')' => depth -= 1,
+                _ => {}
+            }
             depth == 0
         };
         let argument = text[at + call.len()..].split(is_end).next()?.trim().trim_start_matches("daemon::");
@@ -320,7 +324,11 @@ fn no_todo_or_debug_macros() {
 fn tests_are_never_skipped_silently() {
     let sources: Vec<_> = sources().into_iter().filter(|(name, _)| name != file!()).collect();
     let notices = lines_where(&sources, |line| line.contains("println!(") && line.contains("skipped: "));
-    assert!(notices.is_empty(), "fail, or call runner::skip:\n{}", notices.join("\n"));
+    assert!(
+        notices.is_empty(),
+        "a test must fail or call runner::skip instead of printing a notice:\n{}",
+        notices.join("\n")
+    );
     // `cargo verify` skips every test whose name contains one of the two words below, so such a test must be marked
     // as ignored, which makes the omission visible.
     for (name, text) in &sources {

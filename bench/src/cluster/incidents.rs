@@ -84,14 +84,14 @@ pub async fn run(test: &mut Test, report: &mut Report) -> Result<()> {
         let p99 = latencies[latencies.len() * 99 / 100];
         let verdict = compare_with_slo(p99, CALL_SLO);
         println!("  an administrator's write takes {p99:.2} s at the 99th percentile ({verdict})");
-        let harm = harm(test).await.context(name)?;
-        println!("  so far, {} healthy nodes were taken for lost, and {} pods were evicted", harm.0, harm.1);
-        if harm != earlier_harm {
+        let (not_ready, evicted) = harm(test).await.context(name)?;
+        println!("  so far, {not_ready} healthy nodes were marked NotReady, and {evicted} pods were evicted");
+        if (not_ready, evicted) != earlier_harm {
             harmful.push(name);
         }
-        earlier_harm = harm;
+        earlier_harm = (not_ready, evicted);
     }
-    ensure!(harmful.is_empty(), "nodes were taken for lost or pods were evicted while {}", harmful.join("; "));
+    ensure!(harmful.is_empty(), "these incidents made healthy nodes NotReady or evicted pods: {}", harmful.join("; "));
     Ok(())
 }
 
@@ -171,7 +171,9 @@ async fn agents(test: &mut Test, plural: &'static str, duration: Duration) -> Re
         // `try_join_all` is not used because, with many futures, it holds back an error until all earlier futures end.
         let agents: FuturesUnordered<_> = REQUESTS.into_iter().cycle().take(nodes).map(agent).collect();
         // The timeout is not an error: it marks the end of the incident.
-        tokio::time::timeout(length, agents.try_collect::<()>()).await.ok().transpose()?;
+        if let Ok(outcome) = tokio::time::timeout(length, agents.try_collect::<()>()).await {
+            outcome?;
+        }
         println!("the agents got {} lists", served.get());
         anyhow::Ok(())
     };

@@ -144,7 +144,7 @@ pub async fn run(options: Options) -> Result<()> {
         turns.add_permits(LATE_WATCHES.into());
         // The semaphore is fair, so this gets all permits only after every queued watch has returned its permit.
         let all_have_begun = tokio::time::timeout(LATE_WATCHES_TIMEOUT, turns.acquire_many(LATE_WATCHES.into()));
-        drop(all_have_begun.await.context("the late watches")??);
+        drop(all_have_begun.await.context("timed out waiting for the late watches")??);
         report.phase("late watches", &test.stack);
     }
     test.stop_control_plane()?;
@@ -195,7 +195,7 @@ impl Test {
         for number in self.running_nodes.len()..self.nodes {
             turns.tick().await;
             // Wait until fewer than `MAX_JOINING` of the nodes started so far still lack their pod CIDR.
-            self.until("a pod range", async || Ok(number < self.fleet.joined.load(Ordering::Relaxed) + MAX_JOINING))
+            self.until("pod CIDRs", async || Ok(number < self.fleet.joined.load(Ordering::Relaxed) + MAX_JOINING))
                 .await?;
             self.running_nodes.push(node::start(&self.stack, number, &self.fleet)?);
         }
@@ -300,7 +300,7 @@ impl Test {
         self.paced(|workload| workload.pods, delete).await?;
         let one = ListParams { limit: 1, ..ListParams::default() };
         let is_empty = async || Ok(self.running() == 0 && self.admin.list(PODS, None, &one).await?.items.is_empty());
-        self.until("the end of all pods", is_empty).await
+        self.until("the deletion of all pods", is_empty).await
     }
 
     /// Calls `act` for each workload, paced so that pods change at the test's rate. `pods` returns how many pods a call
@@ -320,7 +320,10 @@ impl Test {
             async move {
                 tokio::time::sleep_until(start_at).await;
                 // Wait until at most `BACKLOG` of the pod changes for earlier workloads are still pending.
-                self.until("earlier pods", async || Ok(earlier_changes <= self.changed_pods() + BACKLOG)).await?;
+                self.until("the pods of earlier workloads", async || {
+                    Ok(earlier_changes <= self.changed_pods() + BACKLOG)
+                })
+                .await?;
                 // The last attempt follows the loop, so that its error is returned.
                 for _ in 1..ATTEMPTS {
                     let Err(error) = act(workload).await else { return Ok(()) };
@@ -371,7 +374,7 @@ impl Test {
             } else if last_change.elapsed() > TIMEOUT {
                 outcome.context(what.to_owned())?;
                 let log = self.stack.log_tail(Component::ControllerManager);
-                bail!("waited in vain for {what}; {} pods run\n{log}", self.running());
+                bail!("timed out waiting for {what}; {} pods are running\n{log}", self.running());
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

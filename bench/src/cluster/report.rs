@@ -108,8 +108,7 @@ impl Report {
         // Each row has a title, the slowest series with its latency, and the SLO if there is one.
         let latencies = [
             ("an API call", Some(call), Some(CALL_SLO)),
-            // A seat is a concurrency slot of API Priority and Fairness, for which a request waits in a queue.
-            ("with its wait for a seat it", slowest_call(DURATION), None),
+            ("an API call including its time in the queue", slowest_call(DURATION), None),
             ("a list", slowest_list(SLI), Some(LIST_SLO)),
             ("a pod's start", startups.get(startups.len() * 99 / 100).map(|seconds| ("", *seconds)), Some(STARTUP_SLO)),
         ];
@@ -130,7 +129,7 @@ impl Report {
         // Events about Nodes are in the default namespace. Listing all namespaces would scan about a million Events.
         let params = ListParams { field_selector: "reason=NodeNotReady".to_owned(), ..ListParams::default() };
         let lost = admin.list(EVENTS, Some("default"), &params).await?.items.len();
-        ensure!(lost == 0, "{lost} Events say that a node was not ready");
+        ensure!(lost == 0, "nodes were marked NotReady during the test ({lost} NodeNotReady Events)");
         Ok(())
     }
 }

@@ -92,7 +92,12 @@ pub async fn reflect_in_turn(client: Client, path: String, fleet: &Fleet) {
         None => None,
     };
     // The first bookmark marks the end of the initial objects.
-    reflect(client, path, fleet, |events| drop(turn.take_if(|_| memmem::find(events, BOOKMARK).is_some()))).await;
+    let release_after_initial_objects = |events: &[u8]| {
+        if turn.is_some() && memmem::find(events, BOOKMARK).is_some() {
+            drop(turn.take());
+        }
+    };
+    reflect(client, path, fleet, release_after_initial_objects).await;
 }
 
 /// Runs one watch request and keeps the latest resource version in `version`. `version` is empty until all initial
@@ -111,7 +116,9 @@ async fn watch(
     let path = format!("{path}&watch=true&allowWatchBookmarks=true&{start}");
     let mut chunks = client.get_stream(&path).await?;
     // A watch that starts without a version receives all objects, so it counts as a list.
-    fleet.lists.fetch_add(version.is_empty().into(), Ordering::Relaxed);
+    if version.is_empty() {
+        fleet.lists.fetch_add(1, Ordering::Relaxed);
+    }
     let mut unfinished = Vec::new();
     while let Some(chunk) = chunks.next().await.transpose()? {
         fleet.received_bytes.fetch_add(chunk.len() as u64, Ordering::Relaxed);

@@ -77,7 +77,8 @@ fn longest_write(file: &File, pages: usize, random: &mut Random, work: impl FnOn
 
 /// Compares the size of a full and of an incremental backup with restic's.
 pub fn backup(context: &Context) -> Result<()> {
-    let (_, restic) = image::files_of(&["restic"], &["usr/bin/restic"])?.pop().context("restic")?;
+    let (_, restic) =
+        image::files_of(&["restic"], &["usr/bin/restic"])?.pop().context("the restic package has no binary")?;
     let restic = || {
         let mut command = Command::new(&restic);
         command.env("RESTIC_PASSWORD", "of-the-benchmark").args(["--no-cache", "--quiet", "--repo"]);
@@ -92,7 +93,8 @@ pub fn backup(context: &Context) -> Result<()> {
     let back_up_with_both = || -> Result<[f64; 2]> {
         volumes::cortenctl(context, &format!("backup default/{name}"))?;
         let status = &volumes::local_volume(context, &name)?["status"];
-        let ours = status["backup"]["sentBytes"].as_f64().with_context(|| format!("no bytes in {status}"))?;
+        let ours =
+            status["backup"]["sentBytes"].as_f64().with_context(|| format!("no backup.sentBytes in {status}"))?;
         let output = restic().args(["backup", "--json", "--stdin"]).stdin(File::open(&path)?).output()?;
         let failure = || format!("restic says: {}", String::from_utf8_lossy(&output.stderr));
         let summary: Value = serde_json::from_slice(&output.stdout).with_context(failure)?;

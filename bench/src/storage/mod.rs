@@ -50,8 +50,11 @@ enum Part {
 pub fn run(runtime: &Runtime, options: &Options) -> Result<()> {
     let parts = if options.parts.is_empty() { Part::value_variants() } else { &options.parts[..] };
     // SeaweedFS is the S3 server that receives the backups.
-    let seaweedfs = parts.contains(&Part::Backup).then(|| SeaweedFs::program()?.context("backups need micromamba"));
-    let seaweedfs = seaweedfs.transpose()?;
+    let seaweedfs = if parts.contains(&Part::Backup) {
+        Some(SeaweedFs::program()?.context("the backup benchmark needs micromamba to install SeaweedFS")?)
+    } else {
+        None
+    };
     let artifacts = crate::program::image(&Hardware::default())?;
     down::down(CLUSTER)?;
     let node_count = 2;
@@ -107,7 +110,7 @@ fn clear(context: &Context) -> Result<()> {
 }
 
 fn wait_until_gone(context: &Context, resources: &str) -> Result<()> {
-    volumes::wait(context, &format!("the end of all {resources}"), || {
+    volumes::wait(context, &format!("the deletion of all {resources}"), || {
         let left = context.kubectl(&format!("get {resources} -o name"))?;
         ensure!(left.is_empty(), "{left}");
         Ok(())

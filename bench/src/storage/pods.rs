@@ -37,7 +37,7 @@ pub fn start(runtime: &Runtime, context: &Context) -> Result<()> {
 async fn start_in_turn(context: &Context) -> Result<[Vec<f64>; 2]> {
     let client = Client::from_kubeconfig(&context.cluster.kubeconfig())?;
     let informer = Informer::start(client.clone(), PODS, InformerParams::default());
-    tokio::time::timeout(START_LIMIT, informer.synced()).await.context("the list of pods")?;
+    tokio::time::timeout(START_LIMIT, informer.synced()).await.context("timed out listing pods")?;
     let mut changes = informer.subscribe();
     let mut with_empty_dir = Vec::new();
     let mut with_claim = Vec::new();
@@ -98,7 +98,7 @@ pub fn memory(context: &Context) -> Result<()> {
 }
 
 fn anonymous_megabytes(context: &Context) -> Result<f64> {
-    let worker = context.cluster.nodes.last().context("a worker")?;
+    let worker = context.cluster.nodes.last().context("the cluster has no worker")?;
     let processes: Vec<Value> = serde_json::from_str(&context.cortenctl_on(worker, &["processes", "-o", "json"])?)?;
     let service = processes.iter().find(|process| process["name"] == "local-storage");
     Ok(service.and_then(|service| service["anonymousBytes"].as_f64()).context("local-storage does not run")? / 1e6)

@@ -192,8 +192,11 @@ fn routes_are_complete_only_after_all_startup_events() {
         let mut events = start();
         events.remove(missing);
         let table = table(events);
+        assert!(table.waiting_for().is_some(), "the routes are complete without event {missing}");
         // Event 0 is the settings, whose absence withholds no address.
-        assert!(table.waiting_for().is_some() && (missing == 0 || !routes(&table).contains(IP)), "{missing}");
+        if missing != 0 {
+            assert!(!routes(&table).contains(IP), "the address is announced without event {missing}");
+        }
     }
     let mut table = table(start());
     assert_eq!(table.waiting_for(), None);
@@ -212,11 +215,11 @@ fn apply_returns_false_for_changes_that_cannot_affect_the_routes() {
     for event in [service("n/web", "Cluster", IP, IP), layer_2, slice("n/1", "IPv4", "other", true)] {
         assert!(!table.apply(event) && !table.needs_slices);
     }
-    assert!(!table.apply(node("b", "10.244.1.0/24")), "another label of the own Node");
+    assert!(!table.apply(node("b", "10.244.1.0/24")), "an unrelated label on this Node affects no route");
     assert!(!table.apply(slice("n/1", "IPv4", "own", true)), "the policy Cluster needs no endpoint");
     assert!(table.apply(service("n/web", "Local", IP, IP)));
-    assert!(!table.apply(slice("n/2", "IPv4", "own", true)), "a second endpoint");
-    assert!(!table.apply(slice("n/3", "IPv6", "own", true)), "another family");
+    assert!(!table.apply(slice("n/2", "IPv4", "own", true)), "a second local endpoint affects no route");
+    assert!(!table.apply(slice("n/3", "IPv6", "own", true)), "an IPv6 endpoint does not affect an IPv4 route");
     assert!(!table.apply(slice("n/1", "IPv4", "own", false)), "one endpoint is left");
     assert!(table.apply(slice("n/2", "IPv4", "own", false)));
 }

@@ -204,7 +204,8 @@ pub(crate) fn send(bytes: &[u8]) -> anyhow::Result<bool> {
     let mut out = std::io::stdout();
     match out.write_all(bytes).and_then(|()| out.flush()) {
         Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => Ok(false),
-        result => Ok(result.map(|()| true)?),
+        Err(error) => Err(error.into()),
+        Ok(()) => Ok(true),
     }
 }
 

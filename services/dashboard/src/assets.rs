@@ -53,6 +53,7 @@ mod tests {
         // The browser first loads the files that the HTML names. The terminal and the editor are loaded on demand.
         let first = PAGE.len() + size(&|name| PAGE.contains(name));
         let all = PAGE.len() + size(&|_| true);
-        assert!(first <= 120_000 && all <= 350_000, "{first} bytes at first, {all} with terminal and editor");
+        assert!(first <= 120_000, "the files that the browser loads first have {first} bytes");
+        assert!(all <= 350_000, "all files, including the terminal and the editor, have {all} bytes");
     }
 }

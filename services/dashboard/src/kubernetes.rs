@@ -57,7 +57,7 @@ fn filter_headers(headers: &HeaderMap, names: &[&str]) -> HeaderMap {
 impl Api {
     pub fn new(address: SocketAddr, tls: ClientConfig, token: Option<&str>) -> Result<Api, HttpError> {
         let authorization = token.map(|token| HeaderValue::try_from(format!("Bearer {token}"))).transpose();
-        let authorization = authorization.map_err(|_| HttpError::invalid("a token is one line of ASCII"))?;
+        let authorization = authorization.map_err(|_| HttpError::invalid("a token must be one line of ASCII text"))?;
         Ok(Api { address, tls, authorization, connection: Mutex::default() })
     }
 

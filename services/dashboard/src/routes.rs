@@ -112,7 +112,7 @@ impl Routes {
     }
 
     fn provider(&self) -> Result<&Provider, HttpError> {
-        self.provider.as_ref().ok_or(HttpError::unauthorized("this cluster has no cluster.dashboard.oidc"))
+        self.provider.as_ref().ok_or(HttpError::unauthorized("cluster.dashboard.oidc is not configured"))
     }
 
     async fn sign_in(&self, credentials: &[u8], client_ip: IpAddr) -> Result<Response, HttpError> {
@@ -143,7 +143,7 @@ impl Routes {
     /// Handles a message from the dashboard of another control plane.
     fn answer_peer(&self, path: &str, message: &[u8]) -> Result<Response, HttpError> {
         let sealer = &self.authenticator.sealer;
-        let not_from_peer = HttpError::unauthorized("the message is not of this cluster");
+        let not_from_peer = HttpError::unauthorized("the message does not come from a dashboard of this cluster");
         let answer = if path == peers::LINK {
             // The peer redeems a sign-in link that this dashboard has issued.
             let code: String = sealer.open(Purpose::LinkWanted, message).ok_or(not_from_peer)?;

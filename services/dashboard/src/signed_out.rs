@@ -72,7 +72,7 @@ impl SignedOutSessions {
     pub fn save(&self) {
         let content = self.list.borrow().encode_to_vec();
         if let Err(error) = write_atomic(&self.file, &content, WriteOptions::PRIVATE.durable()) {
-            tracing::warn!(file = ?self.file, %error, "a restart would forget who has signed out");
+            tracing::warn!(file = ?self.file, %error, "cannot save the ended sessions, so a restart would lose them");
         }
     }
 }

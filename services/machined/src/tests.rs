@@ -772,7 +772,10 @@ async fn a_request_that_outlasts_maintenance_mode_is_refused() {
     let mut guard = Guard::new(Api::maintenance(machine.clone(), config::ConfigError::None).0);
     let (finish, finished) = tokio::sync::oneshot::channel::<()>();
     // Five zero bytes are an empty gRPC message. The client then keeps the request open until `finish` is dropped.
-    let body = http_body_util::BodyExt::with_trailers("\0".repeat(5), async { finished.await.ok().and(None) });
+    let body = http_body_util::BodyExt::with_trailers("\0".repeat(5), async {
+        let _ = finished.await;
+        None
+    });
     let request =
         |rpc: &str, body| http::Request::post(format!("/corten.machine.v1.MachineService/{rpc}")).body(body).unwrap();
     let mut admitted = guard.call(request("Links", tonic::body::Body::new(body)));

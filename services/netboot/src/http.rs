@@ -99,8 +99,10 @@ mod tests {
         // Try 5,000 mutations of a valid request. None may get the image for any machine other than `MAC`.
         fuzzing::check(5000, &["HEAD /02-00-00-00-00-0a/corten.efi HTTP/1.1\r\nHost: a\r\n\r\n"], |head| {
             let Some((method, path)) = decode(head) else { return false };
-            let found = runtime.block_on(find(method, path, [10, 0, 0, 7].into(), &state)).ok();
-            found.inspect(|(mac, _)| assert_eq!(mac, MAC)).is_some()
+            let found = runtime.block_on(find(method, path, [10, 0, 0, 7].into(), &state));
+            let Ok((mac, _)) = found else { return false };
+            assert_eq!(mac, MAC);
+            true
         });
     }
 }

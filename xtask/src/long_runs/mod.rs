@@ -60,7 +60,9 @@ impl Options {
 /// The options or the record are invalid, code is uncommitted, a run has failed, or the user has interrupted.
 pub fn run(options: &Options) -> Result<()> {
     if options.check {
-        return ensure_passed().map(|()| println!("every long run has passed within the last two weeks"));
+        ensure_passed()?;
+        println!("every long run has passed within the last two weeks");
+        return Ok(());
     }
     ensure!(options.budget.is_none_or(|budget| budget.is_positive()), "--for must be longer than zero");
     let record = record::read(workspace_root())?;

@@ -138,6 +138,6 @@ fn check_compiler() -> Result<()> {
     // The output is `rustc VERSION (COMMIT DATE)`.
     let pin = format!("channel = \"{}\"", found.split(' ').nth(1).unwrap_or_default());
     let is_pinned = include_str!("../../../rust-toolchain.toml").lines().any(|line| line == pin);
-    ensure!(is_pinned, "{} is not the compiler of rust-toolchain.toml", found.trim());
+    ensure!(is_pinned, "{} is not the compiler that rust-toolchain.toml pins", found.trim());
     Ok(())
 }

@@ -60,7 +60,7 @@ pub fn run(options: &Options) -> Result<()> {
     let scenarios = if *draft { None } else { Some(acceptance::scenarios(boards)?) };
     // The long runs are the tests that are too slow for `cargo verify`. They must have passed recently.
     if !draft {
-        long_runs::ensure_passed().map_err(|error| anyhow!("{error:#}\n--draft does without them"))?;
+        long_runs::ensure_passed().map_err(|error| anyhow!("{error:#}\nuse --draft to build without the long runs"))?;
     }
     ensure!(git(&["rev-parse", "HEAD"])? == commit, "another commit was checked out during the checks");
     ensure!(nix::unistd::geteuid().is_root(), "cargo release needs root: it builds in a chroot");
@@ -89,7 +89,7 @@ pub fn run(options: &Options) -> Result<()> {
         }
         fs::rename(candidate, folder).with_context(|| folder.display().to_string())
     };
-    build().map_err(|error| anyhow!("{error:#}\n--resume keeps what has been compiled"))?;
+    build().map_err(|error| anyhow!("{error:#}\nretry with --resume to reuse what has been compiled"))?;
     println!("{}", folder.display());
     Ok(())
 }

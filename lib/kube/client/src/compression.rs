@@ -108,7 +108,7 @@ mod tests {
                 assert_eq!((compressed.json_len(), compressed.json()), (json.len(), json));
                 size = compressed.size();
             }
-            assert_eq!(size < 200, is_compressed, "{size}");
+            assert_eq!(size < 200, is_compressed, "the last compressed object has {size} bytes");
         }
     }
 }

@@ -284,8 +284,14 @@ mod tests {
         let connection = Connection::new(&Access { server, ca, certificate: None, token: None }).unwrap();
         let mut requests: FuturesUnordered<_> = (0..20).map(|_| connection.send(Method::GET, "/", "", None)).collect();
         // Drive the requests until the first TCP connection arrives, and then check that no second one follows.
-        let _open = tokio::select! { dial = silent.accept() => dial, _ = requests.next() => panic!("too early") };
-        assert!(tokio::time::timeout(Duration::from_millis(100), silent.accept()).await.is_err(), "a second dial");
+        let _open = tokio::select! {
+            dial = silent.accept() => dial,
+            _ = requests.next() => panic!("a request ended before any connection arrived"),
+        };
+        assert!(
+            tokio::time::timeout(Duration::from_millis(100), silent.accept()).await.is_err(),
+            "the client opened a second connection"
+        );
         // A paused clock jumps ahead to the connect timeout.
         tokio::time::pause();
         assert!(matches!(requests.next().await, Some(Err(Error::Connection { .. }))));

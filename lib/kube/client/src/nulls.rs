@@ -247,8 +247,10 @@ mod tests {
             ..Node::default()
         };
         assert_eq!(from_slice::<Node>(nested.to_string().as_bytes()).unwrap(), want);
-        // An enum has no zero value, so null remains an error.
-        assert!(from_slice::<Node>(br#"{"mode": null}"#).is_err(), "an enum begins as nothing");
+        assert!(
+            from_slice::<Node>(br#"{"mode": null}"#).is_err(),
+            "null must be an error for an enum, which has no zero value"
+        );
     }
 
     #[test]

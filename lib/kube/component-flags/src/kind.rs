@@ -153,7 +153,7 @@ fn one_of(text: &str, supported: &'static [&'static str]) -> Result<(), Error> {
 /// Parses like Go's `strconv.ParseInt` with base 0, where a prefix selects the base.
 fn integer(text: &str) -> Option<i64> {
     let text = text.replace('_', "").to_ascii_lowercase();
-    let (sign, number) = text.split_at(usize::from(text.starts_with(['-', '+'])));
+    let (sign, number) = if text.starts_with(['-', '+']) { text.split_at(1) } else { ("", text.as_str()) };
     let mut bases = [("0x", 16), ("0o", 8), ("0b", 2), ("0", 8), ("", 10)].into_iter();
     // A prefix counts only if a digit follows. A lone `0` is therefore decimal, and `0x-1` is invalid.
     let digits_after = |prefix| number.strip_prefix(prefix).filter(|rest| rest.starts_with(char::is_alphanumeric));

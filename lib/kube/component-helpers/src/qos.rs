@@ -35,10 +35,11 @@ impl QosClass {
         for resources in considered {
             for name in RESOURCES {
                 let [request, limit] = request_and_limit(resources, name);
-                // `None` compares below every `Some`, so `> Some(0)` means "set and positive".
-                has_any |= request.max(limit) > Some(0);
+                let has_request = request.is_some_and(|amount| amount > 0);
+                let has_limit = limit.is_some_and(|amount| amount > 0);
+                has_any |= has_request || has_limit;
                 // An unset request defaults to its limit.
-                is_guaranteed &= limit > Some(0) && request.or(limit) == limit;
+                is_guaranteed &= has_limit && (request.is_none() || request == limit);
             }
         }
         if !has_any {

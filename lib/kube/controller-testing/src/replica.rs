@@ -61,7 +61,7 @@ impl Replica {
         };
         tokio::select! {
             output = elector.run(&shutdown, || self.lead(client.clone())) => {
-                assert!(output.is_none(), "the controller has returned by itself");
+                assert!(output.is_none(), "the controller returned, but it must run until it is stopped");
             }
             () = until_crash => {}
         }

@@ -105,8 +105,8 @@ impl Owners {
         }
         let owner = self.owner(host)?;
         Some(format!(
-            "the host {host} belongs to the namespace {owner:?}, which can share it with the annotation {SHARE} of its \
-             Ingress, as can an administrator with {ALLOWED} of this Namespace"
+            "the host {host} belongs to the namespace {owner:?}, which can share it by setting the annotation {SHARE} \
+             on its Ingress; an administrator can also allow it by setting {ALLOWED} on this Namespace"
         ))
     }
 }

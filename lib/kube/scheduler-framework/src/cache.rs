@@ -385,7 +385,7 @@ mod tests {
         // The informer moves the pod to node b, for which no Node object exists.
         cache.set_pod(pod("b"));
         assert_eq!(cache.nodes().next().unwrap().requested.milli_cpu, 0);
-        assert_eq!(cache.nodes().count(), 1, "b is only a name");
+        assert_eq!(cache.nodes().count(), 1, "b has no Node object, so it must not count as a node");
         cache.forget_pod("p");
         cache.remove_node("a");
         // The slots of both a and b are free again.

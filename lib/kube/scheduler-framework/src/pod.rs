@@ -1,6 +1,7 @@
 //! Defines the scheduler's compact representation of a pod. Fields that all replicas of a workload have in common are
 //! in a shared [`Spec`], while [`Pod`] holds the rest, such as the name and the node.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 use apimachinery::time;
@@ -184,8 +185,7 @@ impl Pod {
 
     /// Compares pods for preemption: the higher priority is more important, then the earlier start.
     pub fn is_more_important_than(&self, other: &Pod) -> bool {
-        // The start times are negated so that the earlier one compares as greater.
-        (self.spec.priority, -i128::from(self.start_time)) > (other.spec.priority, -i128::from(other.start_time))
+        (self.spec.priority, Reverse(self.start_time)) > (other.spec.priority, Reverse(other.start_time))
     }
 }
 

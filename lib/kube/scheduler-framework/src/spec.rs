@@ -206,6 +206,6 @@ mod tests {
         assert!(!Arc::ptr_eq(&first, &read(plain("kube-api-access-2", ""), json!({"app": "b"}))));
         let id = first.id;
         drop(first);
-        assert_ne!(id, read(plain("v", ""), json!({"app": "a"})).id, "forgotten with its last pod");
+        assert_ne!(id, read(plain("v", ""), json!({"app": "a"})).id, "a spec must be freed with its last pod");
     }
 }

@@ -186,8 +186,12 @@ fn provisioning_is_checked_only_after_the_write_is_seen() {
         ("11", Some("n1"), Some("here"), Ok(true)),
     ] {
         claim(&mut cache, "new", "made", |c| {
-            bound.into_iter().for_each(|volume| bound_to(volume)(c));
-            selected.into_iter().for_each(|node| c["metadata"]["annotations"][SELECTED_NODE] = node.into());
+            if let Some(volume) = bound {
+                bound_to(volume)(c);
+            }
+            if let Some(node) = selected {
+                c["metadata"]["annotations"][SELECTED_NODE] = node.into();
+            }
             c["metadata"]["resourceVersion"] = version.into();
         });
         assert_eq!(cache.volumes.check_bindings(&chosen, &written, &n1), expected, "{version} {selected:?} {bound:?}");
@@ -294,7 +298,7 @@ fn read_write_once_pod_and_volume_limits() {
     // n1 allows one volume of the driver, which the pod `first` already uses.
     let limits = json!({"spec": {"drivers": [{"name": "d", "allocatable": {"count": 1}}]}});
     cache.volumes.set_limits("n1", Some(&read(limits)));
-    assert_eq!(schedule(&mut cache, &user("p", "c2"), &[]).as_deref(), Ok("n2"), "n1 has one already");
+    assert_eq!(schedule(&mut cache, &user("p", "c2"), &[]).as_deref(), Ok("n2"), "n1 is at its volume limit");
     let limits = json!({"spec": {"drivers": [{"name": "d", "allocatable": {"count": 0}}]}});
     cache.volumes.set_limits("n2", Some(&read(limits)));
     assert_eq!(message(&mut cache, "c2"), "0/2 nodes are available: 2 node(s) exceed max volume count.");

@@ -61,7 +61,7 @@ fn frames_become_messages_until_result_and_output_have_ended() {
     assert_eq!(channels.on_backend_frame(data(5, NO_FIN, "out")), Reply::ToClient(Bytes::from_static(b"\x01out")));
     assert_eq!(channels.on_backend_frame(data(7, FIN, "")), Reply::Nothing);
     assert_eq!(channels.on_backend_frame(Frame::Ping(2)), Reply::ToBackend(Encoder::ping(2)));
-    assert_eq!(channels.on_backend_frame(data(9, NO_FIN, "nobody's")), Reply::Nothing);
+    assert_eq!(channels.on_backend_frame(data(9, NO_FIN, "unknown stream")), Reply::Nothing);
     assert!(!channels.status_received);
     channels.on_backend_frame(data(1, FIN, "{}"));
     assert!(channels.status_received && !channels.complete());
@@ -97,7 +97,7 @@ async fn exec_closes_stdin_and_reports_exit_code() {
     client.send(Message::Binary(Bytes::from_static(b"\x00early"))).await.expect("send");
     for want in [1, 3, 5, 7] {
         let Frame::SynStream { stream, headers } = next_frame(&mut backend, &mut decoder).await else {
-            panic!("no stream")
+            panic!("expected a SYN_STREAM frame")
         };
         assert_eq!((stream, headers[0].0.as_str()), (want, "streamtype"));
     }
@@ -107,7 +107,7 @@ async fn exec_closes_stdin_and_reports_exit_code() {
     assert_eq!(
         next_frame(&mut backend, &mut decoder).await,
         data(3, NO_FIN, "early"),
-        "kept until the stream was accepted"
+        "early input must be delivered once the streams are accepted"
     );
     client.send(Message::Binary(Bytes::from_static(b"\xff\x00"))).await.expect("send");
     assert_eq!(next_frame(&mut backend, &mut decoder).await, data(3, FIN, ""));
@@ -127,7 +127,9 @@ async fn exec_closes_stdin_and_reports_exit_code() {
 async fn backend_disconnect_is_an_error() {
     let (mut client, backend) = pair(SHELL).await;
     drop(backend);
-    let Some(Ok(Message::Binary(received))) = client.next().await else { panic!("nothing was told") };
+    let Some(Ok(Message::Binary(received))) = client.next().await else {
+        panic!("the client received no error status")
+    };
     assert_eq!(received[0], channel::ERROR);
     assert!(String::from_utf8_lossy(&received).contains("InternalError"));
 }

@@ -35,7 +35,8 @@ impl Address {
     pub(crate) async fn connect_udp(&self) -> Result<UdpSocket, Error> {
         // Many BMCs have an IPv6 address, but serve IPMI only on IPv4, so prefer an IPv4 address.
         let peer = lookup_host(&self.authority).await?.min_by_key(std::net::SocketAddr::is_ipv6);
-        let peer = peer.ok_or_else(|| Error::Unreachable("its name has no address".to_owned()))?;
+        let peer =
+            peer.ok_or_else(|| Error::Unreachable("its host name does not resolve to an IP address".to_owned()))?;
         let socket = UdpSocket::bind(if peer.is_ipv6() { "[::]:0" } else { "0.0.0.0:0" }).await?;
         socket.set_broadcast(self.protocol == Protocol::Wol)?;
         socket.connect(peer).await?;
@@ -59,7 +60,7 @@ impl FromStr for Address {
         // Under a scheme that it does not know, `Url` neither checks nor normalizes the host.
         let host = url.host_str().and_then(|host| Host::parse(host).ok()).ok_or_else(unknown)?;
         if !url.username().is_empty() || url.password().is_some() {
-            return Err(invalid("must not hold a user name or a password"));
+            return Err(invalid("must not contain a user name or a password"));
         }
         let path = url.path().trim_end_matches('/').to_owned();
         let is_system = protocol == Protocol::Redfish && path.starts_with("/redfish/v1/Systems/");

@@ -21,7 +21,7 @@ impl Secret {
     /// state that it keeps in memory.
     pub(crate) fn random(length: usize) -> io::Result<Secret> {
         let mut secret = Secret::zeroed(length);
-        aws_lc_rs::rand::fill(&mut secret).map_err(|_| io::Error::other("there are no random numbers"))?;
+        aws_lc_rs::rand::fill(&mut secret).map_err(|_| io::Error::other("the random number generator failed"))?;
         Ok(secret)
     }
 }

@@ -102,16 +102,17 @@ mod tests {
     #[test]
     fn only_predecessors_are_revoked() {
         let mut tenure = Tenure::default();
-        assert!(!tenure.revokes("", 1), "a cluster from before there were records");
+        assert!(!tenure.revokes("", 1), "a name without a record must revoke nothing");
         // The numbers are Unix times. An empty machine stands for a certificate without a fingerprint.
         tenure.hand_to("first", 100);
         tenure.hand_to("second", 200);
+        // Each row describes a certificate. Its time of issue can be wrong if the signer's clock is fast or slow.
         for (machine, issued_at, is_revoked, case) in [
             ("first", 250, true, "the predecessor, signed by a fast clock"),
             ("second", 150, false, "the holder, signed by a slow clock"),
             ("", 150, true, "a predecessor from an earlier version"),
             ("", 250, false, "a renewal by an earlier version"),
-            ("third", 300, false, "a machine that joined after the snapshot"),
+            ("third", 300, false, "a machine that joined after a snapshot that was then restored"),
         ] {
             assert_eq!(tenure.revokes(machine, issued_at), is_revoked, "{case}");
         }

@@ -10,7 +10,7 @@ pub enum Error {
     NoLink,
     #[error("no router advertisement arrives on the link")]
     NoRouter,
-    #[error("cannot look for a router; is the link up, with IPv6? {0}")]
+    #[error("cannot look for a router (check that the link is up and has IPv6 enabled): {0}")]
     Discovery(io::Error),
     #[error("connecting timed out: the peer is unreachable, or the password is wrong or missing on one side")]
     Timeout,

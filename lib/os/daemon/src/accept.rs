@@ -241,7 +241,7 @@ mod tests {
         let mut client = connect(address, &tls).await;
         client.write_all(b"a").await.unwrap();
         assert_eq!(client.read_u8().await.unwrap(), b'a');
-        assert!(client.read_u8().await.is_err(), "an idle connection");
+        assert!(client.read_u8().await.is_err(), "an idle connection must end when the certificate expires");
         let lasted = begun.elapsed().as_secs_f64();
         // The bounds are wide, because the expiry is in whole seconds and the host may be slow.
         assert!((1.5..6.0).contains(&lasted), "{lasted} s");
@@ -250,6 +250,6 @@ mod tests {
         let mut again = connect(address, &tls).await;
         assert_eq!(again.get_ref().1.handshake_kind(), Some(HandshakeKind::Resumed));
         let _ = again.write_all(b"a").await;
-        assert!(again.read_u8().await.is_err(), "a resumed session");
+        assert!(again.read_u8().await.is_err(), "a session resumed after the expiry must be closed");
     }
 }

@@ -25,7 +25,8 @@ mod tests {
     async fn process_exit_is_detected() {
         let mut sleeper = std::process::Command::new("sleep").arg("600").spawn().unwrap();
         let process = PidFd::open(sleeper.id().cast_signed()).unwrap();
-        assert!(tokio::time::timeout(Duration::from_millis(20), ended(&process)).await.is_err(), "it still runs");
+        let before_exit = tokio::time::timeout(Duration::from_millis(20), ended(&process)).await;
+        assert!(before_exit.is_err(), "`ended` must wait while the process runs");
         sleeper.kill().unwrap();
         tokio::time::timeout(Duration::from_secs(30), ended(&process)).await.unwrap().unwrap();
         sleeper.wait().unwrap();

@@ -91,7 +91,7 @@ impl<T> State<T> {
                 self.generation += 1;
                 tracing::info!(files = ?self.paths, "reloaded");
             }
-            Err(error) => tracing::warn!(files = ?self.paths, %error, "keeping the previous content"),
+            Err(error) => tracing::warn!(files = ?self.paths, %error, "failed to reload; keeping the previous content"),
         }
     }
 }

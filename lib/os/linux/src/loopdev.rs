@@ -115,9 +115,15 @@ pub fn attach(number: u32, backing: &Path, options: Options) -> Result<LoopDevic
     let mut config: LoopConfig = unsafe { std::mem::zeroed() };
     config.fd = file.as_raw_fd().cast_unsigned();
     config.block_size = options.sector_size;
-    config.info.flags = (u32::from(options.read_only) * LO_FLAGS_READ_ONLY)
-        | (u32::from(options.autoclear) * LO_FLAGS_AUTOCLEAR)
-        | (u32::from(options.direct) * LO_FLAGS_DIRECT_IO);
+    if options.read_only {
+        config.info.flags |= LO_FLAGS_READ_ONLY;
+    }
+    if options.autoclear {
+        config.info.flags |= LO_FLAGS_AUTOCLEAR;
+    }
+    if options.direct {
+        config.info.flags |= LO_FLAGS_DIRECT_IO;
+    }
     // SAFETY: `config` has the layout of struct loop_config and outlives the call; the kernel only reads it.
     Errno::result(unsafe { libc::ioctl(device.as_raw_fd(), LOOP_CONFIGURE, &raw const config) })
         .map_err(|e| Error::at("LOOP_CONFIGURE", &path, e))?;

@@ -38,7 +38,7 @@ pub enum NfsError {
     NoAddress,
     #[error("this node's kernel has no NFS client")]
     NoClient,
-    #[error("the server knows no version of the protocol that was tried, or the kernel not an option (nfs(5))")]
+    #[error("the server supports none of the NFS versions tried, or the kernel rejects a mount option (see nfs(5))")]
     NegotiationFailed,
     #[error(transparent)]
     Io(#[from] io::Error),

@@ -156,6 +156,6 @@ mod tests {
         // Type 136 is a neighbour advertisement, which the filter must drop.
         solicitation[ICMPV6_TYPE_OFFSET as usize] = 136;
         ndp.write_all(&solicitation).unwrap();
-        assert_eq!(ndp.read(&mut buffer).unwrap_err().kind(), ErrorKind::WouldBlock, "an advertisement");
+        assert_eq!(ndp.read(&mut buffer).unwrap_err().kind(), ErrorKind::WouldBlock);
     }
 }

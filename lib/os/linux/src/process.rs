@@ -208,8 +208,9 @@ impl PidFd {
     pub fn open(pid: i32) -> Result<PidFd> {
         // SAFETY: pidfd_open takes a number and flags.
         let fd = unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) };
-        let fd =
-            i32::try_from(fd).ok().filter(|fd| *fd >= 0).ok_or_else(|| Error::last("pidfd_open", pid.to_string()))?;
+        let Ok(fd @ 0..) = i32::try_from(fd) else {
+            return Err(Error::last("pidfd_open", pid.to_string()));
+        };
         // SAFETY: the call has just returned this descriptor (close-on-exec by definition) and nobody else owns it.
         Ok(PidFd(unsafe { OwnedFd::from_raw_fd(fd) }))
     }

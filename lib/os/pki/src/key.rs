@@ -37,7 +37,7 @@ impl KeyPair {
         let key = parse(pem)?;
         let usable = [&rcgen::PKCS_RSA_SHA256, &rcgen::PKCS_ECDSA_P256_SHA256, &rcgen::PKCS_ECDSA_P384_SHA384];
         if !usable.contains(&key.algorithm()) {
-            return Err(Error::Key("one for tokens must be RSA, or ECDSA on P-256 or P-384".to_owned()));
+            return Err(Error::Key("a key for tokens must be RSA, or ECDSA on P-256 or P-384".to_owned()));
         }
         Ok(Self::wrap(&key))
     }

@@ -34,7 +34,7 @@ pub fn private_key(text: &[u8]) -> Result<PrivateKeyDer<'static>, Error> {
     let reason = match sections::<PrivateKeyDer<'static>>(text).next() {
         Some(key) => return Ok(PrivateKeyDer::try_from(key.secret_der().to_vec()).unwrap_or(key)),
         None if String::from_utf8_lossy(text).contains("ENCRYPTED") => "it has a passphrase; `openssl pkey` removes it",
-        None => "no PEM block holds one",
+        None => "the text has no PEM block with a private key",
     };
     Err(Error::Key(reason.to_owned()))
 }

@@ -113,7 +113,7 @@ impl Requested {
 }
 
 fn text(attribute: &AttributeTypeAndValue<'_>, label: &str) -> Result<String, Error> {
-    name::text(attribute).ok_or_else(|| Error::Request(format!("its {label} is no text")))
+    name::text(attribute).ok_or_else(|| Error::Request(format!("its {label} cannot be decoded as text")))
 }
 
 fn check_signature(request: &X509CertificationRequest<'_>) -> Result<(), VerifyError> {

@@ -7,9 +7,9 @@ use http::{Method, StatusCode};
 pub enum Error {
     #[error("s3.ca: {0}")]
     Ca(#[from] pki::Error),
-    #[error("the bucket's settings do not make a request: {0}")]
+    #[error("cannot build a request from the bucket's settings: {0}")]
     Request(#[from] http::Error),
-    #[error("the bucket's settings do not make a request: {0}")]
+    #[error("cannot build a request from the bucket's settings: {0}")]
     Endpoint(#[from] rusty_s3::BucketError),
     #[error(transparent)]
     Connection(#[from] web::Error),

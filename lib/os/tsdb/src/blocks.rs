@@ -190,7 +190,10 @@ impl Blocks {
             // An incomplete frame was cut off the end of the file.
             Ok(true) => {
                 self.torn_files += 1;
-                tracing::warn!("history: {} was torn, as by a power cut; its end is cut off", path.display());
+                tracing::warn!(
+                    "history: removed the damaged end of {}, which a power cut may have caused",
+                    path.display()
+                );
             }
             Err(error) => {
                 self.report(&with_path(&path)(error));
@@ -246,7 +249,7 @@ impl Blocks {
             self.report(&with_path(&directory)(error));
         } else if self.is_failing {
             self.is_failing = false;
-            tracing::info!("history: the disk is written again");
+            tracing::info!("history: writing to the disk works again");
         }
         self.bound_memory();
         files
@@ -267,7 +270,7 @@ impl Blocks {
         self.disk_errors += 1;
         if !self.is_failing {
             self.is_failing = true;
-            tracing::warn!("history: {error}; while that lasts, only recent samples are kept, in memory");
+            tracing::warn!("history: {error}; until the disk works again, only recent samples are kept, in memory");
         }
     }
 

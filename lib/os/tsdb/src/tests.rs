@@ -231,6 +231,7 @@ fn the_oldest_blocks_go_by_age_and_by_size() {
         let bytes: u64 = files(directory.path()).iter().map(|file| file.metadata().unwrap().len()).sum();
         assert!(bytes <= 1 << 20, "{bytes}");
     }
+    // The first eleven hours are gone, although the age limit would keep some of them. The last 30 minutes remain.
     assert_eq!(minutes_kept(&db, START, 11 * HOUR), 0);
     assert_eq!(minutes_kept(&db, START + 13 * HOUR - 30 * MINUTE, HOUR), 30);
 }
@@ -246,6 +247,7 @@ fn without_a_disk_an_hour_is_kept() {
 #[test]
 fn clock_jumps_neither_delete_history_nor_stop_recording() {
     let (_directory, db) = on_disk();
+    // The clock jumps 1000 days ahead, back to 1970, and then to times before and after the first recording.
     let starts = [START, START + 1000 * 24 * HOUR, 0, START - 3 * HOUR, START + 2 * HOUR];
     for start in starts {
         record(&db, start, 90 * MINUTE, 0);

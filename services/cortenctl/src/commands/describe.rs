@@ -124,7 +124,7 @@ fn hardware(device: &Device) -> [Entry; 6] {
     let sriov = device.sriov.map(|sriov| format!("{} of at most {} virtual functions", sriov.count, sriov.limit));
     [
         ("Size", device.bytes.map(format_size).into_iter().collect()),
-        ("Bridges", (!device.bridges.is_empty()).then(|| device.bridges.join(" > ")).into_iter().collect()),
+        ("Bridges", if device.bridges.is_empty() { Vec::new() } else { vec![device.bridges.join(" > ")] }),
         ("PCIe link", link.into_iter().collect()),
         ("SR-IOV", sriov.into_iter().collect()),
         ("Interfaces", device.interfaces.iter().map(interface).collect()),

@@ -79,7 +79,7 @@ pub(super) async fn of_machines(
 /// Returns a machine's devices and the reason why device-manager did not provide them. The reason is empty if it did.
 pub(super) async fn fetch(mut client: Client) -> anyhow::Result<(Vec<DeviceStatus>, String)> {
     let response = client.devices(DevicesRequest {}).await?.into_inner();
-    Ok((serde_json::from_slice(&response.devices).context("the list of devices")?, response.unmanaged))
+    Ok((serde_json::from_slice(&response.devices).context("cannot parse the list of devices")?, response.unmanaged))
 }
 
 /// Pairs each device with the name of its machine.

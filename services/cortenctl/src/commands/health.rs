@@ -157,7 +157,11 @@ mod tests {
     fn the_summary_has_one_row_for_each_check_and_status() {
         // Of every thousand machines, the first fails and the second warns.
         let answer = |number: usize| {
-            let status = [FAILED, "Warning"].get(number % 1000).copied().unwrap_or("OK");
+            let status = match number % 1000 {
+                0 => FAILED,
+                1 => "Warning",
+                _ => "OK",
+            };
             (format!("m{number}"), vec![["node", status, "why"].map(str::to_owned).to_vec()])
         };
         let rows = summary(&(0..5000).map(answer).collect::<Vec<_>>());

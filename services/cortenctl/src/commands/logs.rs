@@ -169,7 +169,7 @@ fn render(partial: &mut Vec<u8>, chunk: &[u8]) -> anyhow::Result<String> {
     let end = partial.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1);
     let mut out = String::new();
     for line in serde_json::Deserializer::from_slice(&partial[..end]).into_iter() {
-        let Line { time, node, source, text } = line.context("the cluster has sent something other than a line")?;
+        let Line { time, node, source, text } = line.context("the cluster has sent a malformed log line")?;
         let source = match source {
             Source::Container { namespace, pod, container } => format!("{namespace}/{pod}/{container}"),
             Source::Service { service } => service,

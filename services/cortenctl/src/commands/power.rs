@@ -69,7 +69,9 @@ pub(crate) async fn reset(args: &Reset, global: &Global) -> anyhow::Result<()> {
         if tokio::time::timeout(STOP_TIMEOUT, wait_until_stopped(client)).await.is_err() {
             eprintln!("cortenctl: {node} is still shutting down, so its Node may come back");
         }
-        delete_node(request, global).await.context("reset, but its Node and certificates remain: see remove-worker")
+        delete_node(request, global)
+            .await
+            .context("the machine was reset, but its Node and certificates remain: see remove-worker")
     };
     let action = if args.destroy_cluster {
         "erase the cluster's store, and all other data and the configuration of"

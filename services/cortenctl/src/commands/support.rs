@@ -55,7 +55,7 @@ pub(crate) async fn run(args: Support, global: &Global) -> anyhow::Result<()> {
     }
     let failures = bundle.finish().with_context(name)?;
     if failures > 0 {
-        eprintln!("cortenctl: some parts are missing; {ERRORS} in the archive lists all {failures}");
+        eprintln!("cortenctl: some parts are missing; {ERRORS} in the archive lists the errors ({failures} in all)");
     }
     output::text(&format!("{}\n", name()))
 }
@@ -68,8 +68,8 @@ async fn collect(bundle: &Bundle, directory: &str, client: &Client) -> anyhow::R
         bundle.add_secrets(quoted(&reason));
         collect_public(bundle, directory, client).await?;
         anyhow::bail!(
-            "left out logs and all else but version, disks, links and devices: a machine in maintenance mode or with \
-             a locked disk does not serve them"
+            "left out logs and most other files, because a machine in maintenance mode or with a locked disk reports \
+             only its version, disks, links and devices"
         );
     }
     // The configuration and the kernel log come first, because they reveal the secrets to remove from the other files.
@@ -83,7 +83,10 @@ async fn collect(bundle: &Bundle, directory: &str, client: &Client) -> anyhow::R
         Ok(redacted.text)
     };
     bundle.add(&path("config.yaml"), config).await?;
-    anyhow::ensure!(knows_secrets, "left out, since its secrets cannot be removed without its configuration");
+    anyhow::ensure!(
+        knows_secrets,
+        "the machine was left out, since its secrets cannot be removed without its configuration"
+    );
     let dmesg = async {
         let text = read(new_client().dmesg(DmesgRequest { follow: false }).await).await?;
         bundle.add_secrets(config_urls(&text));

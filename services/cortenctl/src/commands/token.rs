@@ -42,7 +42,7 @@ pub(crate) async fn run(args: Token, global: &Global) -> anyhow::Result<()> {
     match args {
         Token::Create { ttl, description } => {
             // Round up to whole seconds. Otherwise a TTL below one second would become 0, which never expires.
-            let ttl_seconds = ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0);
+            let ttl_seconds = if ttl.subsec_nanos() > 0 { ttl.as_secs() + 1 } else { ttl.as_secs() };
             let response = client.token_create(TokenCreateRequest { ttl_seconds, description }).await?;
             println!("{}", response.into_inner().token);
         }

@@ -129,7 +129,7 @@ async fn list_disks(output: Output, global: &Global) -> anyhow::Result<()> {
     let known = match lookup.unwrap_or_else(|elapsed| Err(elapsed.into())) {
         Ok(volumes) => Some(volumes),
         Err(error) => {
-            eprintln!("cortenctl: the states are left out: {}", one_line(&error));
+            eprintln!("cortenctl: the states of the volumes cannot be shown: {}", one_line(&error));
             None
         }
     };
@@ -148,7 +148,7 @@ pub(super) async fn rows(client: Client) -> anyhow::Result<Rows> {
 async fn on_disks(mut client: Client) -> Result<Vec<Volume>, tonic::Status> {
     let found = client.volume_records(VolumesRequest {}).await?.into_inner();
     for failure in &found.failures {
-        eprintln!("cortenctl: volumes may be left out: {}", printable(failure));
+        eprintln!("cortenctl: the list of volumes may be incomplete: {}", printable(failure));
     }
     Ok(found.volumes)
 }

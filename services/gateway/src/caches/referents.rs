@@ -95,7 +95,9 @@ impl Referents {
             let usage = usages.entry(namespace.clone()).or_default();
             if usage.bytes < budgets.of(namespace) {
                 usage.count += 1;
-                usage.loading += usize::from(!referent.watched.informer.is_synced());
+                if !referent.watched.informer.is_synced() {
+                    usage.loading += 1;
+                }
                 usage.bytes += referent.size();
                 self.watched.insert(reference, referent);
             }

@@ -118,7 +118,7 @@ impl Compiler<'_> {
             self.charge(ingress, weigh(&secret))?;
         }
         let users = self.users.get_or_make(cache_key, || parse_users(&secret, basic.is_map));
-        let users = users.ok_or_else(|| invalid(&format!("Secret {name} has no key auth")))?;
+        let users = users.ok_or_else(|| invalid(&format!("Secret {name} has no key named \"auth\"")))?;
         if users.unusable > 0 {
             let message = format!("some users in Secret {name} cannot log in: their hashes are unknown or too costly");
             self.warn(ingress, problem("UnsupportedPasswordHash", message));

@@ -32,8 +32,8 @@ impl Slice {
             let conditions = &entry["conditions"];
             // The API defines a missing `ready` or `serving` condition as true.
             let is_ready = conditions["ready"] != false;
-            (is_ready || (conditions["serving"] != false && conditions["terminating"] == true))
-                .then_some((ip, is_ready))
+            let serves_while_terminating = conditions["serving"] != false && conditions["terminating"] == true;
+            if is_ready || serves_while_terminating { Some((ip, is_ready)) } else { None }
         };
         Slice {
             ports: tree::items(slice, &["ports"]).iter().filter_map(port).collect(),

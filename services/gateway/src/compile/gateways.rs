@@ -151,7 +151,7 @@ impl Compiler<'_> {
             return Some(problem(NO_ADDRESS, format!("{name} has no address; see its Events")));
         }
         let is_served = wanted.ports.iter().all(|port| !self.endpoints(service, &format!("tcp-{port}")).is_empty());
-        (!is_served).then(|| problem("Pending", "waiting for a Ready node on which the gateway runs"))
+        if is_served { None } else { Some(problem("Pending", "waiting for a Ready node on which the gateway runs")) }
     }
 }
 

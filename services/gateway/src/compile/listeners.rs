@@ -56,7 +56,10 @@ impl Compiler<'_> {
                 draft.rejection =
                     Some(problem("ProtocolConflict", format!("port {port} is used with and without TLS")));
             } else if same_host_count > 1 {
-                draft.rejection = Some(problem("HostnameConflict", format!("port {port} has this host name twice")));
+                draft.rejection = Some(problem(
+                    "HostnameConflict",
+                    format!("another listener on port {port} has the same host name"),
+                ));
             }
         }
         drafts

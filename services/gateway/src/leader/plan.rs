@@ -187,7 +187,7 @@ fn copy_annotations(frontend: &Frontend, existing: Option<&Value>, patch: &mut V
         patch[name] = value.clone();
     }
     let names: Vec<&str> = frontend.annotations.iter().map(|(name, _)| name.as_str()).collect();
-    patch[COPIED] = json!((!names.is_empty()).then(|| names.join(" ")));
+    patch[COPIED] = if names.is_empty() { Value::Null } else { Value::String(names.join(" ")) };
 }
 
 /// Returns the fields of the EndpointSlice for one IP family.

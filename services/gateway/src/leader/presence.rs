@@ -62,6 +62,7 @@ impl Presence {
 }
 
 async fn monitor(address: IpAddr, serving: watch::Sender<BTreeMap<IpAddr, bool>>) {
+    // Records whether this node serves, and wakes the subscribers only if that differs from the previous value.
     let report = |serves| serving.send_if_modified(|all| all.insert(address, serves) != Some(serves));
     let mut retry = RETRY;
     loop {

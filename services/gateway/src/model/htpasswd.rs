@@ -36,7 +36,9 @@ impl Users {
         for line in text.lines().filter(|line| !line.trim().is_empty() && !line.starts_with('#')) {
             let mut fields = line.split(':');
             match fields.next().zip(fields.next().and_then(PasswordHash::parse)) {
-                Some((name, hash)) => _ = users.hashes.entry(name.to_owned()).or_insert(Arc::new(hash)),
+                Some((name, hash)) => {
+                    users.hashes.entry(name.to_owned()).or_insert(Arc::new(hash));
+                }
                 None => users.unusable += 1,
             }
         }

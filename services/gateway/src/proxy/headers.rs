@@ -129,7 +129,7 @@ pub fn prepare(head: &mut Parts, authority: &HeaderValue) -> Result<(), (StatusC
     let headers = &mut head.headers;
     if headers.keys().any(is_hop_by_hop) {
         if elements(headers, &TRANSFER_ENCODING).any(|coding| !coding.eq_ignore_ascii_case(b"chunked")) {
-            return Err((StatusCode::NOT_IMPLEMENTED, "the only transfer coding is chunked"));
+            return Err((StatusCode::NOT_IMPLEMENTED, "the only supported transfer coding is chunked"));
         }
         // Transfer-Encoding overrides Content-Length (RFC 9112, section 6.3).
         if headers.contains_key(TRANSFER_ENCODING) {
@@ -213,6 +213,7 @@ mod tests {
         let mut lines = [httparse::EMPTY_HEADER; MAX_HEADER_LINES];
         let mut request = httparse::Request::new(&mut lines);
         request.parse(text).ok().filter(|status| status.is_complete())?;
+        // The ASCII code of `0` is 48, a multiple of 3. The remainder also maps any mutated byte to a version.
         let version = [Version::HTTP_10, Version::HTTP_11, Version::HTTP_2][usize::from(*version % 3)];
         let mut builder = http::Request::builder().method(request.method?).uri(request.path?).version(version);
         for line in request.headers.iter() {

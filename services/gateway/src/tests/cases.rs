@@ -151,7 +151,7 @@ async fn run_on(mut rig: Rig, text: &str) {
                     "+" => rig.world.put(line),
                     "*" => rig.world.put_ingress(line),
                     "-" => rig.world.remove(kind, key),
-                    _ => panic!("{mark} {line}"),
+                    _ => panic!("the line starts with an unknown mark: {mark} {line}"),
                 }
                 continue;
             }

@@ -226,6 +226,7 @@ async fn large_bodies_flow_in_both_directions_at_once() {
     let mut rig = Rig::new().await;
     // The pattern's period, 251, is a prime, so that misplaced blocks are noticed.
     let data: Bytes = (0..3_000_000u32).map(|n| (n % 251) as u8).collect();
+    // Each row has the backend (`a` speaks HTTP/1.1, and `h2` speaks HTTP/2), and whether the client uses HTTP/2.
     for (service, is_http2) in [("a", false), ("a", true), ("h2", false), ("h2", true)] {
         rig.route_to(service).await;
         let request = Request::put("http://a.test/").header("host", "a.test").body(Full::new(data.clone())).unwrap();

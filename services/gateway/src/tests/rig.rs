@@ -131,12 +131,16 @@ impl Rig {
         let mut headers: Vec<(&str, &str)> = headers.iter().map(|header| header.split_once(':').unwrap()).collect();
         // A `host` header overrides the URL's host. HTTP/2 sends the host in the URI, and HTTP/1.1 in a header.
         let host = headers.extract_if(.., |(name, _)| *name == "host").next();
-        let host = host.map_or(uri.authority().unwrap().as_str(), |h| h.1);
+        let host = host.map_or(uri.authority().unwrap().as_str(), |(_, value)| value);
         let target = uri.path_and_query().unwrap();
         let mut request = Request::builder().method(*method);
         request = if is_http2 { request.uri(format!("http://{host}{target}")) } else { request.uri(target.as_str()) };
-        headers.extend((!is_http2).then_some(("host", host)));
-        headers.extend((scheme == "grpc").then_some(("content-type", "application/grpc")));
+        if !is_http2 {
+            headers.push(("host", host));
+        }
+        if scheme == "grpc" {
+            headers.push(("content-type", "application/grpc"));
+        }
         let request =
             headers.into_iter().fold(request, |request, (name, value)| request.header(name, value.replace('␣', " ")));
         let (head, body) = exchange(stream, request.body(Full::default()).unwrap(), is_http2).await?.into_parts();
@@ -239,7 +243,9 @@ pub async fn read_until(stream: &mut TcpStream, end: &str) -> String {
     while !bytes.ends_with(end.as_bytes())
         && let Ok(byte) = soon(stream.read_u8()).await
     {
-        bytes.extend((byte != b'\r').then_some(byte));
+        if byte != b'\r' {
+            bytes.push(byte);
+        }
     }
     String::from_utf8_lossy(&bytes).into_owned()
 }
@@ -257,7 +263,9 @@ pub async fn read_rest(stream: &mut TcpStream) -> String {
 #[track_caller]
 pub fn assert_has(text: &str, parts: &[&str]) {
     for part in parts {
-        let (part, is_wanted) = part.strip_prefix('!').map_or((*part, true), |part| (part, false));
-        assert_eq!(text.contains(part), is_wanted, "{part:?} in {text:.2000}");
+        match part.strip_prefix('!') {
+            Some(unwanted) => assert!(!text.contains(unwanted), "did not expect {unwanted:?} in {text:.2000}"),
+            None => assert!(text.contains(*part), "expected {part:?} in {text:.2000}"),
+        }
     }
 }

@@ -182,7 +182,7 @@ impl World {
                 }
             }
         }
-        panic!("the leader does not come to rest")
+        panic!("the leader still makes changes after the last round")
     }
 
     /// Returns the Service that exposes the Gateway with this key. The key `ingress` selects the Service of all

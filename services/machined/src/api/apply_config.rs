@@ -312,7 +312,7 @@ fn fallback_note(proposal: &Proposal, request: &apply::Request<'_>) -> Option<St
     }
     let seconds = proposal.timeout(request)?.as_secs();
     let start = if proposal.action.is_live() { "" } else { " of its next boot" };
-    Some(format!("the machine goes back unless cortenctl or another machine reaches it within {seconds}s{start}"))
+    Some(format!("the change is undone unless cortenctl or another machine reaches this one within {seconds}s{start}"))
 }
 
 fn with_notes(message: &str, notes: &[String]) -> String {

@@ -47,10 +47,12 @@ impl Grant {
 
     fn requested(request: &CredentialsCreateRequest) -> Result<Self, Status> {
         if request.roles.is_empty() || request.roles.iter().any(|role| !ROLES.contains(&role.as_str())) {
-            return Err(Status::invalid_argument(format!("the roles must be some of {}", ROLES.join(", "))));
+            return Err(Status::invalid_argument(format!("the roles must be one or more of {}", ROLES.join(", "))));
         }
         let mut grant = Self::new(&request.user, &request.roles, request.ttl_seconds)?;
-        grant.groups.extend(request.no_renewal.then(|| NO_RENEWAL.to_owned()));
+        if request.no_renewal {
+            grant.groups.push(NO_RENEWAL.to_owned());
+        }
         Ok(grant)
     }
 
@@ -124,7 +126,7 @@ pub(super) async fn revoke(api: &Api, caller: &CertInfo, user: &str) -> Result<C
     // This ensures that at least one administrator remains.
     if caller.common_name == user {
         return Err(Status::failed_precondition(
-            "you cannot revoke your own name: first create credentials with another",
+            "you cannot revoke your own name: first create credentials with another name",
         ));
     }
     tracing::info!("the credentials of {user:?} are revoked");

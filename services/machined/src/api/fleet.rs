@@ -23,7 +23,7 @@ const FAILURE_REASONS: [&str; 3] = ["EraseRefused", "ScaleDownFailed", "WakeTime
 pub(super) async fn call(machine: &Machine, running: &Running) -> Result<FleetResponse, Status> {
     // Machine objects that remain from before the feature was switched off would be out of date.
     if !running.config.cluster.machines_enabled {
-        return Err(Status::failed_precondition("the cluster keeps no Machines: set cluster.machines.enabled"));
+        return Err(Status::failed_precondition("Machine objects are switched off: set cluster.machines.enabled"));
     }
     let client = api_client(machine, running)?;
     let mut machines = Vec::new();
@@ -31,7 +31,8 @@ pub(super) async fn call(machine: &Machine, running: &Running) -> Result<FleetRe
     loop {
         let page = client.list(MACHINES, None, &params).await.map_err(api_status)?;
         for item in &page.items {
-            let object = nulls::from_value(item).map_err(|error| Status::internal(format!("a Machine: {error}")))?;
+            let object = nulls::from_value(item)
+                .map_err(|error| Status::internal(format!("cannot decode a Machine: {error}")))?;
             machines.push(summary(&object));
         }
         if page.continue_token.is_empty() {
@@ -55,7 +56,9 @@ fn summary(machine: &metal_api::Machine) -> FleetMachine {
     failures.retain(|failure| !problems.contains(failure));
     problems.extend(failures);
     if machine.spec.accepted && is_unattended(&machine.status) {
-        problems.push("no control plane serves network boot; see cluster.machines.netboot and their health".to_owned());
+        problems.push(
+            "no control plane serves network boot; check cluster.machines.netboot and cortenctl health".to_owned(),
+        );
     }
     if let Some(error) = &machine.decode_error {
         problems.push(format!("this release cannot read the Machine: {error}"));
@@ -128,7 +131,8 @@ fn problem(condition: &Condition) -> Option<String> {
     } else {
         status == "False" && !EXPECTED_REASONS.contains(&reason.as_str())
     };
-    is_bad.then(|| if message.is_empty() { reason } else { message }.clone())
+    let text = if message.is_empty() { reason } else { message };
+    is_bad.then(|| text.clone())
 }
 
 #[cfg(test)]

@@ -77,7 +77,7 @@ pub(super) async fn logs(
     request: &ClusterLogsRequest,
 ) -> Result<Lines, Status> {
     if !is_admin && needs_admin(request) {
-        let logs = "the logs of pods, and search the kernel's";
+        let logs = "the logs of pods or search the kernel's log";
         return Err(Status::permission_denied(format!("only the group {} may read {logs}", machine_api::ADMIN)));
     }
     // This fails if telemetry is switched off.

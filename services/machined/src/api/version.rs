@@ -32,14 +32,17 @@ pub(super) async fn call(api: &Api) -> VersionResponse {
     // The hardware's identity and the certificate's fingerprint are reported only in maintenance mode.
     let is_in_maintenance = mode == Mode::Maintenance;
     let smbios = |name: &str| {
-        let text =
-            is_in_maintenance.then(|| std::fs::read_to_string(api.machine.paths.at("/sys/class/dmi/id").join(name)));
-        text.and_then(Result::ok).unwrap_or_default().trim().to_owned()
+        if !is_in_maintenance {
+            return String::new();
+        }
+        let text = std::fs::read_to_string(api.machine.paths.at("/sys/class/dmi/id").join(name));
+        text.unwrap_or_default().trim().to_owned()
     };
+    let fingerprint = if is_in_maintenance { super::tls::fingerprint(&api.machine) } else { None };
     VersionResponse {
         uuid: smbios("product_uuid"),
         model: ["sys_vendor", "product_name"].map(smbios).join(" ").trim().to_owned(),
-        fingerprint: is_in_maintenance.then(|| super::tls::fingerprint(&api.machine)).flatten().unwrap_or_default(),
+        fingerprint: fingerprint.unwrap_or_default(),
         virtual_ip: virtual_and_own.map(|(virtual_ip, _)| virtual_ip.address.to_string()).unwrap_or_default(),
         own_address: virtual_and_own.map(|(_, own)| own.to_string()).unwrap_or_default(),
         version: crate::upgrade::version(&api.machine),

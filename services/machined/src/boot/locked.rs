@@ -23,7 +23,7 @@ enum Locked {
     #[error(transparent)]
     Disk(#[from] disks::Error),
     /// This must not lead to maintenance mode, since a thief can damage the encrypted file system without having a key.
-    #[error("the disk is open, but its configuration is gone; the passphrase leads to maintenance mode")]
+    #[error("the disk is open, but its configuration is gone; use the passphrase to enter maintenance mode")]
     Unconfigured,
 }
 

@@ -34,7 +34,11 @@ pub(crate) async fn sync(machine: &Arc<Machine>) -> Result<Option<&'static str>,
 /// Runs [`sync`], and shows on the console if the machine has booted with other arguments than those of `config`.
 pub(crate) async fn at_boot(machine: Arc<Machine>, config: Arc<Config>) {
     let count = config.machine.settings.kernel.args.list.len();
-    match sync(&machine).await.map_or_else(|error| Some(error.to_string()), |note| note.map(str::to_owned)) {
+    let problem = match sync(&machine).await {
+        Ok(note) => note.map(str::to_owned),
+        Err(error) => Some(error.to_string()),
+    };
+    match problem {
         Some(reason) => {
             machine.console_warn(&reason);
             machine.stages.failed(STAGE, reason);

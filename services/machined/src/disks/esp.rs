@@ -33,7 +33,8 @@ impl Mounted {
 
     pub(super) fn read_optional(&self, name: &str) -> Result<Option<Vec<u8>>, Error> {
         let path = self.0.join(name);
-        path.try_exists().map_err(Error::at(&path))?.then(|| self.read(name)).transpose()
+        let exists = path.try_exists().map_err(Error::at(&path))?;
+        if exists { self.read(name).map(Some) } else { Ok(None) }
     }
 
     /// Replaces a file atomically, even across a power cut, or removes the file if `bytes` is `None`.
@@ -71,7 +72,11 @@ pub(super) fn boot_image(paths: &Paths, disks: &[Disk]) -> Result<Option<Uki>, E
         let mounted = Mounted::new(paths, device, "vfat", MsFlags::MS_RDONLY)?;
         // The ESP has two slots for images. An image on trial has a boot counter in its file name, so only an image
         // that is known to work is found under a slot's plain name. After an upgrade, it may be in slot B.
-        Uki::check(mounted.read_optional(esp::SLOT_A)?.map_or_else(|| mounted.read(esp::SLOT_B), Ok)?)
+        let bytes = match mounted.read_optional(esp::SLOT_A)? {
+            Some(bytes) => bytes,
+            None => mounted.read(esp::SLOT_B)?,
+        };
+        Uki::check(bytes)
     };
     let Some(medium) = disks.iter().find(|disk| disk.is_boot_medium) else {
         return if efi::has_booted_from_medium(paths) { Err(Error::MediumGone) } else { Ok(None) };

@@ -133,9 +133,13 @@ impl<'a> Changes<'a> {
             // The kernel creates a disk's node in /dev before its entry in /sys/block. The sysfs entry causes no event,
             // so the list is read once more after a delay.
             let timeout = if self.may_lag { SYSFS_LAG } else { Duration::MAX };
-            let event = tokio::time::timeout(timeout, self.watcher.changed()).await.ok();
-            let has_event = event.transpose().map_err(Error::at(Path::new("/dev")))?.is_some();
-            self.may_lag = has_event;
+            match tokio::time::timeout(timeout, self.watcher.changed()).await {
+                Ok(event) => {
+                    event.map_err(Error::at(Path::new("/dev")))?;
+                    self.may_lag = true;
+                }
+                Err(_elapsed) => self.may_lag = false,
+            }
         }
     }
 }
@@ -306,6 +310,7 @@ mod tests {
 
     #[test]
     fn only_the_iso_of_the_running_image_is_the_boot_medium() {
+        // Each row has the root hashes of the running image and of the ISO, and whether the ISO is the boot medium.
         for (running, on_iso, expected) in [(Some("new"), "new", true), (Some("new"), "old", false), (None, "", false)]
         {
             let booted = Booted { partition: String::new(), root_hash: running.map(str::to_owned) };

@@ -225,7 +225,7 @@ pub(crate) async fn arm(machine: &Arc<Machine>, length: Duration) -> Result<(), 
         // The loader's name for an entry leaves out the counter.
         esp.variables.set_text(variables::ONE_SHOT, Some(&spare.file(GOOD)))?;
         if let Err(error) = esp.arm_loader(image) {
-            machine.console_warn(&format!("upgrade: going on with the installed boot loader: {error}"));
+            machine.console_warn(&format!("upgrade: continuing with the installed boot loader: {error}"));
         }
         Ok(())
     })

@@ -28,7 +28,7 @@ impl Uki {
             return Err(Error::Image("is not a unified kernel image; expected corten.efi"));
         };
         if !release.split(|byte| *byte == b'\n').any(|line| line == b"ID=corten") {
-            return Err(Error::Image("is of another operating system"));
+            return Err(Error::Image("contains another operating system"));
         }
         Ok(Uki(bytes))
     }

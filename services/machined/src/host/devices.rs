@@ -119,7 +119,7 @@ fn pooled(class: &Class, own: IpAddr) -> Option<String> {
     let mut pools = class.network.pools.iter();
     let pool = pools.find(|pool| (pool.range.0..=pool.range.1).contains(&own) && pool.gateway != Some(own))?;
     Some(format!(
-        "the pool {} of class {} contains the machine's own address {own}: give it a range without that",
+        "the pool {} of class {} contains the machine's own address {own}: give it a range without that address",
         pool.subnet, class.name
     ))
 }

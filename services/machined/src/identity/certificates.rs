@@ -106,7 +106,7 @@ fn evaluate(all: &[Certificate], now: i64, warning: i64, advice: &str) -> (Statu
         return (Status::Failed, format!("{name} is not valid until {}: check the clock", time(info.not_before)));
     }
     let Some(Certificate { name, info, .. }) = all.iter().min_by_key(|certificate| certificate.info.not_after) else {
-        return (Status::Failed, "none can be read".to_owned());
+        return (Status::Failed, "no certificate can be read".to_owned());
     };
     let end = time(info.not_after);
     match info.not_after - now {

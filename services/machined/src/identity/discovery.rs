@@ -168,14 +168,15 @@ pub(crate) async fn broadcast(config: &Config, node: &Node, window: Duration) ->
         socket.send_to(&query(config), broadcast_address(node.ip).await?).await?;
         let mut answer = [0; 64];
         while let Ok(length) = timeout_at(deadline, socket.recv(&mut answer)).await {
-            let address = String::from_utf8_lossy(&answer[..length?]).parse::<IpAddr>().ok();
-            found
-                .extend(address.filter(|ip| *ip != node.ip && !found.contains(ip) && found.len() < MAX_CONTROL_PLANES));
+            let Ok(ip) = String::from_utf8_lossy(&answer[..length?]).parse::<IpAddr>() else { continue };
+            if ip != node.ip && !found.contains(&ip) && found.len() < MAX_CONTROL_PLANES {
+                found.push(ip);
+            }
         }
         Ok::<(), std::io::Error>(())
     };
     if let Err(error) = asked.await {
-        tracing::debug!("asking the segment for the control plane: {error}");
+        tracing::debug!("the broadcast to find the control plane has failed: {error}");
     }
     found
 }

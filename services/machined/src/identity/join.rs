@@ -333,7 +333,7 @@ mod tests {
         let config = crate::tests::configuration();
         let node = crate::tests::node();
         let key = machine_key(paths).unwrap();
-        assert_eq!(machine_key(paths).unwrap().private_pem(), key.private_pem(), "it is kept");
+        assert_eq!(machine_key(paths).unwrap().private_pem(), key.private_pem(), "the machine key must be reused");
         let keys = node_requests("", &[], &[]).into_iter().map(|(identity, _)| {
             let key = if identity.name == MACHINE { machine_key(paths).unwrap() } else { KeyPair::generate().unwrap() };
             (identity, key)

@@ -94,6 +94,6 @@ impl Tar {
     }
 
     async fn send(&self, bytes: Vec<u8>) -> Result<(), Status> {
-        self.0.send(Ok(Data { bytes })).await.map_err(|_| Status::cancelled("the caller has left"))
+        self.0.send(Ok(Data { bytes })).await.map_err(|_| Status::cancelled("the client has disconnected"))
     }
 }

@@ -157,7 +157,9 @@ async fn keep(machine: Arc<Machine>, archive: Archive, images: Vec<Image>, origi
             continue;
         }
         // With `no_keep`, only the names that are in the catalog already are updated there.
-        kept.retain(|name| origin != Origin::Administrator { no_keep: true } || catalog::is_kept(&machine, name));
+        if matches!(origin, Origin::Administrator { no_keep: true }) {
+            kept.retain(|name| catalog::is_kept(&machine, name));
+        }
         // The import also adds names of the form `NAME@DIGEST`. These are not pinned, so that an image can be
         // garbage-collected once its tag points to another image.
         let mut pinned: BTreeSet<String> = image.records().into_keys().collect();

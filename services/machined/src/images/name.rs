@@ -31,7 +31,7 @@ impl Reference {
     /// Lists the names under which containerd stores this reference: one for the tag, and one for the digest. A
     /// reference that has neither gets the tag `latest`.
     pub(super) fn names(&self) -> Vec<String> {
-        let tag = self.tag.as_deref().or(self.digest.is_none().then_some("latest"));
+        let tag = if self.tag.is_none() && self.digest.is_none() { Some("latest") } else { self.tag.as_deref() };
         let tagged = tag.map(|tag| format!("{}:{tag}", self.repository));
         tagged.into_iter().chain(self.digest.as_deref().map(|digest| self.at(digest))).collect()
     }

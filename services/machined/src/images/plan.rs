@@ -128,8 +128,10 @@ fn generate_name(target: &Descriptor, fallback: &str) -> Result<Reference, Impor
     let mut reference = Reference::parse(if fallback.is_empty() { &generated } else { fallback })?;
     // Complete a bare name with the archive's tag, or else with the image's digest.
     if reference.tag.is_none() && reference.digest.is_none() {
-        reference.tag = annotation(target, REF_NAME).cloned();
-        reference.digest = reference.tag.is_none().then(|| target.digest.clone());
+        match annotation(target, REF_NAME) {
+            Some(tag) => reference.tag = Some(tag.clone()),
+            None => reference.digest = Some(target.digest.clone()),
+        }
     }
     Ok(reference)
 }

@@ -66,7 +66,7 @@ async fn subscribe(machine: &Arc<Machine>, host: &str) -> Result<(), Failure> {
     while let Some(catalog) = &theirs {
         let problems = converge(machine, &mut client, &catalog.images).await;
         for problem in &problems {
-            let text = format!("cannot follow the images of {host}: {problem}");
+            let text = format!("cannot replicate the images of {host}: {problem}");
             tracing::info!("{text}");
             machine.events.record(Kind::Warning, &text);
         }

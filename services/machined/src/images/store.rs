@@ -279,6 +279,7 @@ fn spec(reference: &str) -> Option<ImageSpec> {
     Some(ImageSpec { image: reference.to_owned(), ..ImageSpec::default() })
 }
 
+/// Builds an error that reads "the container runtime WHAT: MESSAGE".
 fn failed(what: &str, status: Status) -> ImportError {
     ImportError::Runtime { what: what.to_owned(), status: Box::new(status) }
 }

@@ -159,5 +159,5 @@ async fn the_catalog_outlasts_a_restart_and_versions_never_fall() {
     load(&machine);
     assert_eq!(catalog::next_version(&machine, "a"), i64::MAX);
     // A digest that is not in the catalog, such as that of a pulled image, cannot be exported.
-    assert_eq!(export(&machine, "of a pulled image").unwrap_err().code(), Code::NotFound);
+    assert_eq!(export(&machine, "digest-of-a-pulled-image").unwrap_err().code(), Code::NotFound);
 }

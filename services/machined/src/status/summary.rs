@@ -124,7 +124,8 @@ fn tail(path: &Path) -> std::io::Result<String> {
     let start = file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(LOG_BYTES)))?;
     file.take(LOG_BYTES).read_to_end(&mut bytes)?;
     // The first line is probably incomplete, unless reading began at the start of the file.
-    Ok(String::from_utf8_lossy(&bytes).split_inclusive('\n').skip(usize::from(start > 0)).collect())
+    let partial_lines = usize::from(start > 0);
+    Ok(String::from_utf8_lossy(&bytes).split_inclusive('\n').skip(partial_lines).collect())
 }
 
 /// Selects the lines that `log` allows, and shortens each from `TIMESTAMP LEVEL MODULE: MESSAGE` to `HH:MM:SS LEVEL

@@ -26,7 +26,7 @@ pub(crate) enum Error {
     Unreachable(String),
     #[error("the volume's node {0} is not Ready: name another with --to")]
     NeedsNode(String),
-    #[error("--to: {0} is no Node that is Ready")]
+    #[error("--to: the Node {0} does not exist or is not Ready")]
     NodeNotReady(String),
     #[error("pod {pod} is running with the claim: scale its workload down, or cordon {node} and delete the pod")]
     InUse { pod: String, node: String },
@@ -35,7 +35,7 @@ pub(crate) enum Error {
          `kubectl delete localvolume {0}`"
     )]
     UnderWay(String),
-    #[error("the claim is getting a volume without this backup: run the command again once it is bound")]
+    #[error("the claim is getting a volume that is not made from this backup: run the command again once it is bound")]
     OtherContent,
     #[error("a backup is restored only within its own namespace, {0}")]
     OtherNamespace(String),
@@ -45,13 +45,16 @@ pub(crate) enum Error {
     TooSmall(String),
     #[error("--storage-class: the claim exists, and has the class {0:?}")]
     OtherClass(String),
-    #[error("the class {0:?} makes no images of local.corten.dev: give a new claim another with --storage-class")]
+    #[error(
+        "the class {0:?} does not provide image volumes of local.corten.dev: restore into a new claim, and choose \
+         another class with --storage-class"
+    )]
     ForeignClass(String),
     #[error("the backup has failed: {0}")]
     BackupFailed(String),
     #[error("{0}; the claim keeps its volume")]
     NoRoom(String),
-    #[error("the node cannot take the volume; the claim stays, and `kubectl describe pvc` tells the reason")]
+    #[error("the node cannot provision the volume; the claim is kept, and `kubectl describe pvc` shows the reason")]
     NodeRefused,
     #[error("aborted, because LocalVolume {0} was deleted")]
     Aborted(String),

@@ -164,7 +164,7 @@ impl Operation {
             }
             tokio::time::sleep(backoff.next_delay()).await;
         }
-        Err(Error::Timeout("local-storage, which goes on: repeat the command to wait for it"))
+        Err(Error::Timeout("local-storage, which is still working: repeat the command to keep waiting"))
     }
 }
 

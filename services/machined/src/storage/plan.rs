@@ -294,7 +294,9 @@ pub(super) fn claim_stage(claim: &Value, volumes: &[LocalVolume], backup: &Backu
         }
         // A provisioner removes the annotation to ask for another node.
         (_, None) => return Err(Error::NodeRefused),
-        (None, Some(_)) => Stage::Waiting("waiting for a volume; see the claim's events if it lasts".to_owned()),
+        (None, Some(_)) => {
+            Stage::Waiting("waiting for a volume; if this takes long, see the claim's events".to_owned())
+        }
         (Some(volume), Some(node)) => Stage::Waiting(match &volume.status.problem {
             Some(problem) => format!("{node}: {}", problem.message),
             None => format!("restoring on {node}"),

@@ -63,7 +63,7 @@ fn node_lost(state: &mut ClaimState) {
 }
 
 fn unbound(state: &mut ClaimState) {
-    claim(state)["spec"]["volumeName"].take();
+    claim(state)["spec"]["volumeName"] = Value::Null;
     state.persistent_volume = None;
     state.volumes.clear();
 }
@@ -139,7 +139,7 @@ fn a_restore_fits_the_state_of_the_claim() {
         ),
         (unbound, None, "patch restore-from:n1/shop"),
         // The claim is not bound yet, but already has a volume that was not made from the backup.
-        (|state| drop(claim(state)["spec"]["volumeName"].take()), None, "OtherContent"),
+        (|state| claim(state)["spec"]["volumeName"] = Value::Null, None, "OtherContent"),
         // The claim requests 2G (2 * 10^9 bytes), which is less than the backup's 2Gi (2^31 bytes).
         (
             |state| {

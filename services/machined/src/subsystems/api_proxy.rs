@@ -156,9 +156,10 @@ async fn rebalance(
     loop {
         tokio::time::sleep(jitter(REBALANCE_INTERVAL, 1.0)).await;
         let current = running.borrow().clone();
-        let Some(in_use) = order.borrow().first().cloned().filter(|_| current.config.role == Role::Worker) else {
+        if current.config.role != Role::Worker {
             continue;
-        };
+        }
+        let Some(in_use) = order.borrow().first().cloned() else { continue };
         let remembered = discovery::remembered(machine);
         for server in better(&current.node.hostname, &remembered, &in_use) {
             if ready(&machine.paths, &server, None).await.is_some() {
@@ -337,7 +338,7 @@ mod tests {
             byte = received => assert_eq!(byte, 7),
         }
         // `received` has dropped the server's socket, which must end the forwarding.
-        timeout(DEAD_PEER_TIMEOUT, forwarding).await.expect("the client has outstayed the server");
+        timeout(DEAD_PEER_TIMEOUT, forwarding).await.expect("the forwarding must end when the server closes");
     }
 
     #[tokio::test]

@@ -107,11 +107,11 @@ async fn from_runtime(machine: &Machine, id: &str) -> Result<(String, Download),
     let manifest = manifest.ok_or("it has no manifest; make the image with `cortenctl gen manifest --oci`")?;
     let request = in_namespace(GetImageRequest { name: id.to_owned() });
     let image = ImagesClient::new(channel.clone()).get(request).await?.into_inner().image;
-    let target = image.and_then(|image| image.target).ok_or("the container runtime has lost it")?;
+    let target = image.and_then(|image| image.target).ok_or("the container runtime no longer has the image")?;
     let layers = json(&channel, &target.digest).await?["layers"].take();
     let layer = layers.as_array().and_then(|layers| layers.last()?["digest"].as_str());
     // A multi-platform index lists other images instead of layers.
-    let layer = layer.ok_or("it is an index; name the image for this machine's board")?;
+    let layer = layer.ok_or("it is a multi-platform index; name the image for this machine's board")?;
     Ok((manifest.to_owned(), Download { is_layer: true, ..Download::new(blob(&channel, layer).await?) }))
 }
 

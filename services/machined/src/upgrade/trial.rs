@@ -161,8 +161,11 @@ enum Leftover {
 }
 
 fn leftover(attempt: &Attempt, boot_id: &str) -> Option<Leftover> {
-    (attempt.outcome == Outcome::Open)
-        .then(|| if attempt.boot_id == boot_id { Leftover::Armed } else { Leftover::Ended })
+    match attempt.outcome {
+        Outcome::Open if attempt.boot_id == boot_id => Some(Leftover::Armed),
+        Outcome::Open => Some(Leftover::Ended),
+        Outcome::Passed | Outcome::RolledBack => None,
+    }
 }
 
 /// Records what keeps the trial from passing, for the report after a rollback.

@@ -233,8 +233,12 @@ mod tests {
             let running = self.machines.iter().filter(|machine| machine.is_running);
             let shares: Vec<BTreeSet<IpAddr>> = running.map(|machine| machine.election.won()).collect();
             let all: BTreeSet<IpAddr> = shares.iter().flatten().copied().collect();
-            assert_eq!(all.len(), usize::from(addresses), "some have no announcer");
-            assert_eq!(shares.iter().map(BTreeSet::len).sum::<usize>(), all.len(), "some have two");
+            assert_eq!(all.len(), usize::from(addresses), "some addresses have no announcer");
+            assert_eq!(
+                shares.iter().map(BTreeSet::len).sum::<usize>(),
+                all.len(),
+                "some addresses have two announcers"
+            );
             shares.iter().map(BTreeSet::len).collect()
         }
     }
@@ -246,7 +250,7 @@ mod tests {
         let mut net = Net::new(3, 100);
         // Takeovers happen between 1000 ms (FAILOVER_TIMEOUT) and 1250 ms (plus MAX_TAKEOVER_DELAY).
         net.advance(900);
-        assert!(net.machines.iter().all(|machine| machine.election.won().is_empty()), "they listen first");
+        assert!(net.machines.iter().all(|machine| machine.election.won().is_empty()), "no takeover is due yet");
         net.advance(600);
         // An even share would be 33 addresses.
         assert!(
@@ -265,7 +269,7 @@ mod tests {
         // passed too, so all addresses of machine 1 have moved.
         net.machines[1].is_running = false;
         net.advance(950);
-        assert_eq!(net.machines[0].election.won(), before[0], "it may only be late");
+        assert_eq!(net.machines[0].election.won(), before[0], "no address moves before the failover timeout");
         net.advance(310);
         net.assert_one_announcer_each(100);
         assert!(
@@ -275,7 +279,7 @@ mod tests {
         // Resume machine 1. It has kept its state, so it still claims its addresses, and its heartbeats win them back.
         net.machines[1].is_running = true;
         net.advance(500);
-        assert_eq!(net.machines[1].election.won(), before[1], "back again");
+        assert_eq!(net.machines[1].election.won(), before[1], "machine 1 wins its addresses back");
         net.assert_one_announcer_each(100);
     }
 
@@ -337,7 +341,7 @@ mod tests {
         assert_eq!(
             election.receive(ip(1), mac(1), Claim::Held { healthy: true }, start),
             Outcome::None,
-            "our own echo"
+            "a machine ignores its own claim"
         );
     }
 }

@@ -80,7 +80,7 @@ pub async fn run(client: &Client, services_client: &Client, node_name: &str, shu
         .reconcile_on(on_change(announcer.api_probe.subscribe(), Job::Addresses));
     match LinkMonitor::new() {
         Ok(monitor) => controller = controller.reconcile_on(on_link_change(monitor)),
-        Err(error) => warn!(%error, "not following changes of links"),
+        Err(error) => warn!(%error, "cannot monitor changes of network interfaces"),
     }
     tokio::select! {
         () = shutdown.wait() => {}

@@ -59,7 +59,7 @@ impl Reconciler<'_> {
         let plan = plan::plan(&offered, cached.iter().map(|class| class.name()));
         let was_over_limit = self.was_over_limit.swap(plan.is_over_limit, Ordering::Relaxed);
         if plan.is_over_limit && !was_over_limit {
-            warn!("nodes offer devices under more classes than the {} that get a DeviceClass", plan::MAX_CLASSES);
+            warn!("some device classes get no DeviceClass, because the limit of {} is reached", plan::MAX_CLASSES);
         }
         if !plan.create.is_empty() {
             self.create_missing(&offered).await?;

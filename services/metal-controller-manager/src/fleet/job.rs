@@ -81,9 +81,9 @@ impl<S: Servers> Runner<S> {
                 Ok(bmc) => self.send_command(job, bmc, action, &identity).await,
                 Err(error) => Err(error.clone()),
             };
-            info!(machine = job.machine.metadata.name, ?action, outcome = ?result, "power order");
+            info!(machine = job.machine.metadata.name, ?action, outcome = ?result, "outcome of a power command");
             if result.is_ok() {
-                let event = Event::normal("PowerOrdered", format!("sent the order {action:?}"));
+                let event = Event::normal("PowerOrdered", format!("sent the power command {action:?}"));
                 self.events.log_and_send(job.machine.as_ref(), event);
             }
             command = Some(CommandResult { action, result });
@@ -105,7 +105,7 @@ impl<S: Servers> Runner<S> {
             Ok(true) => Evacuation::Complete,
             Ok(false) => Evacuation::Incomplete,
             Err(error) => {
-                warn!(machine = job.machine.metadata.name, %error, "failed to list");
+                warn!(machine = job.machine.metadata.name, %error, "failed to check for remaining pods");
                 Evacuation::Incomplete
             }
         }
@@ -134,8 +134,8 @@ impl<S: Servers> Runner<S> {
         match timeout(API_TIMEOUT, self.is_up_to_date(job)).await {
             Ok(Ok(true)) if job.boots_from_network => start_from_network(bmc).await,
             Ok(Ok(true)) => bmc.set_power(action).await.map_err(to_reason),
-            Ok(Ok(false)) => Err(reason("Outdated", "the Machine or its Node changed just before the order")),
-            Ok(Err(_)) | Err(_) => Err(reason("CutOff", "the API server did not answer just before the order")),
+            Ok(Ok(false)) => Err(reason("Outdated", "the Machine or its Node changed just before the power command")),
+            Ok(Err(_)) | Err(_) => Err(reason("CutOff", "the API server did not answer just before the power command")),
         }
     }
 

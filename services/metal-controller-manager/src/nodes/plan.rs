@@ -89,11 +89,11 @@ mod tests {
         // An existing provider ID is kept.
         let mut known = node.clone();
         known["spec"]["providerID"] = "aws:///x".into();
-        assert!(plan_for(&known).is_empty(), "never changed");
+        assert!(plan_for(&known).is_empty(), "an existing provider ID must not change");
         // Without a system UUID or a machine ID, no provider ID is set.
         let mut blank = node;
         blank["status"] = json!({});
-        assert!(plan_for(&blank).is_empty(), "nothing known yet");
+        assert!(plan_for(&blank).is_empty(), "a Node without IDs must not get a provider ID");
     }
 
     #[test]

@@ -87,7 +87,7 @@ async fn create_missing(
     let existing = client.list(RuntimeClass::RESOURCE, None, &ListParams::default()).await?.items.len();
     let allowed = MAX_CLASSES.saturating_sub(existing);
     if missing.len() > allowed {
-        warn!("not every runtime handler gets a RuntimeClass, since {MAX_CLASSES} exist");
+        warn!("some runtime handlers get no RuntimeClass, because the limit is {MAX_CLASSES} RuntimeClasses");
     }
     for name in missing.iter().take(allowed) {
         let class = json!({

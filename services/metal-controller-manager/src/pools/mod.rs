@@ -180,7 +180,7 @@ impl Reconciler<'_> {
 fn warnings(decision: &Decision, write_error: Option<&client::Error>) -> Vec<Warning> {
     let mut warnings = Vec::new();
     if !decision.ignored.is_empty() {
-        let message = format!("Not followed: {}", decision.ignored.join("; "));
+        let message = format!("Some annotations are ignored: {}", decision.ignored.join("; "));
         warnings.push(Warning { reason: "AnnotationIgnored", message });
     }
     // The user needs to know if the API server rejects the write, for example because admission denies the address.

@@ -27,7 +27,7 @@ pub enum Rejection {
     TooManyAddresses { field: &'static str },
     #[error("{field}: {text:?} is not an IP address")]
     InvalidAddress { field: &'static str, text: String },
-    #[error("{field}: {text} is in none of the address pools it may be taken from")]
+    #[error("{field}: {text} is in none of the address pools that this Service may use")]
     OutsidePools { field: &'static str, text: String },
     #[error("{field}: the family of {text} is not in spec.ipFamilies")]
     WrongFamily { field: &'static str, text: String },

@@ -13,7 +13,7 @@ use super::annotations::{self, AnnotationKind, KUBE_VIP_ADDRESSES};
 pub enum Conflict {
     #[error("belongs to another Service; to share it, both need the same metallb.io/allow-shared-ip")]
     Key,
-    #[error("belongs to a Service of another namespace, and not both allow sharing with the other's")]
+    #[error("belongs to a Service of another namespace; to share it, each Service must allow the other's namespace")]
     Namespace,
     #[error("cannot be shared: both Services need externalTrafficPolicy Cluster, or Local and the same pods")]
     Policy,

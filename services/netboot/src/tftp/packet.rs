@@ -152,8 +152,14 @@ pub mod tests {
         fuzzing::check(5000, &[read("f octet tsize 0 blksize 1468 windowsize 4"), vec![0, 4, 0, 1]], |packet| {
             let Some(request) = Request::decode(packet) else { return Reply::decode(packet, 1..=4).is_some() };
             // No first reply is longer than its request, which prevents amplification attacks.
-            assert!(request.option_ack(5000).unwrap_or_default().len().max(NOT_FOUND.len()) <= packet.len());
-            assert!(request.window_after(0, 5000).all(|number| request.extent(number, 5000).1 <= 1468));
+            let file_size = 5000;
+            assert!(request.option_ack(file_size).unwrap_or_default().len() <= packet.len());
+            assert!(NOT_FOUND.len() <= packet.len());
+            // No block of the first window exceeds the largest block size.
+            for number in request.window_after(0, file_size) {
+                let (_, length) = request.extent(number, file_size);
+                assert!(length as u64 <= MAX_BLOCK);
+            }
             true
         });
     }

@@ -122,7 +122,7 @@ fn limit_per_namespace(mut findings: Vec<Finding>) -> Vec<Finding> {
     });
     for (namespace, count) in counts {
         if count > PER_NAMESPACE {
-            let description = format!("Namespace {namespace} has {} more of this kind.", count - PER_NAMESPACE);
+            let description = format!("Namespace {namespace} has {} more alerts of this kind.", count - PER_NAMESPACE);
             findings.push(Finding::new(&[("namespace", &namespace)], description));
         }
     }
@@ -159,7 +159,12 @@ mod tests {
         let start = Instant::now();
         let (mut marks, mut last) = (String::new(), Vec::new());
         for (minute, letter) in (0..).zip(minutes.chars()) {
-            let observed = Observed { is_api_down: (letter != '?').then_some(letter == 'd'), ..Observed::default() };
+            let is_api_down = match letter {
+                'd' => Some(true),
+                'u' => Some(false),
+                _ => None,
+            };
+            let observed = Observed { is_api_down, ..Observed::default() };
             // The wall clock jumps back and forth by years, which must not affect the alerts.
             let now = Timestamp::from_second(100_000_000 * (minute % 2) as i64).unwrap();
             let facts = Facts { node: "a", now, history: &|_| None, observed: &observed };
@@ -203,7 +208,7 @@ mod tests {
         assert_eq!(found.len(), PER_NAMESPACE + 2);
         assert!(found.contains(&of("quiet", 0)));
         let summary = &found[PER_NAMESPACE + 1];
-        assert_eq!(summary.description, "Namespace loud has 90 more of this kind.");
+        assert_eq!(summary.description, "Namespace loud has 90 more alerts of this kind.");
         assert_eq!(expand_template("-n {namespace} logs {pod}.", &summary.labels), "-n loud logs POD.");
     }
 }

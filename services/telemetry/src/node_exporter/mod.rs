@@ -24,7 +24,7 @@ pub fn page() -> String {
 /// Renders the page from the directories `proc` and `sys` below `root`, which tests replace.
 fn page_of(root: &Path) -> String {
     let mut page = Page::default();
-    page.family("node_exporter_build_info", Kind::Gauge, "1. Dashboards find the machines by it.");
+    page.family("node_exporter_build_info", Kind::Gauge, "Always 1. Dashboards use it to list the machines.");
     page.sample("node_exporter_build_info", &[("version", env!("CARGO_PKG_VERSION"))], 1);
     system::write(root, &mut page);
     system::clock(&mut page);

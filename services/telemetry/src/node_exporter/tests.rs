@@ -108,7 +108,7 @@ fn parse(page: &str) -> BTreeMap<(&str, Labels), f64> {
 fn the_page_has_what_kube_prometheus_uses() {
     let page = page_of(machine().path());
     let series = parse(&page);
-    assert_eq!(series.len(), samples(&page).count(), "a series is doubled");
+    assert_eq!(series.len(), samples(&page).count(), "a series appears more than once");
     for name in USED.split(' ').map(|name| format!("node_{name}")) {
         assert!(series.keys().any(|(own, _)| *own == name), "{name}");
     }

@@ -168,7 +168,7 @@ impl Backlog {
         }
         if segment.end < length {
             let (path, lost) = (segment.path.display(), length - segment.end);
-            tracing::warn!("remote write: {path} was torn, as by a power cut; its last {lost} bytes are lost");
+            tracing::warn!("remote write: the last {lost} bytes of {path} are damaged, possibly by a power cut");
         }
         Ok(segment)
     }
@@ -341,7 +341,10 @@ impl Backlog {
         if samples > 0 && !self.has_warned_about_drops {
             self.has_warned_about_drops = true;
             let directory = self.directory.display();
-            tracing::warn!("remote write drops samples: {directory} is damaged, or it or a namespace's share is full");
+            tracing::warn!(
+                "remote write drops samples: the backlog in {directory} is damaged or full, \
+                 or a namespace has used up its share"
+            );
         }
     }
 

@@ -78,7 +78,7 @@ enum ScrapeError {
     TooMany(usize),
     #[error("a series has more than {MAX_SERIES_LENGTH} bytes of labels")]
     TooLong,
-    #[error("a series has more than {MAX_LABELS} labels, or one twice")]
+    #[error("a series has more than {MAX_LABELS} labels, or a duplicate label")]
     Labels,
 }
 
@@ -202,7 +202,7 @@ mod tests {
             (&long, Some(2), "a series has more than 2048 bytes of labels"),
             (&long, None, "1"),
             ("a{b=\"1\",c=\"1\"} 1", Some(2), "1"),
-            ("a{b=\"1\",b=\"1\"} 1", Some(2), "a series has more than 32 labels, or one twice"),
+            ("a{b=\"1\",b=\"1\"} 1", Some(2), "a series has more than 32 labels, or a duplicate label"),
         ] {
             let got = parse(page, limit).map_or_else(|error| error.to_string(), |samples| samples.len().to_string());
             assert_eq!(got, want);

@@ -58,7 +58,8 @@ impl User {
 pub fn bearer_token(headers: &HeaderMap) -> Option<&str> {
     let mut words = headers.get(AUTHORIZATION)?.to_str().ok()?.trim().split(' ');
     let scheme = words.next()?;
-    words.next().filter(|token| scheme.eq_ignore_ascii_case("bearer") && !token.is_empty())
+    let token = words.next()?;
+    if scheme.eq_ignore_ascii_case("bearer") && !token.is_empty() { Some(token) } else { None }
 }
 
 #[cfg(test)]

@@ -188,8 +188,7 @@ mod tests {
         assert_eq!(emit("10", 11), (false, 1), "a repeated message does not count as new");
         // A gap of exactly `AGGREGATE_INTERVAL` (600 s) continues the aggregate, and a longer gap ends it.
         assert_eq!(emit("11", 11 + 600), (true, 3));
-        // This is 601 seconds after the previous event.
-        assert_eq!(emit("12", 12 + 1200), (false, 1), "after a pause");
+        assert_eq!(emit("12", 11 + 600 + 601), (false, 1), "after a pause");
     }
 
     #[test]

@@ -145,7 +145,10 @@ impl EventRecorder {
                     debug!(%error, reason = event.reason, "failed to record event, retrying");
                     tokio::time::sleep(retry.next_delay()).await;
                 }
-                Err(error) => return debug!(%error, reason = event.reason, "failed to record event"),
+                Err(error) => {
+                    debug!(%error, reason = event.reason, "failed to record event");
+                    return;
+                }
                 Ok(()) => return,
             }
         }

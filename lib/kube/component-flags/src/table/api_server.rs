@@ -156,7 +156,7 @@ pub(crate) const SETTINGS: &[Group] = &[
         ],
     ),
     (
-        NotFollowed("the server sends no such headers to browsers"),
+        NotFollowed("the server sends no CORS or HSTS headers"),
         &[flag("cors-allowed-origins", List), flag("strict-transport-security-directives", List)],
     ),
     (
@@ -169,11 +169,11 @@ pub(crate) const SETTINGS: &[Group] = &[
         ],
     ),
     (
-        NotFollowed("clients keep their connections, at any speed"),
+        NotFollowed("connections are neither rebalanced nor throttled"),
         &[flag("goaway-chance", Float).unless(&["0"]), flag("max-connection-bytes-per-sec", Int).unless(&["0"])],
     ),
     (
-        NotFollowed("only shutdown-delay-duration shapes a shutdown"),
+        NotFollowed("only shutdown-delay-duration affects the shutdown"),
         &[
             flag("shutdown-send-retry-after", Bool).unless(&["false"]),
             flag("shutdown-watch-termination-grace-period", Duration).unless(&["0s"]),
@@ -193,7 +193,7 @@ pub(crate) const SETTINGS: &[Group] = &[
     ),
     (NotFollowed("use service-account-jwks-uri and machine.certSANs"), &[flag("external-hostname", Text)]),
     (
-        NotFollowed("a token always ends with its service account"),
+        NotFollowed("a token always becomes invalid when its service account is deleted"),
         &[flag("service-account-lookup", Bool).unless(&["true"])],
     ),
     (
@@ -202,7 +202,7 @@ pub(crate) const SETTINGS: &[Group] = &[
     ),
     (NotFollowed("use `cortenctl logs`"), &[flag("enable-logs-handler", Bool).unless(&["false"])]),
     (NotFollowed("no traces are sent"), &[flag("tracing-config-file", Text)]),
-    (Refused("an API server hands no request to another; leave it out"), &[flag("peer-ca-file", Text)]),
+    (Refused("API servers do not proxy requests to each other; leave it out"), &[flag("peer-ca-file", Text)]),
     (Refused("use enable-admission-plugins"), &[flag("admission-control", List)]),
     (
         Refused("use Pod Security admission to forbid privileged containers"),

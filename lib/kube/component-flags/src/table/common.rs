@@ -60,7 +60,7 @@ pub(crate) const SERVING: &[Group] = &[
     (NoMeaning("there is no Go profiler"), &[flag("contention-profiling", Bool), flag("profiling", Bool)]),
     (NoMeaning("no generated certificate is stored"), &[flag("cert-dir", Text)]),
     (
-        NoMeaning("one process serves the port, and can take it again at once"),
+        NoMeaning("only one process serves the port, and it can bind the port again right after a restart"),
         &[flag("permit-address-sharing", Bool), flag("permit-port-sharing", Bool)],
     ),
     (NoMeaning("no metric is hidden"), &[flag("show-hidden-metrics-for-version", Text)]),
@@ -113,7 +113,7 @@ pub(crate) const CONTROLLER: &[Group] = &[
         ],
     ),
     (
-        NoMeaning("the component's own kubeconfig serves to review tokens and access"),
+        NoMeaning("the component uses its own kubeconfig for TokenReviews and SubjectAccessReviews"),
         &[
             flag("authentication-kubeconfig", Text),
             flag("authentication-skip-lookup", Bool),
@@ -122,7 +122,7 @@ pub(crate) const CONTROLLER: &[Group] = &[
         ],
     ),
     (
-        NotFollowed("the time for which a review counts is fixed"),
+        NotFollowed("authentication and authorization results are always cached for 10s"),
         &[
             flag("authentication-token-webhook-cache-ttl", Duration).unless(&["10s"]),
             flag("authorization-webhook-cache-authorized-ttl", Duration).unless(&["10s"]),
@@ -130,12 +130,12 @@ pub(crate) const CONTROLLER: &[Group] = &[
         ],
     ),
     (
-        NotFollowed("everybody may read the health checks, and /metrics needs a permission"),
+        NotFollowed("anyone may read the health checks, and /metrics always requires authorization"),
         &[flag("authorization-always-allow-paths", List).unless(&["/healthz,/readyz,/livez"])],
     ),
     (Refused("use leases"), &[flag("leader-elect-resource-lock", Text).unless(&["leases"])]),
     (
-        NoMeaning("no front proxy leads to this port"),
+        NoMeaning("this port is not reached through an authenticating proxy"),
         &[
             flag("requestheader-allowed-names", List),
             flag("requestheader-client-ca-file", Text),

@@ -279,7 +279,7 @@ pub(crate) const SETTINGS: &[Group] = &[
         ],
     ),
     (
-        NotFollowed("use maxParallelImagePulls to spare a registry"),
+        NotFollowed("use maxParallelImagePulls to limit the load on a registry"),
         &[
             flag("registry-burst", Int).sets("registryBurst"),
             flag("registry-qps", Int).sets("registryPullQPS").unless(&["0"]),

@@ -65,7 +65,7 @@ pub(crate) const SETTINGS: &[Group] = &[
     (NoMeaning("there is no Go profiler"), &[flag("profiling", Bool)]),
     (NoMeaning("no metric is hidden"), &[flag("show-hidden-metrics-for-version", Text)]),
     (
-        NotFollowed("the proxy goes on if the port for metrics is taken"),
+        NotFollowed("the proxy keeps running if the metrics port is in use"),
         &[flag("bind-address-hard-fail", Bool).unless(&["false"])],
     ),
     (
@@ -73,7 +73,7 @@ pub(crate) const SETTINGS: &[Group] = &[
         &[flag("iptables-localhost-nodeports", Bool).unless(&["false"])],
     ),
     (
-        Refused("the proxy would end at once; use cluster.proxy.disabled"),
+        Refused("the proxy would exit immediately; use cluster.proxy.disabled"),
         &[flag("init-only", Bool).unless(&["false"]), flag("write-config-to", Text)],
     ),
 ];

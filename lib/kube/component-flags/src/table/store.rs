@@ -209,7 +209,7 @@ pub(crate) const SETTINGS: &[Group] = &[
         ],
     ),
     (
-        Refused("every certificate from cluster.etcd.ca counts; revoke them with `cortenctl rotate-ca`"),
+        Refused("every certificate from cluster.etcd.ca is accepted; revoke them with `cortenctl rotate-ca`"),
         &[
             flag("client-cert-allowed-hostname", List),
             flag("client-crl-file", Text),

@@ -37,7 +37,7 @@ impl<'de> Deserializer<'de> for Probe<'_> {
     ) -> Result<V::Value, Error> {
         let Some((next, path)) = self.path.split_first() else {
             self.fields.set(fields);
-            return Err(Error::custom("the probe has arrived"));
+            return Err(Error::custom("the probe has reached the end of its path"));
         };
         visitor.visit_map(MapDeserializer::new(once((*next, Probe { path, ..self }))))
     }
@@ -59,7 +59,7 @@ impl<'de> Deserializer<'de> for Probe<'_> {
     }
 
     fn deserialize_any<V: Visitor<'de>>(self, _visitor: V) -> Result<V::Value, Error> {
-        Err(Error::custom("the path ends at a value that is no struct"))
+        Err(Error::custom("the path ends at a value that is not a struct"))
     }
 
     forward_to_deserialize_any! {

@@ -260,7 +260,9 @@ impl Objects {
 
     fn log(&mut self, key: &ObjectKey, old: Option<Arc<Value>>, new: Option<Arc<Value>>) {
         self.revision += 1;
-        self.foreground_changes += u64::from(!key.is_background());
+        if !key.is_background() {
+            self.foreground_changes += 1;
+        }
         let entry = LogEntry { revision: self.revision, time: Instant::now(), old, new };
         let collection = self.collection(key);
         collection.log.push(entry);

@@ -84,7 +84,10 @@ async fn dependents_scenario(cluster: &Cluster, name_for: fn(&Widget) -> String)
     const WIDGETS: usize = 20;
     cluster.create(CUSTOMRESOURCEDEFINITIONS, Widget::definition());
     cluster.add_invariant(|objects| {
-        assert!(objects.list_json(CONFIGMAPS).len() <= objects.list_json(Widget::RESOURCE).len(), "too many");
+        assert!(
+            objects.list_json(CONFIGMAPS).len() <= objects.list_json(Widget::RESOURCE).len(),
+            "there are more ConfigMaps than Widgets"
+        );
     });
     cluster.start_replicas(3, move |client| create_dependents(client, name_for));
     for number in 0..WIDGETS {

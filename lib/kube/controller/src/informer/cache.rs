@@ -117,9 +117,10 @@ impl<T: Meta> Cache<T> {
             self.by_index.insert(&key, &cached);
         }
         // Unlike `entry`, this allocates no key for a namespace that is known already.
-        match self.objects.get_mut(new.namespace()) {
-            Some(by_name) => drop(by_name.insert(new.name().into(), cached)),
-            None => drop(self.objects.insert(new.namespace().into(), HashMap::from([(new.name().into(), cached)]))),
+        if let Some(by_name) = self.objects.get_mut(new.namespace()) {
+            by_name.insert(new.name().into(), cached);
+        } else {
+            self.objects.insert(new.namespace().into(), HashMap::from([(new.name().into(), cached)]));
         }
         self.publish_applied(old, &new);
     }

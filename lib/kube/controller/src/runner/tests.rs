@@ -32,7 +32,8 @@ async fn a_backlog_of_instant_reconciliations_does_not_starve_a_waiting_one() {
         Ok(Action::AwaitChange)
     };
     Controller::with_queue("backlog", queue).workers(2).run(sync).await;
-    assert!(overtaken_by.load(Relaxed) < BACKLOG / 10, "{}", overtaken_by.load(Relaxed));
+    let overtaken_by = overtaken_by.load(Relaxed);
+    assert!(overtaken_by < BACKLOG / 10, "{overtaken_by} keys finished before key 0");
 }
 
 #[tokio::test(start_paused = true)]
@@ -81,16 +82,17 @@ async fn attempts(results: &[Option<Action>], events: &[u64]) -> Vec<u64> {
 
 #[tokio::test(start_paused = true)]
 async fn a_key_has_one_timer_for_requeues_and_retries() {
+    let fail: Option<Action> = None;
     let done = Some(Action::AwaitChange);
     let requeue = |seconds| Some(Action::Requeue(Duration::from_secs(seconds)));
     // The delays are 10, 20, 40 and 40 seconds. The success at 110 resets them, so the failure at 200 waits 10 again.
-    assert_eq!(attempts(&[None, None, None, None, done, None, done], &[200]).await, [0, 10, 30, 70, 110, 200, 210]);
+    assert_eq!(attempts(&[fail, fail, fail, fail, done, fail, done], &[200]).await, [0, 10, 30, 70, 110, 200, 210]);
     // The success at 5 cancels the retry that was due at 10.
-    assert_eq!(attempts(&[None, done], &[5]).await, [0, 5]);
+    assert_eq!(attempts(&[fail, done], &[5]).await, [0, 5]);
     // The requeue that is requested at 5 replaces the one that was due at 100.
     assert_eq!(attempts(&[requeue(100), requeue(200), done], &[5]).await, [0, 5, 205]);
     // The failure at 5 does not postpone the requeue that is due at 8.
-    assert_eq!(attempts(&[requeue(8), None, done], &[5]).await, [0, 5, 8]);
+    assert_eq!(attempts(&[requeue(8), fail, done], &[5]).await, [0, 5, 8]);
 }
 
 #[tokio::test]

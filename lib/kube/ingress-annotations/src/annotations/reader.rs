@@ -20,7 +20,7 @@ use crate::table::{Support, support};
 use crate::template::Template;
 
 /// The description of a valid [`Template`], for the message about an invalid one.
-pub const WITH_VARIABLES: &str = "a valid text with only the variables of nginx that are supported";
+pub const WITH_VARIABLES: &str = "valid text that uses only supported nginx variables";
 /// The maximum length of an object or host name. The limit matters because every path of the Ingress keeps a copy.
 pub const MAX_NAME_BYTES: usize = 253;
 
@@ -152,7 +152,7 @@ impl<'a> Reader<'a> {
     /// Returns all findings, including one for each annotation that was never read.
     pub fn finish(mut self) -> BTreeSet<Finding> {
         for name in self.unread.keys() {
-            let fault = format!("{NGINX_PREFIX}{name} has no effect with the other annotations as they are");
+            let fault = format!("{NGINX_PREFIX}{name} has no effect with this combination of annotations");
             self.findings.insert(Finding::ignored("IgnoredAnnotation", &fault));
         }
         self.findings

@@ -36,8 +36,15 @@ mod tests {
         let throttle = Throttle::default();
         let start = Instant::now();
         let search = Duration::from_millis(1);
-        let admitted = (0..1000).map(|step| start + search * step).filter(|now| throttle.has_capacity(*now));
+        let mut admitted = 0;
+        for step in 0..1000 {
+            let now = start + search * step;
+            if throttle.has_capacity(now) {
+                throttle.charge(now, search);
+                admitted += 1;
+            }
+        }
         // Of 1,000 searches of 1 ms in one second, the burst admits 50 and the share admits 250.
-        assert_eq!(admitted.inspect(|now| throttle.charge(*now, search)).count(), 300);
+        assert_eq!(admitted, 300);
     }
 }

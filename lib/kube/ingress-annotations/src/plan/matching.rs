@@ -146,7 +146,7 @@ impl<'a> Ingress<'a> {
             Ok(regex) => return entry.location(Matcher::Pattern(regex), Precedence::of(text), action),
             Err(PatternError::OverBudget) => Finding::closed(budget::REASON, &budget::exceeded("regular expressions")),
             Err(PatternError::Unsupported) => unsupported(format!(
-                "the regular expression {} is invalid, too large, looks around or refers back",
+                "the regular expression {} is invalid, too large, or uses look-around or backreferences",
                 entry.path
             )),
         };
@@ -190,10 +190,14 @@ impl Plan<'_> {
             // length.
             location.precedence = Precedence::Length(path.len() - 1, char::MAX.into());
             let (reason, message) = if *steps > MAX_ORDER_STEPS {
-                (budget::REASON, format!("{host:?} has too many patterns to compare; some go after restricted paths"))
+                let effect = "so some of them are matched after the restricted paths";
+                (budget::REASON, format!("the host {host:?} has too many patterns to compare, {effect}"))
             } else {
                 let own = location.path;
-                ("PathConflict", format!("{host}{own} goes after the restricted path {path}, despite its length"))
+                (
+                    "PathConflict",
+                    format!("{host}{own} is matched after the restricted path {path}, which it would hide"),
+                )
             };
             ingress.findings.insert(Finding { effect: Effect::Ignored, reason, message });
         }

@@ -35,7 +35,7 @@ impl<'a> Plan<'a> {
             let fault = if name.is_empty() || name.starts_with('*') {
                 "needs a rule for one host name"
             } else if found.is_some() || meta::namespace(ingress.object) != owner_namespace {
-                "yields to an older Ingress"
+                "is ignored because an older Ingress takes precedence"
             } else if is_restricted {
                 "would bypass the restrictions of another Ingress"
             } else if let Some(Action::Forward { backend, .. }) = root.map(|location| &location.action) {

@@ -163,6 +163,6 @@ mod tests {
         // The containers that keep running come first, then the init containers with the requests that they reuse, and
         // last the users of the extra request. "large" and "medium" lack 3 and 1 devices, so both use it.
         assert_eq!(users.join(" "), "side:1 main:5 small:1 large:5 medium:5 large:2 medium:2");
-        assert_eq!(pod.spec.requests.get("e.com/x"), 3 + 1 + 2, "as many as the pod is charged");
+        assert_eq!(pod.spec.requests.get("e.com/x"), 3 + 1 + 2, "the pod's total must equal the claim's requests");
     }
 }

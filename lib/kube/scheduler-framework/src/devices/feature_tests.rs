@@ -34,8 +34,8 @@ fn names(cache: &Cache, claims: &[&str]) -> Option<String> {
 fn rules_taint_the_devices_that_they_select() {
     let mut cache = with_devices(&json!([{"name": "x"}, {"name": "y"}]));
     cache.devices.set_claim(claim("plain", exactly(json!({})), json!({})));
-    // The claim "bears" tolerates every taint, so it always gets the first device.
-    cache.devices.set_claim(claim("bears", exactly(json!({"tolerations": [{"operator": "Exists"}]})), json!({})));
+    // The claim "tolerant" tolerates every taint, so it always gets the first device.
+    cache.devices.set_claim(claim("tolerant", exactly(json!({"tolerations": [{"operator": "Exists"}]})), json!({})));
     // Each row has the rule's device selector and effect, and the device that a claim without tolerations gets. A null
     // selector selects no device, and an empty selector selects all.
     for (device_selector, effect, expected) in [
@@ -48,7 +48,7 @@ fn rules_taint_the_devices_that_they_select() {
             .devices
             .set_rule("r", Some(TaintRuleSpec { device_selector, taint: json!({"key": "k", "effect": effect}) }));
         assert_eq!(names(&cache, &["plain"]).as_deref(), expected, "{effect}");
-        assert_eq!(names(&cache, &["bears"]).as_deref(), Some("x"));
+        assert_eq!(names(&cache, &["tolerant"]).as_deref(), Some("x"));
     }
     cache.devices.set_rule("r", None);
     assert_eq!(names(&cache, &["plain"]).as_deref(), Some("x"));

@@ -123,7 +123,10 @@ pub struct Devices {
 
 impl Allocation {
     fn read(status: &Value) -> Option<Allocation> {
-        let results = status.is_object().then(|| tree::items(status, &["devices", "results"]))?;
+        if !status.is_object() {
+            return None;
+        }
+        let results = tree::items(status, &["devices", "results"]);
         let id = |r: &Value| {
             (
                 tree::str_at(r, &["driver"]).into(),

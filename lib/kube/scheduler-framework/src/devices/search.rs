@@ -251,7 +251,10 @@ impl<'a, 'c> Search<'a, 'c> {
                 && is_unconstrained(request.claim)
         };
         // Admin access can reuse devices that are already chosen, so it always starts at the first device.
-        self.chosen.last().filter(|_| !request.admin_access).filter(is_alike).map_or(0, |last| last.index + 1)
+        if request.admin_access {
+            return 0;
+        }
+        self.chosen.last().filter(is_alike).map_or(0, |last| last.index + 1)
     }
 
     fn has_shares(&self) -> bool {
@@ -276,14 +279,17 @@ impl<'a, 'c> Search<'a, 'c> {
 
     /// Tells whether a device satisfies a request, regardless of whether it is in use.
     fn is_suitable(&mut self, device: &AccessibleDevice<'_>, request: &DeviceRequest<'_>) -> bool {
-        let matches_all = request.selectors.iter().try_fold(true, |all, selector| Ok(all && selector.matches(device)?));
-        match matches_all {
-            Ok(matches) => matches && device.is_tolerated_by(&request.tolerations, self.devices),
-            Err(error) => {
-                self.selector_error.get_or_insert(error);
-                false
+        for selector in &request.selectors {
+            match selector.matches(device) {
+                Ok(true) => {}
+                Ok(false) => return false,
+                Err(error) => {
+                    self.selector_error.get_or_insert(error);
+                    return false;
+                }
             }
         }
+        device.is_tolerated_by(&request.tolerations, self.devices)
     }
 
     /// Iterates over the choices that have taken the device at an index, or a share of it.
@@ -392,21 +398,20 @@ pub fn node_selector(chosen: &[ChosenDevice<'_>], node: &Node) -> Option<Value> 
         let field = json!({"key": "metadata.name", "operator": "In", "values": [&*node.name]});
         return Some(json!({"nodeSelectorTerms": [{"matchFields": [field]}]}));
     }
-    let mut term = json!({});
-    for selector in chosen.iter().filter_map(|chosen| chosen.device.node_selector) {
-        for kind in ["matchExpressions", "matchFields"] {
+    let mut term = serde_json::Map::new();
+    for kind in ["matchExpressions", "matchFields"] {
+        let mut requirements: Vec<Value> = Vec::new();
+        for selector in chosen.iter().filter_map(|chosen| chosen.device.node_selector) {
             // The API allows only one term in the node selector of a slice or device.
             for requirement in tree::items(&selector["nodeSelectorTerms"][0], &[kind]) {
-                let is_known = term[kind].as_array().is_some_and(|all| all.contains(requirement));
-                match term[kind].as_array_mut() {
-                    _ if is_known => {}
-                    Some(all) => all.push(requirement.clone()),
-                    None => term[kind] = json!([requirement]),
+                if !requirements.contains(requirement) {
+                    requirements.push(requirement.clone());
                 }
             }
         }
+        if !requirements.is_empty() {
+            term.insert(kind.to_owned(), Value::Array(requirements));
+        }
     }
-    // Indexing `term` mutably above can have inserted nulls, which are removed here.
-    term.as_object_mut()?.retain(|_, requirements| requirements.is_array());
-    (term != json!({})).then(|| json!({"nodeSelectorTerms": [term]}))
+    if term.is_empty() { None } else { Some(json!({"nodeSelectorTerms": [term]})) }
 }

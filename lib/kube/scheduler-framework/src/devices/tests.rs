@@ -193,7 +193,11 @@ fn accessible_devices() {
             1,
         ),
         ("one is tainted", |s| s["spec"]["devices"][0]["taints"] = json!([{"key": "hot", "effect": "NoSchedule"}]), 2),
-        ("a taint that informs", |s| s["spec"]["devices"][0]["taints"] = json!([{"key": "hot", "effect": "None"}]), 3),
+        (
+            "a taint without effect",
+            |s| s["spec"]["devices"][0]["taints"] = json!([{"key": "hot", "effect": "None"}]),
+            3,
+        ),
     ];
     for (case, change, expected) in cases {
         let mut cache = gpu_cluster();
@@ -308,27 +312,27 @@ fn cel_selectors() {
     type Expected<'a> = Result<&'a [&'a str], &'a str>;
     let by = |expression: &str| exactly(json!({"selectors": [{"cel": {"expression": expression}}]}));
     let attribute = |key: &str| format!("device.attributes[\"gpu.example.com\"].{key}");
-    // Each row has a title, the claim's selector, the class's selector, and the expected outcome. "No answer" means
-    // that the selector fails, because no device has the attribute `size`. An error starts with its number of nodes.
+    // Each row has a title, the claim's selector, the class's selector, and the expected outcome. No device has the
+    // attribute `size`, so reading it fails. An error starts with the number of nodes that it applies to.
     let cases: [(&str, String, &str, Expected<'_>); 8] = [
-        ("a value", attribute("model == \"b\""), "true", Ok(&["gpu-2"])),
-        ("by its full name", attribute("numa == 1"), "true", Ok(&["gpu-1"])),
-        ("the class's too", attribute("numa == 1"), &attribute("model == \"b\""), Ok(&["gpu-2"])),
-        ("nothing", attribute("numa == 7"), "true", Err("2 cannot allocate all claims")),
-        ("the class's alone", "true".into(), "device.driver == \"x\"", Err("2 cannot allocate all claims")),
+        ("an attribute matches", attribute("model == \"b\""), "true", Ok(&["gpu-2"])),
+        ("the first match is chosen", attribute("numa == 1"), "true", Ok(&["gpu-1"])),
+        ("both selectors must match", attribute("numa == 1"), &attribute("model == \"b\""), Ok(&["gpu-2"])),
+        ("the claim selects no device", attribute("numa == 7"), "true", Err("2 cannot allocate all claims")),
+        ("the class selects no device", "true".into(), "device.driver == \"x\"", Err("2 cannot allocate all claims")),
         (
-            "no answer",
+            "the claim's selector fails",
             attribute("size > 1"),
             "true",
             Err("1 claim n/c: selector #0: CEL runtime error: no such key: size"),
         ),
         (
-            "no answer of the class",
+            "the class's selector fails",
             "true".into(),
             &attribute("size > 1"),
             Err("1 class gpu: selector #0: CEL runtime error: no such key: size"),
         ),
-        ("an answer without the attribute", attribute("?size.orValue(2) > 1"), "true", Ok(&["gpu-0"])),
+        ("a missing attribute has a default", attribute("?size.orValue(2) > 1"), "true", Ok(&["gpu-0"])),
     ];
     for (case, of_claim, of_class, expected) in cases {
         let mut cache = gpu_cluster();

@@ -117,7 +117,7 @@ impl Plugin for VolumeBinding {
 
     fn queueing_hint(&self, pod: &Pod, event: &ClusterEvent, _: &Cache) -> bool {
         match event {
-            // A new node, or a change to a storage object other than a claim, can help any pod.
+            // A new node, or a storage change that is not tied to one claim, can help any pod.
             ClusterEvent::Node { old: None, .. } | ClusterEvent::Storage { claim: None } => true,
             ClusterEvent::Storage { claim: Some(claim) } => may_use(pod, claim),
             ClusterEvent::Node { old: Some(old), new } => old.labels != new.labels,

@@ -294,7 +294,7 @@ mod tests {
             b = (b + a) % 65521;
         }
         assert_eq!((b << 16 | a).to_be_bytes(), DICTIONARY_ID);
-        assert_eq!(u16::from_be_bytes(ZLIB_HEADER) % 31, 0, "RFC 1950's check");
+        assert_eq!(u16::from_be_bytes(ZLIB_HEADER) % 31, 0, "RFC 1950 requires a multiple of 31");
     }
 
     #[test]

@@ -12,7 +12,7 @@ pub use frame::{Decoder, Encoder, Frame};
 /// A SPDY protocol violation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    #[error("SPDY version {0} instead of 3")]
+    #[error("unsupported SPDY version {0}; expected version 3")]
     Version(u16),
     #[error("control frame too long: {0} bytes")]
     TooLong(usize),

@@ -26,10 +26,10 @@ pub struct Ipmi {
 impl Ipmi {
     pub fn new(address: Address, settings: &Settings) -> Result<Self, Error> {
         if !(1..=16).contains(&settings.username.len()) {
-            return Err(Error::Invalid { field: "username", reason: "IPMI takes 1 to 16 bytes" });
+            return Err(Error::Invalid { field: "username", reason: "must have 1 to 16 bytes for IPMI" });
         }
         if settings.password.len() > 20 {
-            return Err(Error::Invalid { field: "password", reason: "IPMI takes at most 20 bytes" });
+            return Err(Error::Invalid { field: "password", reason: "must have at most 20 bytes for IPMI" });
         }
         Ok(Self { address, username: settings.username.clone(), password: settings.password.clone() })
     }

@@ -70,8 +70,8 @@ impl Response {
             // These codes mean that the user lacks the required privilege level.
             0x80 | 0x81 | 0xd4 => return Err(Error::Unauthorized),
             0xc0 => "it is busy",
-            0xc1 | 0xcc => "it lacks the command",
-            0xd5 => "not in the present state",
+            0xc1 | 0xcc => "it does not support the command",
+            0xd5 => "the command is not possible in the present state",
             _ => "the command failed",
         };
         Err(Error::Refused(format!("{meaning} (completion code {:#04x})", self.code)))
@@ -166,7 +166,10 @@ mod tests {
         assert_eq!(status.response(2, OFF).unwrap().success().unwrap(), [0; 3]);
         assert!(status.response(3, OFF).is_none());
         assert!(Command::CHASSIS_CONTROL.response(2, OFF).is_none());
-        assert!(status.response(2, &status.request(2, &[0; 4])).is_none(), "a reflected request");
+        assert!(
+            status.response(2, &status.request(2, &[0; 4])).is_none(),
+            "a request must not pass as its own response"
+        );
     }
 
     #[test]

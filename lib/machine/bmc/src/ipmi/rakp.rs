@@ -64,7 +64,7 @@ fn body(response: &[u8]) -> Result<&[u8], Error> {
         // An invalid role, an unauthorized role, an unknown user, or a wrong password.
         0x09 | 0x0a | 0x0d | INVALID_INTEGRITY_CHECK => return Err(Error::Unauthorized),
         0x01 | 0x0b => "it has no free session",
-        0x04..=0x07 | 0x10 | 0x11 => "it takes neither cipher suite 17 nor 3",
+        0x04..=0x07 | 0x10 | 0x11 => "it supports neither cipher suite 17 nor 3",
         _ => "the login failed",
     };
     Err(Error::Refused(format!("{meaning} (RMCP+ status {status:#04x})")))
@@ -126,7 +126,7 @@ impl VerifiedBmc {
     pub fn rakp4(self, response: &[u8]) -> Result<Keys, Error> {
         let code = body(response)?.get(..self.expected.len()).ok_or(TRUNCATED)?;
         if verify_slices_are_equal(&self.expected, code).is_err() {
-            return Err(Error::Malformed("shows another session key; a BMC key (Kg) is not supported"));
+            return Err(Error::Malformed("uses a different session key; a BMC key (Kg) is not supported"));
         }
         Ok(self.keys)
     }

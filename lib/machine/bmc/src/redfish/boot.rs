@@ -50,7 +50,9 @@ async fn set(connection: &Connection<'_>, path: &str) -> Result<(), Error> {
             Err(error) => return Err(error),
         }
     }
-    Err(Error::Refused(first_error.unwrap_or_else(|| "it does not keep a network boot with UEFI".to_owned())))
+    Err(Error::Refused(
+        first_error.unwrap_or_else(|| "it does not keep the override for a UEFI network boot".to_owned()),
+    ))
 }
 
 /// Checks the override leniently: `Once` may read back as `Continuous`, and a server without a legacy BIOS may report

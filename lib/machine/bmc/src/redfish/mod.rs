@@ -31,7 +31,7 @@ impl Redfish {
     pub fn new(address: Address, settings: &Settings) -> Result<Self, Error> {
         let Settings { username, password, .. } = settings;
         if username.is_empty() || username.contains(':') {
-            return Err(Error::Invalid { field: "username", reason: "must not be empty or hold a colon" });
+            return Err(Error::Invalid { field: "username", reason: "must not be empty or contain a colon" });
         }
         // The fingerprint is optional, but must be valid if it is given.
         let fingerprint = identity::hex_digits(&settings.fingerprint, 64).unwrap_or_default();

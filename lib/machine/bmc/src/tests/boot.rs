@@ -53,8 +53,11 @@ async fn set(writable_path: &'static str, before: &str, quirk: Quirk) -> Result<
         }
         let values = PROPERTIES.map(|name| request.body["Boot"][name].as_str());
         let mut patch = Patch { values, if_match: request.if_match.as_deref(), number: numbers.next().unwrap() };
-        if let Some(status) = quirk(&mut patch).or((request.path != writable_path).then_some(BAD)) {
+        if let Some(status) = quirk(&mut patch) {
             return Some((status, Value::Null));
+        }
+        if request.path != writable_path {
+            return Some((BAD, Value::Null));
         }
         for (old, new) in stored.iter_mut().zip(patch.values) {
             *old = new.unwrap_or(old).to_owned();
@@ -94,7 +97,7 @@ async fn each_vendor_boots_from_the_network_once() {
         ("AMI takes only *", FRESH, |patch| (patch.if_match != Some("*")).then_some("412 Failed")),
         ("iLO takes only its ETag", FRESH, |patch| (patch.if_match != Some("W/\"1\"")).then_some("412 Failed")),
         ("no weak ETag", FRESH, |patch| (patch.if_match != Some("\"1\"")).then_some("428 Required")),
-        ("no ETag", FRESH, |patch| patch.if_match.and(Some("412 Failed"))),
+        ("no ETag", FRESH, |patch| patch.if_match.is_some().then_some("412 Failed")),
     ];
     for (name, before, quirk) in table {
         assert_eq!(set(SYSTEM, before, *quirk).await.as_deref(), Ok("Pxe Once UEFI"), "{name}");
@@ -104,13 +107,19 @@ async fn each_vendor_boots_from_the_network_once() {
     }
 }
 
+/// A quirk that accepts a PATCH, but does not store the property at `index`.
+fn drop_property(patch: &mut Patch<'_>, index: usize) -> Option<&'static str> {
+    patch.values[index] = None;
+    None
+}
+
 #[tokio::test]
 async fn an_override_that_is_not_kept_is_an_error() {
     // Each BMC reports success, but silently drops one of the properties.
     let (target, enabled, mode) = tokio::join!(
-        set(SYSTEM, FRESH, |patch| patch.values[TARGET].take().and(None)),
-        set(SYSTEM, FRESH, |patch| patch.values[ENABLED].take().and(None)),
-        set(SYSTEM, "None Disabled Legacy", |patch| patch.values[MODE].take().and(None)),
+        set(SYSTEM, FRESH, |patch| drop_property(patch, TARGET)),
+        set(SYSTEM, FRESH, |patch| drop_property(patch, ENABLED)),
+        set(SYSTEM, "None Disabled Legacy", |patch| drop_property(patch, MODE)),
     );
     for outcome in [target, enabled, mode] {
         assert!(outcome.unwrap_err().to_string().contains("does not keep"));

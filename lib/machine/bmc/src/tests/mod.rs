@@ -48,7 +48,9 @@ fn addresses_are_normalized() {
         assert_eq!(address.can_fence(), !text.starts_with("wol"));
     }
     fuzzing::check_text(10_000, &cases.map(|(text, _)| text), |text| {
-        text.parse::<Address>().map(|address| assert_eq!(address.to_string().parse(), Ok(address))).is_ok()
+        let Ok(address) = text.parse::<Address>() else { return false };
+        assert_eq!(address.to_string().parse(), Ok(address));
+        true
     });
 }
 

@@ -75,7 +75,7 @@ pub struct Header {
 /// Makes the key of a new volume.
 ///
 /// # Errors
-/// The system has no random numbers.
+/// The random number generator fails.
 pub fn new_key() -> io::Result<VolumeKey> {
     Secret::random(KEY_BYTES)
 }

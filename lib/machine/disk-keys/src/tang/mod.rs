@@ -24,9 +24,9 @@ pub const TOKEN: &str = "corten-tang";
 /// The reason why an exchange failed, as a phrase that follows the server's name.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("it has not signed its keys with the one that keyServer.thumbprint names; see tang-show-keys")]
+    #[error("it has not signed its keys with the key that keyServer.thumbprint names; see tang-show-keys")]
     Untrusted,
-    #[error("a key is missing, or is no point of the curve P-521")]
+    #[error("a key is missing, or is not a point on the curve P-521")]
     Key,
     #[error(transparent)]
     Random(#[from] std::io::Error),

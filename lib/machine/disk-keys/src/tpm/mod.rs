@@ -65,7 +65,7 @@ pub enum Error {
     Locked,
     #[error("the TPM's response was altered on its way")]
     Altered,
-    #[error("the TPM's storage key is unfit for an encrypted session")]
+    #[error("the TPM's storage key cannot be used for an encrypted session")]
     Session(#[from] aws_lc_rs::error::Unspecified),
     #[error("the TPM: {0}")]
     Io(#[from] io::Error),

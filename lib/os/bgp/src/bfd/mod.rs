@@ -167,6 +167,7 @@ impl Sockets {
             let mut buffer = [0; 256];
             self.receiver.recv(&mut buffer).ok().map(|length| Packet::decode(&buffer[..length]))
         };
+        // `map_while` stops when no more packets are waiting, and `flatten` skips the invalid packets.
         (0..256).map_while(read).flatten()
     }
 

@@ -149,7 +149,7 @@ fn fuzz_packets() {
             session.receive(packet, now);
             session.advance(now, 0.5);
             let next = session.deadline().unwrap();
-            assert!(next > now, "a busy loop");
+            assert!(next > now, "a deadline that is not in the future would cause a busy loop");
             now = next;
         }
         session.state == Up

@@ -41,7 +41,7 @@ pub enum VerifyError {
     InsecureAlgorithm(&'static str),
     #[error("x509: cannot verify signature: algorithm unimplemented")]
     UnknownAlgorithm,
-    #[error("x509: an RSA key of {0} bits is refused: it needs 2048 to 8192")]
+    #[error("x509: an RSA key of {0} bits is refused: the key must have 2048 to 8192 bits")]
     KeySize(usize),
 }
 

@@ -53,7 +53,9 @@ pub fn check_with(
     let parts = der::sequence(key.raw).unwrap_or_default();
     let [key_type, _] = parts.as_slice() else { return Err(VerifyError::Malformed("public key")) };
     let mut fitting = algorithms.filter(|known| *known.public_key_alg_id() == *key_type.content).peekable();
-    fitting.peek().ok_or(VerifyError::UnknownAlgorithm)?;
+    if fitting.peek().is_none() {
+        return Err(VerifyError::UnknownAlgorithm);
+    }
     let is_valid =
         fitting.any(|known| known.verify_signature(&key.subject_public_key.data, message, signature).is_ok());
     if is_valid { Ok(()) } else { Err(VerifyError::Signature) }

@@ -24,7 +24,7 @@ const MAX_POINTS: usize = 250_000;
 pub enum QueryError {
     #[error("name: the name of a series is required")]
     Name,
-    #[error("start and end must be after 1970, and in this order")]
+    #[error("start and end must be after 1970, and start must not be later than end")]
     Span,
     #[error("step must be positive, and divide the time from start to end into at most {MAX_STEPS} steps")]
     Step,

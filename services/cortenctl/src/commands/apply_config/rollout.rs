@@ -38,7 +38,9 @@ impl Rollout<'_> {
             concerns_cluster |= changes.iter().any(|change| change.starts_with("cluster."));
         }
         if concerns_cluster {
-            eprintln!("cortenctl: each machine has its own settings under cluster; `cortenctl health` compares them");
+            eprintln!(
+                "cortenctl: each machine has its own copy of the `cluster` settings; `cortenctl health` compares them"
+            );
         }
         Ok(())
     }

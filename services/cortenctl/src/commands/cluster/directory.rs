@@ -71,7 +71,8 @@ impl ClusterDirectory {
         if !args.dir().exists() || fs::read_dir(args.dir()).is_ok_and(|mut entries| entries.next().is_none()) {
             return Self::generate(args, settings);
         }
-        let directory = Self::open(args).context("--dir must name a new directory, or that of an earlier run")?;
+        let directory =
+            Self::open(args).context("--dir must name a new directory, or the directory of an earlier run")?;
         // If any flags were given, they must produce the same configurations as the existing files.
         if *settings != Settings::default() {
             let Configs { controlplane, worker } = &directory.configs;

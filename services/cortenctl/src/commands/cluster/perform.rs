@@ -26,7 +26,7 @@ pub(super) async fn all(session: &Session<'_>, plan: &Plan<'_>) -> anyhow::Resul
         let steps = stage
             .iter()
             .map(|(target, step)| async move { (target.address.clone(), perform_step(session, target, step).await) });
-        Results(join_all(steps).await).outcome().context("stopped (the same command goes on from here)")?;
+        Results(join_all(steps).await).outcome().context("stopped (run the same command again to resume)")?;
     }
     Ok(())
 }

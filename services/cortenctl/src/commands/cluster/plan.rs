@@ -130,8 +130,8 @@ fn machine_to_bootstrap<'a>(goal: Goal<'_>, machines: &[(&'a Target, State)]) ->
     for endpoint in endpoints {
         ensure!(
             control_planes().flat_map(Target::addresses).any(|address| address == endpoint),
-            "the cluster may be running on {endpoint}, which cortenctl.yaml has under endpoints and --control-plane \
-             lacks: use `cluster add`, or correct one of the two"
+            "the cluster may be running on {endpoint}, which is an endpoint in cortenctl.yaml but is missing from \
+             --control-plane: use `cluster add`, or correct the file or the flag"
         );
     }
     control_planes().next().context("a cluster needs --control-plane").map(Some)

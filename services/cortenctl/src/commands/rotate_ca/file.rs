@@ -15,7 +15,7 @@ pub(super) enum SecretsFileError {
     OtherCluster,
     #[error("it does not start from this cluster's present authorities; name a new file with --secrets")]
     OtherAuthorities,
-    #[error("the cluster is in another rotation; name that one's file with --secrets")]
+    #[error("the cluster is in another rotation; name the file of that rotation with --secrets")]
     OtherRotation,
     #[error("it was not made for a rotation of this cluster; name a new file with --secrets, or use it with --force")]
     Unknown,

@@ -207,9 +207,13 @@ fn read_secrets(args: &RotateCa, members: &[Member], global: &Global) -> anyhow:
     let matches_only_flag = |replaced: Vec<Signer>| {
         Signer::value_variants().iter().all(|signer| replaced.contains(signer) == args.only.contains(signer))
     };
-    // `--only` must name exactly the signers that the file replaces. If the file's label does not list them,
-    // `--only` cannot be verified, and is rejected together with `--force`.
-    let agrees = args.only.is_empty() || replaced(&new, label.as_ref()).map_or(!args.force, matches_only_flag);
+    let agrees = match replaced(&new, label.as_ref()) {
+        _ if args.only.is_empty() => true,
+        // `--only` must name exactly the signers that the file replaces.
+        Some(signers) => matches_only_flag(signers),
+        // The file's label does not list the signers, so `--only` cannot be verified. Reject it if `--force` is set.
+        None => !args.force,
+    };
     ensure!(agrees, "{name} was not made for these signers: leave out --only, or name a new file with --secrets");
     Ok((new, label))
 }

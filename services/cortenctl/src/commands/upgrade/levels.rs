@@ -27,11 +27,14 @@ pub(super) enum VersionSkewError {
          to each level in between first"
     )]
     TooFar { name: String, now: Level, next: Level },
-    #[error("the image has Kubernetes {next}, and this cortenctl knows the rules of {own}; use that of the image")]
+    #[error(
+        "the image has Kubernetes {next}, and this cortenctl knows the rules of {own}; use the cortenctl of the \
+         image's release"
+    )]
     WrongClient { next: Level, own: Level },
     #[error(
-        "the worker {worker} would run a newer Kubernetes than the control plane {control_plane}; control planes go \
-         up first, and back last"
+        "the worker {worker} would run a newer Kubernetes than the control plane {control_plane}; control planes must \
+         be upgraded first and rolled back last"
     )]
     WorkerAhead { worker: String, control_plane: String },
 }

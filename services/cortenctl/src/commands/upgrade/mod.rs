@@ -287,7 +287,7 @@ async fn check_levels(changes: &[&Plan], upgrade: Option<&Upgrade>, global: &Glo
         next: plan.next_level,
     }));
     let Some(upgrade) = upgrade else {
-        // A rollback may be the only way to repair a machine, so nothing stops it.
+        // A rollback may be the only way to repair a machine, so a failed survey or a wrong order is only a warning.
         if let Err(error) = survey.and_then(|_| Ok(levels::check_order(&members)?)) {
             progress::warn(&output::one_line(&error));
         }

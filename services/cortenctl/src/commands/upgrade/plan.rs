@@ -101,6 +101,7 @@ mod tests {
 
     #[test]
     fn a_reboot_needs_a_quorum_of_the_other_voters_or_an_accepted_outage() {
+        // The other voters that are up must be more than half of all `voters`. `down` is the number that are down.
         for (voters, down, outage, is_allowed) in [
             (1, 0, Outage::Refused, false),
             (1, 0, Outage::OfOnlyMember, true),

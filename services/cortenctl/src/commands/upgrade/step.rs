@@ -92,8 +92,12 @@ impl Step<'_> {
             Some(image) => {
                 let requests = tokio_stream::once(image.dry_run_request());
                 let staged = client.upgrade_stage(requests).await?.into_inner();
-                let next = if staged.is_running { level } else { image.level(&staged.version, &staged.kubernetes)? };
-                ((!staged.is_running).then_some(staged.version), next)
+                if staged.is_running {
+                    (None, level)
+                } else {
+                    let next = image.level(&staged.version, &staged.kubernetes)?;
+                    (Some(staged.version), next)
+                }
             }
             None => {
                 let request = UpgradeStartRequest { dry_run: true, ..self.start_request(None) };

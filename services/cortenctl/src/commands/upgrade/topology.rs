@@ -51,7 +51,7 @@ impl Topology {
             None => "the cluster's machines cannot be listed",
         };
         bail!(
-            "a batch must stay in one zone, but that of {name} is unknown: {reason}; nothing was changed \
+            "a batch must stay in one zone, but the zone of {name} is unknown: {reason}; nothing was changed \
              (--max-unavailable 1 needs no zones)"
         )
     }

@@ -90,7 +90,7 @@ fn fuzz_http1_response() {
         let Some(ours) = whole.filter(|message| !message.status.is_informational()) else { return false };
         let Some(theirs) = runtime.block_on(parse_with_hyper(input)) else {
             // hyper rejects chunked encoding in HTTP/1.0. The gateway accepts it, but does not reuse the connection.
-            assert!(input.starts_with(b"HTTP/1.0"), "hyper refuses {ours:?}");
+            assert!(input.starts_with(b"HTTP/1.0"), "hyper rejects a response that the gateway accepts: {ours:?}");
             return false;
         };
         assert_eq!((ours.status, &ours.body), (theirs.status, &theirs.body));

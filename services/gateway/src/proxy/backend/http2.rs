@@ -67,9 +67,14 @@ pub async fn send(
     });
     let (mut head, mut response) = response.await?.into_parts();
     // Look at the body once without waiting: if the stream has failed already, the client can still get status 502.
-    let first = std::future::poll_fn(|cx| match (!response.is_end_stream()).then(|| poll_stream(&mut response, cx)) {
-        Some(Poll::Ready(first)) => Poll::Ready(first.map_err(|_| ProxyError::Backend)),
-        _ => Poll::Ready(Ok(None)),
+    let first = std::future::poll_fn(|cx| {
+        if response.is_end_stream() {
+            return Poll::Ready(Ok(None));
+        }
+        match poll_stream(&mut response, cx) {
+            Poll::Ready(first) => Poll::Ready(first.map_err(|_| ProxyError::Backend)),
+            Poll::Pending => Poll::Ready(Ok(None)),
+        }
     });
     let first = first.await?;
     // This version suits every client: an HTTP/1.1 connection needs it, and an HTTP/2 connection ignores it.

@@ -94,7 +94,7 @@ pub fn head(
     if headers.keys().any(headers::is_hop_by_hop) {
         is_chunked = headers.contains_key(TRANSFER_ENCODING);
         // `chunked` must be the one and only transfer coding: the list has one element, and it contains `chunked`.
-        let is_only_chunked = headers::elements(headers, &TRANSFER_ENCODING).map(<[u8]>::len).eq(["chunked".len()])
+        let is_only_chunked = headers::elements(headers, &TRANSFER_ENCODING).count() == 1
             && headers::lists(headers, &TRANSFER_ENCODING, "chunked");
         if is_chunked && (!is_only_chunked || length.is_some()) {
             return Err(MALFORMED);

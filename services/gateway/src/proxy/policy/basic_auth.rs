@@ -41,7 +41,7 @@ impl Verifier {
         let Some((hash, password)) = credentials(&request.header("authorization"), users) else { return Ok(false) };
         let namespace = request.route.rule.namespace();
         let outcome = tokio::time::timeout(QUEUE_TIMEOUT, self.verify(namespace, hash, password)).await;
-        outcome.map_err(|_| (StatusCode::SERVICE_UNAVAILABLE, "too many passwords wait for their check".into()))
+        outcome.map_err(|_| (StatusCode::SERVICE_UNAVAILABLE, "too many passwords are waiting to be verified".into()))
     }
 
     async fn verify(&self, namespace: &str, hash: Arc<PasswordHash>, password: Vec<u8>) -> bool {

@@ -46,10 +46,10 @@ pub async fn ask(
     policy: &Policy,
     auth: &ExternalAuth,
 ) -> Result<(StatusCode, HeaderMap), Rejection> {
-    let server = policy.auth_server.as_ref().ok_or(failure("the route has no valid server for authentication"))?;
+    let server = policy.auth_server.as_ref().ok_or(failure("the route has no valid authentication server"))?;
     // If the request is itself a subrequest, sending another one would loop forever.
     if request.header(SENT_FROM.0) == SENT_FROM.1 {
-        return Err(failure("the server for authentication is itself behind auth-url"));
+        return Err(failure("the authentication server is itself behind auth-url"));
     }
     let mut head = subrequest(request, policy, auth, server)?;
     // The head counts twice against the connection's memory: as a header map, and encoded for sending.
@@ -69,8 +69,8 @@ pub async fn ask(
     };
     match tokio::time::timeout(RESPONSE_TIMEOUT, exchange).await {
         Ok(Some(answer)) if matches!(answer.0.as_u16(), 200..300 | 401 | 403) => Ok(answer),
-        Ok(Some(_)) => Err(failure("the server for authentication has answered with an unexpected status")),
-        _ => Err(failure("the server for authentication does not answer")),
+        Ok(Some(_)) => Err(failure("the authentication server has answered with an unexpected status")),
+        _ => Err(failure("the authentication server does not answer")),
     }
 }
 

@@ -219,7 +219,7 @@ impl Call {
         };
         match verdict {
             Ok(()) if self.rule.is_logged => tracing::info!("{rpc} called by {} from {from}", caller()),
-            Err(_) if peer.identity.is_some() => tracing::info!("{rpc} refused to {} from {from}", caller()),
+            Err(_) if peer.identity.is_some() => tracing::info!("{rpc} was denied to {} from {from}", caller()),
             _ => {}
         }
     }

@@ -410,6 +410,7 @@ mod tests {
             )
         };
         let exists = Err(Rejection::NodeExists("w1".into()));
+        // Each row has the key, whether a certificate is presented, the token, and the expected decision.
         for (key, has_certificate, token, response) in [
             // With both key and certificate, no token is needed.
             ("old", true, Token::Missing, Ok(Grant::Renewal)),

@@ -43,14 +43,14 @@ impl Filter {
         Ok(Self {
             host: request.host.as_deref().map(str::parse).transpose().map_err(|_| invalid("host", "an IP address"))?,
             port: request.port.map(u16::try_from).transpose().map_err(|_| invalid("port", "a port number"))?,
-            protocol: request.protocol.try_into().map_err(|_| invalid("protocol", "known"))?,
+            protocol: request.protocol.try_into().map_err(|_| invalid("protocol", "a known protocol"))?,
         })
     }
 
     pub(super) fn matches(&self, packet: &Summary) -> bool {
         self.host.is_none_or(|host| packet.hosts.is_some_and(|hosts| hosts.contains(&host)))
             && self.port.is_none_or(|port| packet.ports.is_some_and(|ports| ports.contains(&port)))
-            && [PacketProtocol::Unspecified, packet.protocol].contains(&self.protocol)
+            && (self.protocol == PacketProtocol::Unspecified || self.protocol == packet.protocol)
     }
 }
 

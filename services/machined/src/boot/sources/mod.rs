@@ -73,7 +73,9 @@ fn sources(command_line: &str) -> Result<Vec<Source>, ConfigError> {
 /// cloud-init's spellings.
 fn seed(datasource: &str) -> Option<&str> {
     let mut parts = datasource.split(';');
-    parts.next().filter(|name| ["nocloud", "nocloud-net"].contains(name))?;
+    if !matches!(parts.next(), Some("nocloud" | "nocloud-net")) {
+        return None;
+    }
     parts.find_map(|part| part.strip_prefix("s=").or_else(|| part.strip_prefix("seedfrom=")))
 }
 
@@ -114,7 +116,9 @@ pub(crate) async fn adopt_late(
         }
         // Wait until no more disks appear, so that a blank disk is not set up just before the machine's own disk shows
         // up.
-        while tokio::time::timeout(QUIET_PERIOD, changes.next()).await.ok().transpose()?.is_some() {}
+        while let Ok(changed) = tokio::time::timeout(QUIET_PERIOD, changes.next()).await {
+            changed?;
+        }
         let error = match attempt().await {
             Ok(checked) => return Ok(checked),
             Err(error) => error,

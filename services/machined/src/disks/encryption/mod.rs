@@ -55,7 +55,7 @@ pub(crate) enum EncryptionError {
     WrongKey(&'static str),
     #[error("{}", if .0.is_empty() { "the disk has no key but its passphrase".to_owned() } else { .0.join("; ") })]
     NoKey(Vec<String>),
-    #[error("the disk has no key for a TPM that could be sealed again")]
+    #[error("the disk has no TPM key, so there is nothing to reseal")]
     NotSealed,
     #[error("no disk is encrypted")]
     NoDisk,
@@ -201,7 +201,10 @@ impl Volumes {
             let secret = if is_known_wrong { Err(wrong) } else { unseal(paths, token) };
             let is_unsealed = secret.is_ok();
             match secret.and_then(|secret| self.open(Some(tpm::TOKEN), &secret, "the TPM's key")) {
-                Ok(opened) => return Ok(files::remove(&paths.at(TPM_ERROR_FILE)).map(|()| opened)?),
+                Ok(opened) => {
+                    files::remove(&paths.at(TPM_ERROR_FILE))?;
+                    return Ok(opened);
+                }
                 Err(reason) => errors.push(reason.to_string()),
             }
             files::replace(&paths.at(TPM_ERROR_FILE), errors.concat().as_bytes(), WriteOptions::PUBLIC)?;
@@ -223,7 +226,9 @@ impl Volumes {
     }
 
     fn reseal(&self, paths: &Paths, state_key: &VolumeKey) -> Result<(), Error> {
-        self.headers[0].token(tpm::TOKEN).ok_or(EncryptionError::NotSealed)?;
+        if self.headers[0].token(tpm::TOKEN).is_none() {
+            return Err(EncryptionError::NotSealed.into());
+        }
         let token = seal(paths, state_key)?.token.unwrap_or_default();
         for partition in &self.partitions {
             let path = paths.at(&partition.device);

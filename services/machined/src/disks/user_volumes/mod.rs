@@ -85,7 +85,11 @@ async fn allocations(paths: &Paths, running: Option<&Config>) -> Option<Vec<Devi
     }
     // The default device classes offer no disks, so only configured classes can.
     let may_offer_disks = running.is_some_and(|config| !config.machine.devices.settings.classes.is_empty());
-    crate::host::devices::status(paths).await.ok().or_else(|| (!may_offer_disks).then(Vec::new))
+    match crate::host::devices::status(paths).await {
+        Ok(devices) => Some(devices),
+        Err(_) if may_offer_disks => None,
+        Err(_) => Some(Vec::new()),
+    }
 }
 
 /// Returns a step or an error for each of `volumes`, in the same order. The allocations are fetched here, so that no

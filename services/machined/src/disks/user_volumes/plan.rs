@@ -86,7 +86,8 @@ fn existing<'a>(volume: &Volume, observed: &Observed<'a, '_>) -> Option<Result<S
         (&[(disk, table)], _) | (_, &[(disk, table)]) => Some(Ok(Step::Reuse(disk, table))),
         // A volume that was mounted before is never recreated. That could erase another disk, and pods would mistake
         // the empty volume for the old one.
-        ([], _) => observed.known.contains(&volume.name).then_some(Err(Error::VolumeLost)),
+        ([], _) if observed.known.contains(&volume.name) => Some(Err(Error::VolumeLost)),
+        ([], _) => None,
         _ => Some(Err(Error::SameVolume(listed(all.iter().map(|(disk, _)| *disk))))),
     }
 }

@@ -27,8 +27,10 @@ pub(super) async fn check(machine: &Machine) -> Option<Verdict> {
 
 /// `now` is the time since boot, like the time of the jump.
 fn evaluate(time: &TimeResponse, jump: Option<ClockJump>, now: Duration) -> Verdict {
-    let jumped = jump.map(|jump| (jump.by, now.saturating_sub(jump.at))).filter(|(_, age)| *age < JUMP_SHOWN_FOR);
-    let jumped = jumped.map(|(by, age)| format!("{} {} s ago", describe(by), age.as_secs()));
+    let jumped = jump.and_then(|jump| {
+        let age = now.saturating_sub(jump.at);
+        (age < JUMP_SHOWN_FOR).then(|| format!("{} {} s ago", describe(jump.by), age.as_secs()))
+    });
     let (unsynchronized, ok_reason) = match time.state() {
         TimeState::Disabled => (None, "synchronization is disabled".to_owned()),
         TimeState::Synchronized => (None, format!("synchronized with {}", time.server)),

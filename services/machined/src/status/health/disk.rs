@@ -43,15 +43,18 @@ pub(super) async fn space(machine: &Machine) -> Option<Verdict> {
 fn evaluate_space(bytes: Free, inodes: Free) -> Verdict {
     let is_low = |free: Free| free.available < free.total / 100 * LOW_PERCENT;
     let free = format!("{} of {} free", format_size(bytes.available), format_size(bytes.total));
-    let of_bytes = match bytes.available {
-        ..FULL_BYTES => Some((Status::Failed, format!("the data disk is full: {free}"))),
-        _ => is_low(bytes).then(|| (Status::Warning, format!("the data disk is nearly full: {free}"))),
-    };
-    let inode_status = if inodes.available == 0 { Status::Failed } else { Status::Warning };
-    let of_inodes =
-        is_low(inodes).then(|| (inode_status, format!("the data disk has {} inodes left", inodes.available)));
+    let mut problems = Vec::new();
+    if bytes.available < FULL_BYTES {
+        problems.push((Status::Failed, format!("the data disk is full: {free}")));
+    } else if is_low(bytes) {
+        problems.push((Status::Warning, format!("the data disk is nearly full: {free}")));
+    }
+    if is_low(inodes) {
+        let status = if inodes.available == 0 { Status::Failed } else { Status::Warning };
+        problems.push((status, format!("the data disk has {} inodes left", inodes.available)));
+    }
     // If there is no problem, the verdict is `Ok` with `free` as its message.
-    worst(of_bytes.into_iter().chain(of_inodes), free)
+    worst(problems, free)
 }
 
 pub(super) async fn latency(machine: &Machine) -> Option<Verdict> {

@@ -41,7 +41,7 @@ pub(super) async fn node(machine: &Machine, running: &Running) -> Findings {
     let failed = |reason| vec![(None, (Status::Failed, reason))];
     // A control-plane machine does not run its API server while it is not a member of the store (Corten's etcd).
     if machine.membership.state.borrow().inactive_reason().is_some() {
-        return failed("the kubelet has no API server while the machine is no member".to_owned());
+        return failed("the kubelet has no API server while the machine is not a member of the store".to_owned());
     }
     let name = &running.node.hostname;
     let node = async { Client::from_kubeconfig(&machine.paths.at(KUBELET))?.get(resource::NODES, None, name).await };

@@ -35,8 +35,9 @@ fn evaluate(cluster: &Cluster, url: &str) -> Verdict {
         let status = if is_own { Status::Failed } else { Status::Warning };
         if is_own && member.peer_urls != [url] {
             let old = member.peer_urls.join(",");
-            problems
-                .push((status, format!("the others look for this member at {old}, and only a quorum can change that")));
+            let reason =
+                format!("the others look for this member at {old}, its old address, which only a quorum can update");
+            problems.push((status, reason));
         } else if member.learner {
             problems.push((status, format!("{} is a learner and does not vote yet", name(member))));
         } else if cluster.has_quorum && !member.healthy {
@@ -45,10 +46,9 @@ fn evaluate(cluster: &Cluster, url: &str) -> Verdict {
     }
     // An even number of voters needs a larger quorum than the odd number below it, and tolerates no more failures.
     if voters.is_multiple_of(2) {
-        problems.push((
-            Status::Warning,
-            format!("{voters} voters survive no more failures than {}", voters.saturating_sub(1)),
-        ));
+        let one_fewer = voters.saturating_sub(1);
+        let reason = format!("{voters} voters survive no more failures than {one_fewer} would: use an odd number");
+        problems.push((Status::Warning, reason));
     }
     worst(problems, format!("{voters} of {voters} voters are healthy"))
 }

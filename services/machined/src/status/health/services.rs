@@ -41,7 +41,7 @@ fn problem(service: &Service, now: Duration) -> Option<Verdict> {
             }
             (Status::Warning, format!("{name} restarted {} s ago after {last_exit}: {logs}", age.as_secs()))
         }
-        State::Backoff { .. } => (Status::Failed, format!("{name} keeps ending with {last_exit}: {logs}")),
+        State::Backoff { .. } => (Status::Failed, format!("{name} keeps exiting with {last_exit}: {logs}")),
         State::Failed(reason) => (Status::Failed, format!("{name} cannot start: {reason}")),
         State::Stopped => (Status::Failed, format!("{name} was stopped by an administrator")),
         State::Stopping { .. } => (Status::Failed, format!("{name} is stopping")),
@@ -62,7 +62,7 @@ mod tests {
             (running(99_000), 0, Status::Ok, "fine"),
             (running(10_000), 3, Status::Ok, "fine"),
             (running(95_000), 3, Status::Warning, "kubelet restarted 5 s ago after SIGKILL"),
-            (State::Backoff { until_ms: 0 }, 3, Status::Failed, "kubelet keeps ending with SIGKILL"),
+            (State::Backoff { until_ms: 0 }, 3, Status::Failed, "kubelet keeps exiting with SIGKILL"),
             (State::Failed("no such file".into()), 0, Status::Failed, "kubelet cannot start: no such file"),
             (State::Stopped, 0, Status::Failed, "kubelet was stopped by an administrator"),
             (State::Waiting, 0, Status::Failed, "kubelet has not started yet"),

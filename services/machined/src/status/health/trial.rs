@@ -88,7 +88,7 @@ mod tests {
             Check { name: SERVICES, subject, status: Status::Failed, reason }
         };
         let known_failures = failure_keys(&[failing("kube-proxy")]);
-        assert_eq!(known_failures, ["services/kube-proxy"], "other versions read this");
+        assert_eq!(known_failures, ["services/kube-proxy"], "the key must not change, since other versions read it");
         let after = ["kube-proxy", "cluster-dns"].map(failing);
         assert_eq!(blockers(&after, &known_failures), ["services: cluster-dns keeps ending"]);
     }

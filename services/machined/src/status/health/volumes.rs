@@ -23,7 +23,7 @@ fn evaluate(VolumesResponse { volumes, failures }: VolumesResponse) -> Option<Ve
     };
     let problems: Vec<String> = volumes.iter().filter_map(failed).chain(failures).collect();
     let backed_up = volumes.iter().filter(|volume| !volume.last_backup_time.is_empty()).count();
-    let ok_reason = format!("{backed_up} of {} have a backup", volumes.len());
+    let ok_reason = format!("{backed_up} of {} volumes have a backup", volumes.len());
     if volumes.is_empty() && problems.is_empty() {
         return None;
     }
@@ -44,7 +44,7 @@ mod tests {
         // The argument of `volume` is the error of its last backup. `failures` are errors in reading the records.
         for (volumes, failures, expected) in [
             (vec![], vec![], None),
-            (vec![volume("")], vec![], Some((Status::Ok, "0 of 1 have a backup"))),
+            (vec![volume("")], vec![], Some((Status::Ok, "0 of 1 volumes have a backup"))),
             (vec![volume("403")], vec![], Some((Status::Warning, "the backup of shop/data has failed: 403"))),
             (vec![], vec!["no answer".to_owned()], Some((Status::Warning, "no answer"))),
         ] {

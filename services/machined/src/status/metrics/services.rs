@@ -26,7 +26,7 @@ fn write_states(page: &mut Page, all: &[Service]) {
         reported().map(|service| (service.name.as_str(), u8::from(matches!(service.state, State::Running { .. }))));
     family(page, ("corten_service_running", "service"), "Whether the service runs.", running);
     let restarts = reported().map(|service| (service.name.as_str(), service.restarts));
-    family(page, ("corten_service_restarts_total", "service"), "Restarts after the service ended unasked.", restarts);
+    family(page, ("corten_service_restarts_total", "service"), "Restarts after an unexpected exit.", restarts);
 }
 
 /// Writes the CPU and memory usage from the services' cgroups, whose counters outlast a restart of the service.

@@ -26,8 +26,8 @@ fn changed(proposal: &Proposal) -> Option<&Firewall> {
 pub(crate) fn require_trial(proposal: &Proposal) -> Result<(), Status> {
     if changed(proposal).is_some() && proposal.action != Action::Try {
         return Err(Status::failed_precondition(
-            "machine.network.firewall is tried before it is kept: omit --mode or use --mode try, and change it apart \
-             from fields that need a reboot",
+            "machine.network.firewall is tried before it is kept: omit --mode or use --mode try, and do not change \
+             fields that need a reboot at the same time",
         ));
     }
     Ok(())

@@ -124,7 +124,9 @@ async fn converge_with_retry(machine: &Machine, config: &Config, layer: &Layer, 
         let report = machine.reports.layers.borrow().get(&layer.name).cloned();
         let failed = report.filter(|report| !is_done || report.state() == LayerState::Failed);
         let problem = failed.map(|report| format!("layer {}", sentence(&report)));
-        attempts.send_modify(|all| drop(all.insert(layer.name.clone(), problem)));
+        attempts.send_modify(|all| {
+            all.insert(layer.name.clone(), problem);
+        });
         if is_done {
             return;
         }
@@ -149,8 +151,12 @@ async fn converge(machine: &Machine, config: &Config, layer: &Layer, may_fetch: 
     let mut earlier = None;
     machine.reports.layers.send_modify(|reports| earlier = reports.insert(layer.name.clone(), report.clone()));
     if earlier.as_ref() != Some(&report) {
-        let say = if report.state() == LayerState::Failed { Machine::console_warn } else { Machine::console_info };
-        say(machine, &format!("layer {}", sentence(&report)));
+        let message = format!("layer {}", sentence(&report));
+        if report.state() == LayerState::Failed {
+            machine.console_warn(&message);
+        } else {
+            machine.console_info(&message);
+        }
     }
     provided.is_ok()
 }
@@ -214,7 +220,7 @@ async fn mount_fallback(machine: &Machine, config: &Config, layer: &Layer) -> bo
     let Some(stored) = DATA_DISK.run(move || store.fallback_image(&system, &keys)).await else { return false };
     let Ok(mounted) = tokio::task::spawn_blocking(move || mount::once(&paths, &stored)).await else { return false };
     if let Err(error) = &mounted {
-        tracing::warn!("layer {}: its earlier image: {error}", layer.name);
+        tracing::warn!("layer {}: cannot mount its earlier image: {error}", layer.name);
     }
     mounted.is_ok()
 }

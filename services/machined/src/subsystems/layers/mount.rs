@@ -26,7 +26,8 @@ pub(super) fn point(paths: &Paths, name: &str) -> PathBuf {
 /// Returns the manifest of the layer that is mounted under this name.
 pub(super) fn manifest(paths: &Paths, name: &str) -> Option<LayerManifest> {
     let recorded = serde_json::from_slice(&fs::read(paths.at(RECORDS).join(name)).ok()?).ok()?;
-    mount::is_mount_point(&point(paths, name)).ok()?.then_some(recorded)
+    let is_mounted = mount::is_mount_point(&point(paths, name)).ok()?;
+    is_mounted.then_some(recorded)
 }
 
 /// Returns when the layer of this name was mounted.

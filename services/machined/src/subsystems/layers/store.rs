@@ -110,7 +110,7 @@ impl Store {
         download: Download,
     ) -> Result<Stored, Error> {
         // An image that serves all kernels is stored under a stem without a kernel.
-        let image = self.image((!plan::serves_all(&self.layer, &manifest)).then_some(kernel));
+        let image = if plan::serves_all(&self.layer, &manifest) { self.image(None) } else { self.image(Some(kernel)) };
         // The temporary name is random, because an earlier download may still be running.
         let partial = image.with_extension(format!("{:016x}", rand::random::<u64>()));
         let failed = |error| Error::File(FileError::new(&image, error));
@@ -144,7 +144,10 @@ impl Stored {
 
 /// Reads a manifest, provided that it is a small regular file. Reading anything else could stall the boot.
 fn read_manifest(path: &Path) -> Option<String> {
-    fs::metadata(path).ok().filter(|file| file.is_file() && file.len() <= release::MAX_MANIFEST_BYTES as u64)?;
+    let file = fs::metadata(path).ok()?;
+    if !file.is_file() || file.len() > release::MAX_MANIFEST_BYTES as u64 {
+        return None;
+    }
     fs::read_to_string(path).ok()
 }
 

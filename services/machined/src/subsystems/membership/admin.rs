@@ -169,9 +169,10 @@ pub(super) async fn notice_removal(
     let name = &running.node.hostname;
     let members = cluster.unwrap_or_default().members;
     let via = members.iter().find(|member| member.healthy).and_then(peers::host);
-    match via.filter(|_| was_connected && members.iter().all(|member| member.name != *name)) {
-        Some(via) => delete_node(machine, &via, name).await,
-        None => Ok(()),
+    let is_name_reused = members.iter().any(|member| member.name == *name);
+    match via {
+        Some(via) if was_connected && !is_name_reused => delete_node(machine, &via, name).await,
+        _ => Ok(()),
     }
 }
 

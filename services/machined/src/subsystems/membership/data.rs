@@ -127,7 +127,7 @@ mod tests {
         let joined = Record { cluster: 1, member: u64::MAX, peers: vec!["10.0.0.1".into()], revision: 7 };
         prepare_for_existing_cluster(paths).unwrap();
         keep(paths, &joined).unwrap();
-        assert!(!exists(paths) && record(paths).is_none(), "a power cut before the join file");
+        assert!(!exists(paths) && record(paths).is_none(), "a join that has not written the join file must not count");
         bootstrap(paths).unwrap();
         assert!(exists(paths) && record(paths).is_none() && !paths.at(INITIAL_TOKEN_MARKER).exists());
         assert!(set_aside(paths).unwrap().join("member").exists() && !exists(paths));

@@ -42,7 +42,7 @@ pub(crate) enum MembershipError {
          run cortenctl store remove-member {id:x}"
     )]
     Taken { id: u64, name: String, what: &'static str },
-    #[error("member {0:x} is joining first; if its machine is gone: cortenctl store remove-member {0:x}")]
+    #[error("member {0:x} must finish joining first; if its machine is gone, run cortenctl store remove-member {0:x}")]
     Learner(u64),
     #[error("the store has no member {0:?}: see cortenctl store members")]
     Unknown(String),
@@ -195,9 +195,10 @@ pub(super) fn removal(cluster: &Cluster, member: &StoreMember) -> Result<String,
         return Err(MembershipError::NoQuorum);
     }
     let remaining_voter = quorum::voters(&cluster.members).find(|other| other.healthy && other.id != member.id);
-    let via =
-        remaining_voter.and_then(peers::host).filter(|_| quorum::survives_removal_of(&cluster.members, member.id));
-    via.ok_or_else(|| MembershipError::Needed(member.name.clone()))
+    match remaining_voter.and_then(peers::host) {
+        Some(via) if quorum::survives_removal_of(&cluster.members, member.id) => Ok(via),
+        _ => Err(MembershipError::Needed(member.name.clone())),
+    }
 }
 
 /// Returns true if this machine's member has been removed. A member without a quorum may not have heard of it yet.

@@ -39,7 +39,11 @@ pub(super) fn hostname(desired: &Desired, stored: Option<&str>, plan: &Plan, fal
 pub(super) fn node(desired: &Desired, plan: &Plan, snapshot: &Snapshot, hostname: &str) -> Option<Node> {
     let primary = desired.families.first().copied().unwrap_or(Family::Ipv4);
     let ip_of = |family| node_ip(family, desired, plan, snapshot);
-    let ip = ip_of(primary).or_else(|| ip_of(primary.other()).filter(|_| !expects(desired, primary)))?;
+    let ip = match ip_of(primary) {
+        Some(ip) => ip,
+        None if expects(desired, primary) => return None,
+        None => ip_of(primary.other())?,
+    };
     let other = Family::of(ip).other();
     let secondary_ip = ip_of(other).filter(|_| desired.families.contains(&other));
     let mut addresses: Vec<IpAddr> = plan.addresses.iter().map(IpNet::addr).collect();
@@ -64,7 +68,8 @@ fn node_ip(family: Family, desired: &Desired, plan: &Plan, snapshot: &Snapshot) 
     let mut all = desired.node_ips.iter().copied().chain(plan.addresses.iter().map(IpNet::addr)).chain(advertised);
     let ip = all.find(|ip| is_routable(*ip, family))?;
     // Nothing can listen at an address during duplicate address detection.
-    snapshot.addresses.iter().all(|entry| entry.address.addr() != ip || !entry.tentative).then_some(ip)
+    let is_tentative = snapshot.addresses.iter().any(|entry| entry.address.addr() == ip && entry.tentative);
+    if is_tentative { None } else { Some(ip) }
 }
 
 fn is_routable(ip: IpAddr, family: Family) -> bool {

@@ -348,6 +348,6 @@ fn a_server_that_refuses_or_grants_no_time_is_not_flooded() {
             node = network.wait_for_address() => assert_eq!(node.ip.to_string(), "10.7.0.70"),
         }
         // The client starts over at once after the first refusal, and delays only after the second and the third.
-        assert!(begun.elapsed() >= Duration::from_secs(3), "it waits one and then two seconds");
+        assert!(begun.elapsed() >= Duration::from_secs(3), "the client must wait one second, and then two");
     });
 }

@@ -154,7 +154,7 @@ impl Leader<'_> {
         let mut problems = Vec::new();
         // The snapshot turns discovery off while too many discovered Machines are waiting to be accepted.
         if self.is_discovery_enabled && !clients.discovery {
-            problems.push(format!("discovery rests while {MAX_WAITING} Machines wait: accept or delete some"));
+            problems.push(format!("discovery is paused while {MAX_WAITING} Machines wait: accept or delete some"));
         }
         self.problems.send_replace(Some(problems));
         let is_discovering = clients.discovery;
@@ -231,7 +231,7 @@ impl Leader<'_> {
     /// Tries to create a Machine for an unknown server, and returns the backoff for the next try.
     async fn discover(&self, mac: String, address: Ipv4Addr) -> Backoff {
         if let Err(error) = self.create_machine(&mac, address).await {
-            tracing::info!(mac, "provisioning: no Machine is made: {error}");
+            tracing::info!(mac, "provisioning: cannot create a Machine: {error}");
         }
         DISCOVERY_BACKOFF
     }

@@ -70,7 +70,10 @@ pub(super) fn choose(machine: &MachineView, selector: &DiskSelector, server: &Se
         }
         // The first disk could be used, but the choice is ambiguous.
         [disk, ..] if has_no_data(disk) || may_erase => Err(reason("SeveralDisks", format!("{field} matches {list}"))),
-        _ => Err(reason("DiskHasData", format!("only a new spec.erase frees a disk with data: {list}"))),
+        _ => Err(reason(
+            "DiskHasData",
+            format!("a disk with data is erased only if a new value of spec.erase names it: {list}"),
+        )),
     }
 }
 

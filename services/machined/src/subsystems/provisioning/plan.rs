@@ -152,9 +152,9 @@ impl MachineContext {
         let explanation = match &machine.spec.erase {
             Some(_) if pending_request.is_some() || machine.status.reason == ERASE_REFUSED => reason(
                 ERASE_REFUSED,
-                "spec.erase is refused for good: it came for a control plane or a Machine with a Node",
+                "spec.erase is permanently refused: it was set on a control plane or a Machine with a Node",
             ),
-            Some(_) => reason("Joined", "it has joined, and spec.erase is spent; for a new order, append #2"),
+            Some(_) => reason("Joined", "it has joined, and spec.erase is used up; to erase again, append #2"),
             None => reason("Joined", "it has joined"),
         };
         let mut status = ProvisioningStatus {
@@ -213,7 +213,7 @@ impl MachineContext {
         match self.netboot_clients.iter().max_by_key(|client| (client.progress, client.time)) {
             None => "it has not asked for a network boot",
             Some(Client { error: Some(error), .. }) => error,
-            Some(Client { progress: Progress::Asked, .. }) => "it was heard, but not offered the image",
+            Some(Client { progress: Progress::Asked, .. }) => "it has asked to boot, but got no offer",
             Some(Client { progress: Progress::Offered, .. }) => "it was offered the image",
             Some(Client { progress: Progress::Loaded, .. }) => "it has loaded the image",
         }

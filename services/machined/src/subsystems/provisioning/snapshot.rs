@@ -119,7 +119,7 @@ impl Snapshot {
     pub(super) fn new_machine(&self, mac: &str, server: &Server) -> Result<Value, Reason> {
         let macs = server.macs();
         if self.has_too_many_waiting() {
-            return Err(reason("TooMany", "too many Machines wait already"));
+            return Err(reason("TooMany", "too many Machines are waiting to be accepted"));
         }
         if !macs.iter().any(|own| own == mac) {
             return Err(reason("NotFound", format!("another server is at {}", server.address)));

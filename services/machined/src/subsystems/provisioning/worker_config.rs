@@ -45,13 +45,13 @@ impl WorkerConfig {
             return forbid("machine.network.hostname: must be the Machine's name");
         }
         if machine.token.is_some() {
-            return forbid("machine.token: each Machine gets its own");
+            return forbid("machine.token: must not be set, since each Machine gets its own token");
         }
         if machine.install.as_ref().is_some_and(|install| install.wipe) {
-            return forbid("machine.install.wipe: only spec.erase erases");
+            return forbid("machine.install.wipe: only spec.erase may erase a disk");
         }
         if machine.volumes.iter().any(|volume| volume.wipe) {
-            return forbid("machine.volumes[].wipe: only spec.erase erases");
+            return forbid("machine.volumes[].wipe: only spec.erase may erase a disk");
         }
         Ok(Self { document, selector: machine.install.map(|install| install.disk).unwrap_or_default() })
     }

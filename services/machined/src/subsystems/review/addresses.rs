@@ -39,5 +39,9 @@ pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> CheckResult
 /// Returns true if some host has the address, that is, if a TCP connection is either accepted or actively refused.
 async fn answers(ip: IpAddr) -> bool {
     let outcome = tokio::time::timeout(PROBE_TIMEOUT, TcpStream::connect((ip, machine_api::PORT))).await;
-    outcome.is_ok_and(|connected| connected.err().is_none_or(|error| error.kind() == ErrorKind::ConnectionRefused))
+    match outcome {
+        Ok(Ok(_)) => true,
+        Ok(Err(error)) => error.kind() == ErrorKind::ConnectionRefused,
+        Err(_) => false,
+    }
 }

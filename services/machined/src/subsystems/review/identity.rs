@@ -21,7 +21,7 @@ pub(crate) fn unchanged(proposal: &Proposal) -> CheckResult {
         )));
     }
     if proposal.changes.iter().any(|change| change.path.starts_with(ENCRYPTION_PATH)) {
-        let reason = "counts only when the disk is formatted: reset the machine to change it";
+        let reason = "takes effect only when the disk is formatted: reset the machine to change it";
         return Err(refuse(format!("{ENCRYPTION_PATH} {reason}")));
     }
     // The remaining fields may change until the machine has data that makes it a member of a cluster.
@@ -34,7 +34,8 @@ pub(crate) fn unchanged(proposal: &Proposal) -> CheckResult {
             "{fields} cannot change in this way on a member of a cluster: subnets can only be appended"
         ))),
         Some(fields) => Err(refuse(format!(
-            "{fields} cannot change on a member of a cluster: reset the machine first (for CAs, see cortenctl rotate-ca)"
+            "{fields} cannot change on a member of a cluster: reset the machine first (for CAs, see cortenctl \
+             rotate-ca)"
         ))),
         None => Ok(Vec::new()),
     }

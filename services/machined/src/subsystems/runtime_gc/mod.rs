@@ -321,9 +321,9 @@ mod tests {
         // `cni-made` is a real, mounted namespace. A start at `i64::MAX` makes every file count as old.
         linux::netns::create(&dir.join("cni-made")).unwrap();
         let inode = fs::metadata(dir.join("cni-made")).unwrap().ino();
-        assert_eq!(left((100, 0), Some(&BTreeSet::new())), "cni-made cni-new", "it is newer");
-        assert_eq!(left((i64::MAX, 0), Some(&BTreeSet::from([inode]))), "cni-made", "somebody is in it");
-        assert_eq!(left((i64::MAX, 0), None), "cni-made", "it is not known whether somebody is in it");
+        assert_eq!(left((100, 0), Some(&BTreeSet::new())), "cni-made cni-new", "a new namespace must stay");
+        assert_eq!(left((i64::MAX, 0), Some(&BTreeSet::from([inode]))), "cni-made", "a used one must stay");
+        assert_eq!(left((i64::MAX, 0), None), "cni-made", "a namespace must stay while its use is unknown");
         assert_eq!(left((i64::MAX, 0), Some(&super::namespaces_in_use())), "");
         fs::remove_dir_all(&dir).unwrap();
     }

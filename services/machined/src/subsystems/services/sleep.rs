@@ -31,7 +31,7 @@ pub(crate) async fn run(machine: Arc<Machine>, mut running: watch::Receiver<Arc<
         let current = running.borrow_and_update().clone();
         let work = async {
             if let Err(error) = follow(&machine, &current.node.hostname).await {
-                tracing::warn!("cannot follow {ANNOTATION}: {error}");
+                tracing::warn!("cannot watch the Node for the annotation {ANNOTATION}: {error}");
             }
             tokio::time::sleep(backoff.next_delay()).await;
         };

@@ -46,17 +46,17 @@ pub(super) async fn turn_off(machine: &Machine, config: &Config) -> Outcome {
             Some(Switch::Gateway) if !matches!(config.role, Role::Worker) => {
                 // Failures are only logged, since this configuration may be the one that repairs the API server.
                 if let Err(error) = clean_up(machine, spec).await {
-                    tracing::warn!(%error, "the gateway's Services may be left");
+                    tracing::warn!(%error, "failed to clean up the gateway's Services");
                 }
             }
             Some(Switch::Storage) if !matches!(config.role, Role::Worker) => {
                 if let Err(error) = clean_up(machine, spec).await {
-                    tracing::warn!(%error, "the storage classes may be left");
+                    tracing::warn!(%error, "failed to clean up the storage classes");
                 }
             }
             Some(Switch::Telemetry) => {
                 if let Err(error) = clean_up(machine, spec).await {
-                    tracing::warn!(%error, "telemetry's Lease may be left");
+                    tracing::warn!(%error, "failed to clean up telemetry's Lease");
                 }
             }
             Some(Switch::Dashboard) => drop(tokio::fs::remove_dir_all(machine.paths.at(web::LINKS)).await),
@@ -84,7 +84,7 @@ pub(super) async fn turn_off(machine: &Machine, config: &Config) -> Outcome {
             && let Err(error) = tokio::fs::remove_dir_all(machine.paths.at(directory)).await
             && error.kind() != std::io::ErrorKind::NotFound
         {
-            tracing::warn!(%error, "files may be left in {directory}");
+            tracing::warn!(%error, "failed to remove {directory}");
         }
     }
     Ok(())

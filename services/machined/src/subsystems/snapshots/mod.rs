@@ -56,9 +56,9 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(15);
 enum Error {
     #[error("a snapshot is overdue, because this member of the store is not up to date: {}", .0.message())]
     Store(#[from] Status),
-    #[error("a snapshot is overdue: see the health of the store's leader, who uploads it")]
+    #[error("a snapshot is overdue: the store's leader has not uploaded it; check the leader's health")]
     NotUploaded,
-    #[error("a snapshot may be overdue, because no API server says when the cluster was founded")]
+    #[error("a snapshot may be overdue, because the cluster's creation time cannot be read from any API server")]
     Api,
     #[error("{}", daemon::chain(&**.0))]
     Destination(Failure),

@@ -28,7 +28,7 @@ pub(crate) struct Snapshot {
 
 pub(crate) async fn take(channel: Channel, cluster: ClusterIdentity) -> Result<Snapshot, Status> {
     let mut rest = MaintenanceClient::new(channel).snapshot(SnapshotRequest {}).await?.into_inner();
-    let first = rest.message().await?.ok_or_else(|| Status::data_loss("its snapshot is empty"))?;
+    let first = rest.message().await?.ok_or_else(|| Status::data_loss("the store's snapshot is empty"))?;
     let bytes = first.remaining_bytes + first.blob.len() as u64;
     let chunks = tokio_stream::once(Ok(first)).chain(rest).map(|chunk| chunk.map(|chunk| chunk.blob));
     let label = Label::new(Purpose::Snapshot, cluster, Timestamp::now());

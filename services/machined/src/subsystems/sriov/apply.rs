@@ -19,7 +19,7 @@ pub(super) enum Error {
     Write(PathBuf, io::Error),
     #[error(transparent)]
     Module(#[from] kernel::Error),
-    #[error("no driver has taken the function; cortenctl dmesg may say why")]
+    #[error("no driver has bound to the function; cortenctl dmesg may say why")]
     NotTaken,
 }
 

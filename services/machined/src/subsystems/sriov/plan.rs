@@ -69,10 +69,10 @@ impl Holders {
         }
         let holder = match self {
             Self::Known(holders) => holders.get(&function.address).cloned(),
-            Self::Unknown => Some("a pod, for all that is known while device-manager does not answer".to_owned()),
+            Self::Unknown => Some("a pod, which must be assumed while device-manager does not answer".to_owned()),
             // sysfs does not show whether a VFIO device is in use, so it has to be assumed.
             Self::Unmanaged => {
-                is_vfio(driver).then(|| "a pod, for all that is known while machine.devices is disabled".to_owned())
+                is_vfio(driver).then(|| "a pod, which must be assumed while machine.devices is disabled".to_owned())
             }
         };
         // `is_away` means that the function's interface has been moved out of the host's network namespace.

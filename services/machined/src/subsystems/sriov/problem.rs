@@ -25,7 +25,7 @@ pub(super) enum Reason {
     NoDriver,
     #[error("its interface is not on the machine")]
     NoInterface,
-    #[error("it is no network card, so mac, vlan, trust and spoofCheck do not apply")]
+    #[error("it is not a network card, so mac, vlan, trust and spoofCheck do not apply")]
     NotANic,
     #[error("count is {count}, but it can have only {limit} functions")]
     TooMany { count: usize, limit: u16 },

@@ -285,7 +285,7 @@ fn functions_in_use_stay_as_they_are() {
             ONE,
             |m| m.holders = Holders::Unknown,
             "",
-            "count cannot change while function 0 (0000:01:10.0) is held by a pod, for all that is known while \
+            "count cannot change while function 0 (0000:01:10.0) is held by a pod, which must be assumed while \
              device-manager does not answer",
         ),
         // The first functions can be created even while the holders are unknown, since no function is removed.
@@ -316,7 +316,7 @@ fn functions_that_the_machine_or_another_device_plugin_may_use_are_not_changed()
             VFIO,
             disabled,
             "",
-            "count cannot change while function 0 (0000:01:10.0) is held by a pod, for all that is known while \
+            "count cannot change while function 0 (0000:01:10.0) is held by a pod, which must be assumed while \
              machine.devices is disabled",
         ),
     ]);
@@ -387,7 +387,7 @@ fn impossible_entries_say_why() {
             "",
             |m| m.pf.is_network = false,
             MAC,
-            "it is no network card, so mac, vlan, trust and spoofCheck do not apply",
+            "it is not a network card, so mac, vlan, trust and spoofCheck do not apply",
         ),
         (
             "",

@@ -93,7 +93,11 @@ impl Router {
     fn advertise(&mut self, announcements: u8, now: Instant) -> Vec<Action> {
         self.state = State::Active(announcements.saturating_sub(1));
         self.deadline = now + INTERVAL;
-        [Action::Advertise(self.priority)].into_iter().chain((announcements > 0).then_some(Action::Announce)).collect()
+        let mut actions = vec![Action::Advertise(self.priority)];
+        if announcements > 0 {
+            actions.push(Action::Announce);
+        }
+        actions
     }
 
     /// Becomes or stays a backup of the router that sent `active`, and restarts the timer for taking over.

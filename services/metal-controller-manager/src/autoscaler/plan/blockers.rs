@@ -50,7 +50,7 @@ pub fn check_machine(pass: &Pass<'_>, context: &MachineContext<'_>, cache: &Cach
         return Err(reason(SCALE_DOWN_FAILED, &failure.message));
     }
     if let Some(volume) = pass.facts.local_volumes.get(name).next() {
-        return Err(reason("LocalVolume", format!("it holds {volume}")));
+        return Err(reason("LocalVolume", format!("it stores the local volume or snapshot {volume}")));
     }
     // The reason "PodsExpected" means that the Machine stays awake for pods that are not scheduled yet. The simulation
     // of the scale-up has added those pending pods to the nodes on which they fit.

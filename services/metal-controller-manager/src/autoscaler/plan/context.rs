@@ -128,7 +128,7 @@ impl<'a> MachineContext<'a> {
         } else if self.node.is_some_and(|node| node.uid != last_node.uid) {
             self.wake("it was started by other means");
         } else if self.node.is_some_and(|node| node.node.unschedulable || node.is_scale_down_disabled) {
-            self.wake("its Node was cordoned or annotated, which sleep would lose");
+            self.wake("its Node was cordoned or annotated with scale-down-disabled");
         } else if awaits_shutdown && pass.has_elapsed(self.observed.since, DRAIN_TIMEOUT) {
             self.fail_scale_down("its shutdown did not begin".to_owned());
             self.wake("its shutdown did not begin");

@@ -127,7 +127,7 @@ fn move_pods(
     destinations: &mut [NodeCapacity],
 ) -> Result<Vec<usize>, Reason> {
     let too_costly =
-        |pod: &Pod| blocked_by_pod(pod, "TooCostly", "is in a namespace whose pods take too long to judge");
+        |pod: &Pod| blocked_by_pod(pod, "TooCostly", "is in a namespace whose pods take too long to simulate");
     let mut pods: Vec<Arc<Pod>> = pods_to_drain(pass, simulation.cache.node_info(slot)).cloned().collect();
     // Place the largest pods first, while there is most room. The UID makes the order deterministic.
     pods.sort_by_cached_key(|pod| (Reverse(pod.spec.requests.milli_cpu), Arc::clone(&pod.uid)));
@@ -188,7 +188,7 @@ pub fn advance_drains(
             }
             // At most a tenth of a pool, but at least one Machine, is drained or shut down at a time.
             if leaving_by_pool[pool_index] >= (running_by_pool[pool_index] / 10).max(1) {
-                context.reason = reason("Unneeded", "it waits its turn: a tenth of a pool goes at a time");
+                context.reason = reason("Unneeded", "it waits because only a tenth of a pool is drained at a time");
                 continue;
             }
             leaving_by_pool[pool_index] += 1;

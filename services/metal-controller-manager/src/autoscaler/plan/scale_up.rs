@@ -20,7 +20,7 @@ use super::simulation::Simulation;
 use super::{Pass, PendingPod, ScaleUpStatus};
 use crate::autoscaler::kinds::is_expendable;
 
-const OVER_BUDGET_MESSAGE: &str = "the pods of its namespace take too long to judge; it waits for those before it";
+const OVER_BUDGET_MESSAGE: &str = "the pods of its namespace take too long to simulate; it waits for those before it";
 /// The length at which a pod's message is truncated. The message lists each distinct reason, and can be very long
 /// because a device selector can fail with a different error on every Machine.
 const MAX_MESSAGE_BYTES: usize = 900;

@@ -46,7 +46,7 @@ impl<'a> IdentityIndex<'a> {
         }
         if machine.spec.macs.is_empty() || node.is_some_and(|node| node.macs.is_empty()) {
             let message = match node {
-                Some(_) => "its Node reports no MAC addresses; that takes cluster.machines.enabled on that machine",
+                Some(_) => "its Node reports no MAC addresses; set cluster.machines.enabled on that machine",
                 None => "spec.macs is empty, and no Node has this Machine's name",
             };
             return Err(reason("NoMACs", message));
@@ -75,7 +75,7 @@ impl<'a> IdentityIndex<'a> {
         if let Some(mac) = reported.macs.first()
             && !machine.spec.macs.is_empty()
         {
-            return Err(wrong_server(&format!("spec.macs lacks its addresses, such as {mac}")));
+            return Err(wrong_server(&format!("spec.macs has none of that server's addresses, such as {mac}")));
         }
         // Without MAC addresses to compare, the UUID must match and belong to no other Machine. `reported.uuids` holds
         // a single UUID in its possible byte orders.

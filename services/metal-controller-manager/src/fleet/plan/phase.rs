@@ -8,7 +8,7 @@ use metal_api::{Cause, FleetStatus, Operation, OperationStep, ProvisioningStep};
 use super::context::MachineContext;
 use crate::fleet::reason::{Event, Reason, reason};
 
-const WAKE_FAILED_MESSAGE: &str = "it was to wake, but has no Ready Node; look at its console";
+const WAKE_FAILED_MESSAGE: &str = "it should have woken, but has no Ready Node; look at its console";
 
 /// Returns the phase and the reason of the condition Ready, as `Ok` if the condition is True and as `Err` if it is
 /// False. `status` is the new status, whose other fields are already set.

@@ -34,7 +34,7 @@ pub fn begin(context: &MachineContext<'_>) -> Result<Decision, Reason> {
     match context.verify_identity() {
         Err(error) if error.name != WAKE_ON_LAN => Err(error),
         Ok(()) if !context.bmc_reports(Power::On) => {
-            Err(reason("Contradicted", "the Node is Ready, but the BMC is not at On"))
+            Err(reason("Contradicted", "the Node is Ready, but the BMC does not report On"))
         }
         _ => Ok(Decision::begin(Cause::Sleep, OperationStep::ShuttingDown)),
     }
@@ -53,7 +53,7 @@ pub fn advance(context: &MachineContext<'_>, step: OperationStep) -> Result<Deci
         (OperationStep::Asleep, Some(_)) => Ok(Decision::Enter(OperationStep::PoweringOn)),
         // Someone else has started the server. It may register a Node at any moment, or someone may be working on it.
         (OperationStep::Asleep, None) if context.bmc_reports(Power::On) => {
-            Err(reason("Started", "it is on unasked, and is left on"))
+            Err(reason("Started", "it was powered on by other means, and is left on"))
         }
         (OperationStep::Asleep, None) => Ok(Decision::Wait),
         // The shutdown is complete, and the Node has been deleted.
@@ -94,7 +94,7 @@ fn shutting_down(context: &MachineContext<'_>, step: OperationStep, node: &Node)
     // The shutdown is overdue. A Ready node is asked again through the BMC, and an unready one loses its power.
     match evacuation {
         Evacuation::NotChecked => Ok(Decision::Wait),
-        Evacuation::Incomplete => Err(reason("NotEvacuated", "pods have come to the Node since it was drained")),
+        Evacuation::Incomplete => Err(reason("NotEvacuated", "the Node has received pods since it was drained")),
         Evacuation::Complete if context.machine.uses_wake_on_lan() => {
             Err(reason("StillRunning", "it does not shut down"))
         }

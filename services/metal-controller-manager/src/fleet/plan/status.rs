@@ -96,7 +96,8 @@ fn blocking_reason(context: &MachineContext<'_>, decision: &Result<Decision, Rea
             let is_overdue = awaits_power_change
                 && !machine.uses_wake_on_lan()
                 && context.has_elapsed(context.observed.step_since, SETTLE_TIME);
-            is_overdue.then(|| reason("NotConfirmed", format!("the BMC has not followed the order {action:?}")))
+            is_overdue
+                .then(|| reason("NotConfirmed", format!("the BMC has not carried out the power command {action:?}")))
         }
         // Report if the server was started without being set to boot from the network. That may explain why machined
         // does not find the server.

@@ -213,7 +213,7 @@ fn ensure_powered_off(context: &MachineContext<'_>, once_off: Decision) -> Resul
         context.verify_identity()?;
         // The Node confirms the power-off by becoming Unknown, which means that its kubelet has stopped reporting.
         if context.node.is_some_and(|node| node.health != Health::Unknown) {
-            let overdue = reason("StillRunning", "the BMC reports Off, but the kubelet still reports too");
+            let overdue = reason("StillRunning", "the BMC reports Off, but the kubelet is still posting its status");
             return wait_until_overdue(context, overdue);
         }
         return Ok(if context.has_fresh_reading() { once_off } else { Decision::Wait });

@@ -104,7 +104,7 @@ fn assert_converged(cluster: &Cluster) {
         let name = &service.metadata.name;
         assert_eq!(service.is_assigned(), !service.addresses().is_empty(), "{name}");
         if !service.is_managed() {
-            assert!(!service.is_assigned(), "{name} is no load balancer");
+            assert!(!service.is_assigned(), "{name} is not a load balancer, but has an address");
             continue;
         }
         let named = &service.spec.load_balancer_ip;

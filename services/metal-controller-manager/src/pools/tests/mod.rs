@@ -127,8 +127,9 @@ fn invalid_initial_state_is_repaired() {
     let plain = |name, has: &[&str]| service(name, &json!({}), &json!({}), has);
     let pool = ["a=192.0.2.0/30"];
     // If two Services have the same address, the younger Service moves.
-    assert_eq!(decide(&[plain("1", &["192.0.2.0"]), plain("2", &["192.0.2.0"])], &pool), ["2 192.0.2.1"], "twice");
-    assert_eq!(decide(&[plain("1", &["198.51.100.1"])], &pool), ["1 192.0.2.0"], "from a pool that is gone");
+    assert_eq!(decide(&[plain("1", &["192.0.2.0"]), plain("2", &["192.0.2.0"])], &pool), ["2 192.0.2.1"]);
+    // An address from a pool that no longer exists is replaced.
+    assert_eq!(decide(&[plain("1", &["198.51.100.1"])], &pool), ["1 192.0.2.0"]);
     // A Service that is no longer a load balancer loses its address.
     let former = service("1", &json!({"type": "ClusterIP"}), &json!({}), &["192.0.2.0"]);
     assert_eq!(decide(&[former], &pool), ["1 -"]);
@@ -139,7 +140,8 @@ fn invalid_initial_state_is_repaired() {
         Arc::new(service)
     };
     assert_eq!(decide(&[unmarked("192.0.2.2", json!({}))], &pool), ["1 192.0.2.2"], "an existing address is recorded");
-    assert!(decide(&[unmarked("192.0.2.2", json!({"type": "ClusterIP"}))], &pool).is_empty(), "another's");
+    // An address from another controller is not released, even if the Service is not a load balancer.
+    assert!(decide(&[unmarked("192.0.2.2", json!({"type": "ClusterIP"}))], &pool).is_empty());
     // A Service of another load balancer class is left alone.
     let foreign = service("1", &json!({"loadBalancerClass": "example.com/x"}), &json!({}), &["192.0.2.0"]);
     assert!(decide(&[foreign], &pool).is_empty());
@@ -166,7 +168,7 @@ fn requested_ips_are_granted_or_rejected_by_field() {
         (
             json!({"loadBalancerIP": "10.0.0.1"}),
             json!({}),
-            "1: spec.loadBalancerIP: 10.0.0.1 is in none of the address pools it may be taken from",
+            "1: spec.loadBalancerIP: 10.0.0.1 is in none of the address pools that this Service may use",
         ),
         (json!({"loadBalancerIP": "x"}), json!({}), "1: spec.loadBalancerIP: \"x\" is not an IP address"),
         (json!({"ipFamilies": ["IPv6"]}), json!({}), "1 2001:db8::1"),

@@ -70,7 +70,7 @@ pub fn lost_volumes(facts: &Facts) -> Findings {
             return Some("is lost: the machine was reset, or its disk replaced".to_owned());
         }
         let node_exists = nodes.iter().any(|node| node.metadata.name == volume.node);
-        (!node_exists).then(|| "has left the cluster with it".to_owned())
+        (!node_exists).then(|| "is lost: that node has left the cluster".to_owned())
     })
 }
 

@@ -35,7 +35,8 @@ pub fn filling_up(facts: &Facts) -> Findings {
         let hours = free.value / bytes_per_hour;
         let mebibytes = bytes_per_hour / f64::from(1 << 20);
         let mount = free.label("mountpoint");
-        (hours < 24.0).then(|| format!("{mount} loses {mebibytes:.0} MiB an hour, and is full in {hours:.1} hours."))
+        let text = || format!("{mount} loses {mebibytes:.0} MiB an hour, and will be full in {hours:.1} hours.");
+        (hours < 24.0).then(text)
     })
 }
 

@@ -29,7 +29,7 @@ pub fn conntrack(facts: &Facts) -> Findings {
 }
 
 pub fn unsynchronized(facts: &Facts) -> Findings {
-    when_zero(facts, "corten_time_synchronized", "The clock follows no NTP server.")
+    when_zero(facts, "corten_time_synchronized", "The clock is not synchronized with an NTP server.")
 }
 
 /// Finds a clock that is more than 50 ms off its NTP server.
@@ -69,7 +69,7 @@ pub fn crash_loops(facts: &Facts) -> Findings {
 
 pub fn services_down(facts: &Facts) -> Findings {
     findings_for(facts.latest(MACHINED, "corten_service_running"), &["service"], |state| {
-        (state.value == 0.0).then(|| format!("{} does not run.", state.label("service")))
+        (state.value == 0.0).then(|| format!("{} is not running.", state.label("service")))
     })
 }
 
@@ -78,7 +78,7 @@ pub fn targets_down(facts: &Facts) -> Findings {
     let mut findings = Vec::new();
     for job in [MACHINED, KUBELET] {
         if facts.failed_scrapes(job)? > 0 {
-            let description = format!("The metrics of {job} cannot be read, so the alerts that need them stand still.");
+            let description = format!("The metrics of {job} cannot be read, so alerts that need them are not updated.");
             findings.push(Finding::new(&[("job", job), ("service", job)], description));
         }
     }
@@ -103,7 +103,7 @@ pub fn members_down(facts: &Facts) -> Findings {
 }
 
 pub fn no_leader(facts: &Facts) -> Findings {
-    when_zero(facts, "corten_store_has_quorum", "This machine reaches no quorum of the store.")
+    when_zero(facts, "corten_store_has_quorum", "This machine cannot reach a quorum of the store's members.")
 }
 
 pub fn store_quota(facts: &Facts) -> Findings {
@@ -165,6 +165,6 @@ fn losses(facts: &Facts, sender: &str, counters: [(&str, &str); 2]) -> Findings 
 pub fn undeliverable(facts: &Facts) -> Findings {
     findings_for(facts.latest(TELEMETRY, "telemetry_alert_receiver_failing"), &["receiver"], |state| {
         let receiver = state.label("receiver");
-        (state.value > 0.0).then(|| format!("cluster.telemetry.alerts.{receiver} does not take the alerts."))
+        (state.value > 0.0).then(|| format!("cluster.telemetry.alerts.{receiver} does not accept the alerts."))
     })
 }

@@ -53,8 +53,8 @@ const GROW_VOLUME: &str = "Delete files, or raise the request with `kubectl -n {
                            {persistentvolumeclaim}`. See \"Grow a volume\" in docs/storage.md.";
 const CHECK_RECEIVER: &str = "`cortenctl logs telemetry` on node {node} shows the receiver's answers. Repair the \
                               receiver, or correct its address and credentials with `cortenctl patch`.";
-const CHECK_TIME: &str = "`cortenctl time` shows the reason. Name servers that the machine reaches in \
-                          machine.time.servers. See \"Time\" in docs/operations.md.";
+const CHECK_TIME: &str = "`cortenctl time` shows the reason. Set machine.time.servers to servers that the machine \
+                          can reach. See \"Time\" in docs/operations.md.";
 const CHECK_SERVICE: &str = "`cortenctl services` and `cortenctl logs {service}` on node {node} show why.";
 const BACK_UP_VOLUME: &str = "Look at `cortenctl volumes list` and the bucket, and then run `cortenctl volumes backup \
                               {namespace}/{persistentvolumeclaim}`. See docs/volume-backups.md.";
@@ -83,8 +83,8 @@ pub static NODE_RULES: &[Rule] = &[
         Warning,
         15,
         machine::memory,
-        "`kubectl top pods -A --sort-by=memory` and `cortenctl processes` show what takes it. Set requests and \
-         limits, move pods or add memory.",
+        "`kubectl top pods -A --sort-by=memory` and `cortenctl processes` show what uses the memory. Set requests \
+         and limits, move pods or add memory.",
     ),
     rule(
         "NodeHighNumberConntrackEntriesUsed",
@@ -134,7 +134,7 @@ pub static NODE_RULES: &[Rule] = &[
         Critical,
         1,
         machine::store_alarms,
-        "`cortenctl store status` names it. Remove its cause, and run `cortenctl store alarm disarm`.",
+        "`cortenctl store status` shows the alarm. Remove its cause, and run `cortenctl store alarm disarm`.",
     ),
     rule(
         "StoreSnapshotFailing",
@@ -148,7 +148,8 @@ pub static NODE_RULES: &[Rule] = &[
         Critical,
         5,
         machine::api_down,
-        "`cortenctl health`, `cortenctl logs kube-apiserver` and `cortenctl logs store` work without it, and show why.",
+        "`cortenctl health`, `cortenctl logs kube-apiserver` and `cortenctl logs store` show why. They work \
+         without the API server.",
     ),
     Rule {
         // This rule reads no history, so it can run on every change of a pod.
@@ -183,7 +184,8 @@ pub static CLUSTER_RULES: &[Rule] = &[
         Warning,
         10,
         cluster::pressure,
-        "The node evicts pods. `kubectl describe node {node}` shows what it lacks; free or add some.",
+        "The node evicts pods. `kubectl describe node {node}` shows which resource is low. Free some of it, or \
+         add more.",
     ),
     rule(
         "NodeTelemetrySilent",

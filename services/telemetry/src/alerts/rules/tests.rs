@@ -135,7 +135,7 @@ fn only_a_steady_loss_of_space_is_a_trend() {
     type Free = fn(i64) -> i64;
     let table: [(i64, Free, &str); 8] = [
         // A steady loss of 10 MiB a minute fills the disk in 20 hours.
-        (180, |age| 12_000 + 10 * age, &format!("{FULL} 600 MiB an hour, and is full in 20.0 hours")),
+        (180, |age| 12_000 + 10 * age, &format!("{FULL} 600 MiB an hour, and will be full in 20.0 hours")),
         // The disk is full only in 25 hours.
         (180, |age| 15_000 + 10 * age, ""),
         // One hour of history is enough for a trend.
@@ -171,10 +171,15 @@ fn only_recent_growth_of_a_counter_counts() {
         (MACHINED, RESTARTS, |age| if age > 12 { 0 } else { 9 }, ""),
         // A reboot resets the counter, and one restart follows.
         (MACHINED, RESTARTS, |age| if age > 3 { 50 } else { 1 }, ""),
-        // One sample was dropped three minutes ago.
-        (TELEMETRY, SAMPLES, |age| i64::from(age < 3), "TelemetrySamplesDropped: Remote write has lost 1 samples"),
+        // Two samples were dropped three minutes ago.
+        (
+            TELEMETRY,
+            SAMPLES,
+            |age| if age < 3 { 2 } else { 0 },
+            "TelemetrySamplesDropped: Remote write has lost 2 samples",
+        ),
         // Seven lines were refused three minutes ago.
-        (TELEMETRY, LINES, |age| 7 * i64::from(age < 3), "TelemetryLogsDropped: Log shipping has lost 7 lines"),
+        (TELEMETRY, LINES, |age| if age < 3 { 7 } else { 0 }, "TelemetryLogsDropped: Log shipping has lost 7 lines"),
         // The counter has not grown.
         (TELEMETRY, LINES, |_| 7, ""),
     ];
@@ -200,9 +205,11 @@ fn rules_return_no_result_without_a_successful_scrape() {
 
 #[test]
 fn a_crash_loop_is_many_restarts_and_a_short_recent_run() {
+    const CRASH_LOOP: &str =
+        "KubePodCrashLooping: Container c of pod shop/web has restarted 5 times, most recently after OOMKilled.";
     // `started` and `finished` say how many seconds ago the last run began and ended.
     for (restarts, started, finished, expected) in [
-        (5, 61, 60, "KubePodCrashLooping: Container c of pod shop/web has restarted 5 times, last after OOMKilled."),
+        (5, 61, 60, CRASH_LOOP),
         (4, 61, 60, ""),      // Too few restarts.
         (50, 86_400, 60, ""), // The last run was long.
         (50, 601, 600, ""),   // The last crash is not recent.
@@ -238,7 +245,7 @@ fn cluster_rules_fire_for_nodes_and_volumes() {
         let node = json!({"metadata": {"name": "b"}, "status": {"conditions": conditions}});
         let observed = Observed {
             nodes: Some(vec![Arc::new(serde_json::from_value(node).unwrap())]),
-            unresponsive_nodes: Some(is_silent.then(|| "b".to_owned()).into_iter().collect()),
+            unresponsive_nodes: Some(if is_silent { vec!["b".to_owned()] } else { Vec::new() }),
             volumes: Some(Arc::new(vec![volume])),
             ..Observed::default()
         };

@@ -26,7 +26,7 @@ pub fn crash_loops(facts: &Facts) -> Findings {
                 let subject = format!("Container {container} of pod {namespace}/{name}");
                 findings.push(Finding::new(
                     &labels,
-                    format!("{subject} has restarted {restarts} times, last after {exit}."),
+                    format!("{subject} has restarted {restarts} times, most recently after {exit}."),
                 ));
             }
         }

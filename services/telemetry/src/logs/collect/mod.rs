@@ -96,7 +96,7 @@ impl Collector {
         if inputs.has_kernel {
             match KernelLog::open(store) {
                 Ok(opened) => kernel = Some(opened),
-                Err(error) => tracing::warn!("logs: the kernel's log is left out: {error}"),
+                Err(error) => tracing::warn!("logs: cannot collect the kernel's log: {error}"),
             }
         }
         Ok(Collector {

@@ -127,7 +127,10 @@ impl Merge {
                 Ok(Progress::Soon) => input.version = None,
                 Ok(Progress::Done) => {}
                 Err(error) => {
-                    tracing::warn!("logs: a query leaves out {}: {error}", input.stream.directory().display());
+                    tracing::warn!(
+                        "logs: a query skips the unreadable {}: {error}",
+                        input.stream.directory().display()
+                    );
                     self.inputs.remove(&id);
                 }
             }

@@ -50,7 +50,9 @@ impl Encoding {
             if labels.len() < max_labels && !RESERVED.contains(&name.as_str()) {
                 labels.push((name.clone(), value.clone()));
             } else {
-                tracing::warn!("logs: the lines for {url} have no place for the external label {name}");
+                tracing::warn!(
+                    "logs: the external label {name} is not sent to {url}: reserved name or too many labels"
+                );
             }
         }
         let uses_octet_counting = destination.octet_counting && !url.starts_with("udp:");

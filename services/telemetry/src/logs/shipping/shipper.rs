@@ -188,7 +188,8 @@ impl Shipper {
     async fn retry(&mut self, reason: &str, after: Option<Duration>) {
         self.destination.cursors.lock().rewind();
         self.destination.counts.failures.fetch_add(1, Ordering::Relaxed);
-        self.failures.warn(format_args!("{}: {reason}; its lines wait on the disk", self.destination.name));
+        let name = &self.destination.name;
+        self.failures.warn(format_args!("cannot send to {name}: {reason}; the lines stay on disk for a retry"));
         sleep(self.backoff.next_delay().max(after.unwrap_or_default())).await;
     }
 
@@ -196,7 +197,7 @@ impl Shipper {
         let destination = Arc::clone(&self.destination);
         if let Ok(Err(error)) = tokio::task::spawn_blocking(task::isolated_blocking(move || destination.save())).await {
             let name = &self.destination.name;
-            self.failures.warn(format_args!("after a restart, {name} will get lines again: {error}"));
+            self.failures.warn(format_args!("cannot save the cursors of {name}, so a restart repeats lines: {error}"));
         }
     }
 }

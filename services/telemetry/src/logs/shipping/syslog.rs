@@ -67,7 +67,11 @@ impl SharedFields {
         let priority = self.facility * 8 + entry.severity().unwrap_or(INFO);
         // Format the priority by hand, which is faster than `write!`: compute three digits, and skip leading zeros.
         let digits = [100, 10, 1].map(|unit| b'0' + priority / unit % 10);
-        let leading_zeros = usize::from(priority < 100) + usize::from(priority < 10);
+        let leading_zeros = match priority {
+            0..=9 => 2,
+            10..=99 => 1,
+            _ => 0,
+        };
         let digits = &digits[leading_zeros..];
         let fields = &self.fields[usize::from(entry.is_stderr)];
         if uses_octet_counting {

@@ -187,7 +187,8 @@ impl Peer {
                 // Send each line as a separate datagram.
                 let mut start = 0;
                 for (index, end) in memchr::memchr_iter(b'\n', batch).enumerate() {
-                    socket.send(&batch[start..end + usize::from(self.keeps_newline)]).await?;
+                    let line = if self.keeps_newline { &batch[start..=end] } else { &batch[start..end] };
+                    socket.send(line).await?;
                     start = end + 1;
                     if index % DATAGRAMS_PER_MILLISECOND == DATAGRAMS_PER_MILLISECOND - 1 {
                         sleep(Duration::from_millis(1)).await;

@@ -118,7 +118,7 @@ impl Service {
 
 /// Awaits `work`, and panics if it takes longer than [`DEADLINE`].
 async fn within<T>(work: impl Future<Output = T>) -> T {
-    tokio::time::timeout(DEADLINE, work).await.expect("no outcome in time")
+    tokio::time::timeout(DEADLINE, work).await.expect("the operation did not finish before the deadline")
 }
 
 fn lines(logs: &Logs, query: Query) -> impl Stream<Item = Line> + Unpin + use<> {

@@ -100,7 +100,8 @@ impl Survey {
         progress::println(&format!("Kubernetes {level}: blocking: {blocking}; warnings: {}", found.len() - blocking));
         ensure!(
             blocking == 0,
-            "the cluster is not ready for Kubernetes {level}: correct what blocks, or upgrade with --ignore-findings"
+            "the cluster is not ready for Kubernetes {level}: correct the blocking findings, or upgrade with \
+             --ignore-findings"
         );
         Ok(())
     }

@@ -84,7 +84,7 @@ async fn serve(port: &Port, held: &mut Option<Binding>, changes: &UnboundedSende
         let is_rejection = event == Event::Received(Incoming::Nak);
         // A DHCPv6 server's reply to a Decline is also decoded as a rejection, and needs no warning.
         if is_rejection && exchange.last.take().is_some_and(|last| !matches!(last, Outgoing::Decline { .. })) {
-            tracing::warn!("{}: the DHCP server refuses the address, or grants it for no time", port.name);
+            tracing::warn!("{}: the DHCP server refuses the address, or grants a lease of zero seconds", port.name);
         }
         actions = client.step(event, now()?);
     }

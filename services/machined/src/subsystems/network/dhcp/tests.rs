@@ -148,7 +148,11 @@ fn rejections_back_off() {
     let mut now = 0;
     for seconds in [1, 2, 4, 8, 16, 32, 64, 64] {
         assert_eq!(answered(&mut client, Incoming::Nak, now), []);
-        assert_eq!(client.step(Event::Received(Incoming::Offer(lease("10.0.2.15/24"))), now), [], "while it waits");
+        assert_eq!(
+            client.step(Event::Received(Incoming::Offer(lease("10.0.2.15/24"))), now),
+            [],
+            "a waiting client must ignore offers"
+        );
         now += seconds * 1000;
         assert_eq!(client.deadline(), now);
         assert_eq!(client.step(Event::Timer, now), discover);

@@ -30,7 +30,9 @@ impl Planner<'_> {
                     continue;
                 };
                 let port = Port { name: link.name.clone(), interface: link.index, mac, version };
-                self.plan.clients.extend(link.carrier.then(|| port.clone()));
+                if link.carrier {
+                    self.plan.clients.push(port.clone());
+                }
                 ports.push(port);
             }
         }

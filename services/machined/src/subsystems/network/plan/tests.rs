@@ -37,7 +37,7 @@ impl Model {
             }
             log.extend(plan.steps.iter().map(|(name, step)| format!("{name} {}", self.apply(name, step))));
         }
-        panic!("no end of steps: {log:?}");
+        panic!("the plans do not converge: {log:?}");
     }
 
     /// Applies a step to the model of the kernel, and returns the step as text.

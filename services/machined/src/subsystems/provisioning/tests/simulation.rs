@@ -142,8 +142,8 @@ fn disturb(host: &mut Host, erase_requests: &mut u32, random: &mut SmallRng) {
         }
         // A GitOps tool goes back to an earlier commit, which restores an old erase request or removes the request.
         26..30 if !is_pending => {
-            machine.spec.erase =
-                Some(random.random_range(0..=*erase_requests)).filter(|n| *n > 0).map(|n| format!("disk#{n}"));
+            let number = random.random_range(0..=*erase_requests);
+            machine.spec.erase = if number == 0 { None } else { Some(format!("disk#{number}")) };
         }
         // The server is put to another use or gets a new disk, and is then booted from a USB stick.
         30..32 if host.has_node && !is_pending && machine.status.step == ProvisioningStep::Provisioned => {

@@ -74,13 +74,13 @@ impl World {
     async fn call(&self, server: &Server, act: impl FnOnce(&mut Host)) -> Result<(), Reason> {
         futures_util::pending!();
         if self.server_at(server.address)?.fingerprint != server.fingerprint {
-            return Err(reason(UNREACHABLE, "another fingerprint"));
+            return Err(reason(UNREACHABLE, "the server's fingerprint has changed"));
         }
         {
             let host = &mut self.hosts.borrow_mut()[server.macs()[0].parse::<usize>().unwrap()];
             // The acceptance may have been withdrawn during the one tick that the request took.
             assert!(host.accepted_at >= Some(self.tick.get() - 1), "not accepted: {host:?}");
-            assert!(!host.is_retired && !host.has_node, "no erase request: {host:?}");
+            assert!(!host.is_retired && !host.has_node, "called a server that has had a Node: {host:?}");
             act(host);
         }
         futures_util::pending!();

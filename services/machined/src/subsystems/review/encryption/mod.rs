@@ -40,7 +40,7 @@ pub(crate) fn not_on_trial(proposal: &Proposal) -> CheckResult {
     let [old, new] = field(proposal, "encryptionConfiguration");
     if old != new && proposal.action == Action::Try {
         return Err(refuse_trial(
-            "a trial cannot change encryptionConfiguration: its end would leave objects unreadable",
+            "a trial cannot change encryptionConfiguration: reverting it would leave objects unreadable",
         ));
     }
     Ok(Vec::new())
@@ -68,7 +68,7 @@ pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> CheckResult
         lost.retain(|key| *key != Key::Identity);
         // The key that encrypts new objects now is assumed to be in use, so its loss is rejected without a scan.
         if let Some(key) = keys::of(old, resource).first().filter(|key| lost.contains(key)) {
-            let advice = "keep it after a new one until they are rewritten";
+            let advice = "list it after the new key until they are rewritten";
             return Err(refuse(format!("{FIELD}: {resource} are encrypted with {key} and would be lost: {advice}")));
         }
         notes.extend(lost.iter().map(|key| format!("keep a copy of {key}: earlier snapshots need it")));
@@ -84,7 +84,7 @@ pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> CheckResult
         let unknown =
             |status: Status| refuse(format!("{FIELD}: cannot tell which keys are in use: {}", status.message()));
         if let Some(reason) = scanned.map_err(unknown)? {
-            return Err(refuse(format!("{FIELD}: {reason}: keep that until all objects are rewritten")));
+            return Err(refuse(format!("{FIELD}: {reason}: keep it configured until all objects are rewritten")));
         }
     }
     // Several resources can produce the same note. Sorting lets `dedup` find the duplicates.

@@ -141,6 +141,6 @@ fn soak_a_decision_for_a_thousand_machines() {
             plan.pending_pods.iter().filter(|pending| matches!(pending.status, ScaleUpStatus::NotTriggered(_))).count();
         // "too long" is part of the status of a pod that was skipped because its namespace used too much CPU time.
         let skipped = pod_statuses(&plan).matches("too long").count();
-        println!("{name}: {cost:.2?}, {woken} woken, {waiting} pods wait, {skipped} of them not judged");
+        println!("{name}: {cost:.2?}, {woken} woken, {waiting} pods wait, {skipped} of them skipped");
     }
 }

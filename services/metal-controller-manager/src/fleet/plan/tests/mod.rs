@@ -112,7 +112,10 @@ fn a_repair_that_is_unsafe_or_over_a_limit_is_blocked_with_a_reason() {
         // The worker's BMC address leads to the BMC of server 6.
         (|world| world.servers[WORKER].bmc = BmcBehavior::Miswired(6), "WrongServer"),
         (
-            |world| (world.servers[WORKER].bmc, world.servers[WORKER].has_ipmi) = (BmcBehavior::Miswired(6), true),
+            |world| {
+                world.servers[WORKER].bmc = BmcBehavior::Miswired(6);
+                world.servers[WORKER].has_ipmi = true;
+            },
             "WrongServer",
         ),
         // IPMI reports no MAC addresses, and the UUID is not unique, so nothing identifies the server.
@@ -274,7 +277,8 @@ fn a_wrong_password_is_rarely_tried_and_wake_on_lan_needs_no_power_state() {
     assert_eq!(world.servers[WORKER].bmc_jobs, 7);
     // With Wake-on-LAN, the first job powers the server on without reading its power state.
     let spec = &mut world.machine(WORKER).spec;
-    (spec.bmc.as_mut().unwrap().url, spec.power) = ("wol://192.0.2.255".into(), PowerPolicy::On);
+    spec.bmc.as_mut().unwrap().url = "wol://192.0.2.255".into();
+    spec.power = PowerPolicy::On;
     assert_eq!(plan(&world.api, &mut HashMap::new()).jobs[0].command, Some(Action::On));
 }
 

@@ -101,7 +101,9 @@ fn simulate(seed: u64, minutes: u64) {
             server.bmc = BmcBehavior::Normal;
         }
         // Repair the kubelets of the control plane. All other faults are left to the controller.
-        server.fault.take_if(|fault| index < CONTROL_PLANES && *fault == Fault::KubeletNotReady);
+        if index < CONTROL_PLANES && server.fault == Some(Fault::KubeletNotReady) {
+            server.fault = None;
+        }
     }
     let leader = world.voters().next().unwrap();
     world.elect(leader);
@@ -146,7 +148,7 @@ fn check(world: &World) {
     for (entry, least) in [("taint", 30), ("Asleep", 30), ("unannotate", 5), ("Network!", 10)] {
         let count = world.history.iter().flatten().filter(|recorded| *recorded == entry).count();
         println!("{entry}: {count}");
-        assert!(count > least);
+        assert!(count > least, "{entry} has happened only {count} times");
     }
 }
 
