@@ -2,13 +2,14 @@
 //!
 //! The pool behind [`task::blocking`] has about 16 threads, which is enough for calls that wait for a local disk. But
 //! any call that touches a volume can hang for as long as an NFS server or iSCSI target is down, and a node has many
-//! more pods than threads. Such calls use [`on_own_thread`]. Calls that clients can repeat use [`one_at_a_time`].
+//! more pods than threads. Such calls use [`on_own_thread`]. Calls that clients can repeat use a
+//! [`task::BlockingQueue`].
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::mpsc;
 
 use daemon::task;
-use tokio::sync::{Mutex, oneshot};
+use tokio::sync::oneshot;
 
 /// Runs `work` on a new thread with this name, and passes on its panic. The work goes on if the caller is dropped.
 ///
@@ -46,21 +47,6 @@ fn start(name: &str, job: Job) {
     }
 }
 
-/// Runs `work` on the pool while holding `lock`, so that all callers with that lock occupy at most one thread.
-///
-/// The lock stays held until the work ends, even if the caller is dropped, as it is when a client disconnects.
-pub async fn one_at_a_time<T: Send + 'static>(
-    lock: &'static Mutex<()>,
-    work: impl FnOnce() -> T + Send + 'static,
-) -> T {
-    let guard = lock.lock().await;
-    task::blocking(move || {
-        let _guard = guard;
-        work()
-    })
-    .await
-}
-
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt as _;
@@ -69,7 +55,7 @@ mod tests {
 
     #[test]
     fn calls_that_hang_leave_the_pool_free() {
-        static LOCK: Mutex<()> = Mutex::const_new(());
+        static QUEUE: task::BlockingQueue = task::BlockingQueue::new();
         let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(2).build().unwrap();
         runtime.block_on(async {
             let mut releases = Vec::new();
@@ -79,11 +65,11 @@ mod tests {
                 releases.extend([release_own, release_pooled]);
                 // Each caller starts its call and gives up at once.
                 assert!(on_own_thread("test", move || own.recv()).now_or_never().is_none());
-                assert!(one_at_a_time(&LOCK, move || pooled.recv()).now_or_never().is_none());
+                assert!(QUEUE.run(move || pooled.recv()).now_or_never().is_none());
             }
             assert_eq!(task::blocking(|| 1).await, 1);
             drop(releases);
-            assert_eq!(one_at_a_time(&LOCK, || 2).await, 2);
+            assert_eq!(QUEUE.run(|| 2).await, 2);
             assert_eq!(on_own_thread("test", || 3).await, 3);
         });
     }

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cri_api::{logins, v1};
+use daemon::task::BlockingQueue;
 use tonic::Code;
 
 use crate::backoff::now;
-use crate::blocking::one_at_a_time;
 use crate::image_reference;
 use crate::images::ImageManager;
 use crate::images::access::Secret;
@@ -21,8 +21,8 @@ use crate::shared::Shared;
 use crate::status::compute::Waiting;
 use crate::sync::security::ImageUser;
 
-/// Held while a pod reads or writes the image pull records. On a slow disk, pods wait here and not in blocking threads.
-static RECORDS: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+/// Reads and writes of the image pull records. On a slow disk, pods wait here and not in blocking threads.
+static RECORDS: BlockingQueue = BlockingQueue::new();
 
 #[derive(Clone, Debug)]
 pub struct LocalImage {
@@ -108,7 +108,7 @@ pub async fn ensure(
         return Err(unavailable("ErrImageNeverPull", message, None));
     }
     let (records, name) = (Arc::clone(records), image.to_owned());
-    let mut intent = one_at_a_time(&RECORDS, move || records.begin(&name)).await.map_err(|e| {
+    let mut intent = RECORDS.run(move || records.begin(&name)).await.map_err(|e| {
         let message = format!("Failed to record image pull intent for container image {image:?}: {e}");
         unavailable("ErrImagePull", message, None)
     })?;
@@ -118,7 +118,7 @@ pub async fn ensure(
     match shared.cri.image(image).await {
         Ok(Some(found)) => {
             let id = found.id.clone();
-            one_at_a_time(&RECORDS, move || intent.done(&id, secret.as_ref())).await;
+            RECORDS.run(move || intent.done(&id, secret.as_ref())).await;
             target.event(shared, false, "Pulled", pulled_message(image, took, found.size));
             Ok(local_image(found))
         }
@@ -131,7 +131,7 @@ pub async fn ensure(
 async fn may_use(shared: &Shared, image: &str, id: String, secrets: Vec<Secret>) -> bool {
     let records = Arc::clone(&shared.images.records);
     let image = image.to_owned();
-    one_at_a_time(&RECORDS, move || records.may_use(&image, &id, &secrets)).await
+    RECORDS.run(move || records.may_use(&image, &id, &secrets)).await
 }
 
 /// Pull duration excluding and including time spent queued.

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use client::resource::Resource;
+use daemon::task::BlockingQueue;
 
 use super::PodSync;
 use super::certificates::PodCertificates;
 use super::error::{SandboxError, SyncError};
 use super::users::UserNamespace;
 use super::{dns, sandbox};
-use crate::blocking::{on_own_thread, one_at_a_time};
+use crate::blocking::on_own_thread;
 use crate::objects::{self, Kind};
 use crate::path_error::PathError;
 use crate::pod::{Pod, Volume};
@@ -66,13 +67,14 @@ impl PodSync {
         let shared = Arc::clone(&self.shared);
         let pod = Arc::clone(pod);
         // When many pods start, they wait here instead of filling the pool of blocking threads.
-        static CGROUPS: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
-        one_at_a_time(&CGROUPS, move || {
-            let Some(cgroups) = &shared.cgroups else { return Ok(()) };
-            cgroups.ensure(&pod)?;
-            cgroups.update_qos_shares(&shared.pod_allocations.pods())
-        })
-        .await
+        static CGROUPS: BlockingQueue = BlockingQueue::new();
+        CGROUPS
+            .run(move || {
+                let Some(cgroups) = &shared.cgroups else { return Ok(()) };
+                cgroups.ensure(&pod)?;
+                cgroups.update_qos_shares(&shared.pod_allocations.pods())
+            })
+            .await
     }
 
     /// Rejects the pod if the node's volume attachment limit is reached, so that its replacement can be scheduled

@@ -1,10 +1,10 @@
 //! The RPC Devices, which lists the PCI and USB devices and their allocations to pods.
 
+use daemon::task::BlockingQueue;
 use machine_api::v1::DevicesResponse;
 use machine_config::Devices;
 use tonic::Status;
 
-use crate::host::blocking::BlockingQueue;
 use crate::host::devices;
 use crate::machine::Machine;
 

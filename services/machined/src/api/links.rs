@@ -17,7 +17,7 @@ pub(super) async fn call(machine: &Machine) -> Result<LinksResponse, Status> {
         let links = snapshot.links.iter().filter(|link| !is_of_pod(link));
         links.map(|link| describe(link, &snapshot, paths)).collect()
     };
-    Ok(LinksResponse { links: NETWORK.with_paths(&machine.paths, describe_all).await })
+    Ok(LinksResponse { links: NETWORK.run_with(&machine.paths, describe_all).await })
 }
 
 /// Describes a link. This may block, because reading the speed of a link takes the kernel's network lock.

@@ -25,7 +25,7 @@ pub(super) async fn reset(api: &Api, request: &ResetRequest) -> Result<ResetResp
     disks::check_reset(machine).await?;
     let node_to_delete = if let State::Joining(unjoined) = &api.state {
         // If this machine has never joined, any Node with its name belongs to another machine.
-        STATE_READS.with_paths(&machine.paths, join::has_joined).await.then(|| unjoined.hostname.clone())
+        STATE_READS.run_with(&machine.paths, join::has_joined).await.then(|| unjoined.hostname.clone())
     } else {
         let running = api.configured()?.running();
         let is_worker = running.config.role == Role::Worker;
@@ -38,7 +38,7 @@ pub(super) async fn reset(api: &Api, request: &ResetRequest) -> Result<ResetResp
     let mut leave = None;
     if let Some(name) = node_to_delete {
         let build = move |paths: &Paths| join::leave_request(paths, &name);
-        match STATE_WRITES.with_paths(&machine.paths, build).await {
+        match STATE_WRITES.run_with(&machine.paths, build).await {
             Ok(request) => leave = Some(request),
             Err(error) => machine.console_warn(&format!("the Node will not be deleted: {error}")),
         }

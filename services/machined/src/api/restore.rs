@@ -70,7 +70,7 @@ pub(super) async fn undo(
     // changes.
     let mut changes = machine.membership.changes.lock().await;
     *changes += 1;
-    if data::QUEUE.with_paths(&machine.paths, old_data::list).await?.iter().all(|kept| kept.name != name) {
+    if data::QUEUE.run_with(&machine.paths, old_data::list).await?.iter().all(|kept| kept.name != name) {
         return Err(Status::not_found(format!("no data was set aside as {name}")));
     }
     replace_data(&machine, &running, &old_data::path(&machine.paths, &name), old_data::UNDONE).await
@@ -96,8 +96,8 @@ async fn replace_data(
     // The new data is built next to the data directory, because rename cannot cross file systems.
     let fresh = directory.with_extension("restored");
     let report = run_restore(machine, running, source, &fresh).await?;
-    let had_data = data::QUEUE.with_paths(&machine.paths, data::exists).await;
-    let prepared = data::QUEUE.with_paths(&machine.paths, data::prepare_for_existing_cluster).await;
+    let had_data = data::QUEUE.run_with(&machine.paths, data::exists).await;
+    let prepared = data::QUEUE.run_with(&machine.paths, data::prepare_for_existing_cluster).await;
     prepared.map_err(|error| Status::internal(error.to_string()))?;
     // Stop the store first, or it would write into the restored directory.
     machine.init.stop(SERVICE).await.map_err(init_status)?;

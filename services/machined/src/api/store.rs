@@ -64,7 +64,7 @@ pub(super) async fn backups(
     set_aside_only: bool,
 ) -> Result<StoreBackupsResponse, Status> {
     require_control_plane(running)?;
-    let set_aside = membership::data::QUEUE.with_paths(&machine.paths, membership::old_data::list).await?;
+    let set_aside = membership::data::QUEUE.run_with(&machine.paths, membership::old_data::list).await?;
     if set_aside_only {
         return Ok(StoreBackupsResponse { set_aside, ..StoreBackupsResponse::default() });
     }

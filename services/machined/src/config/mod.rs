@@ -15,13 +15,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use daemon::fs::WriteOptions;
+use daemon::task::BlockingQueue;
 use disk_layout::MAINTENANCE_ARGUMENT;
 use machine_config::{Config, Document, Problems};
 
 pub(crate) use self::publisher::{LiveProblems, Publisher, Subscription};
 pub(crate) use self::running::Running;
 use crate::disks::{self, encryption};
-use crate::host::blocking::{BlockingQueue, STATE_READS};
+use crate::host::blocking::STATE_READS;
 use crate::host::files::{self, FileError};
 use crate::machine::{Machine, Paths};
 
@@ -91,7 +92,7 @@ pub(crate) fn read_document(path: &Path) -> Result<Document, ConfigError> {
 
 /// Reads the stored configuration without validating its fields.
 pub(crate) async fn read_stored(paths: &Paths) -> Result<Document, ConfigError> {
-    STATE_READS.with_paths(paths, |paths| read_document(&paths.stored_config())).await
+    STATE_READS.run_with(paths, |paths| read_document(&paths.stored_config())).await
 }
 
 /// Returns true if a configuration is stored, even an invalid one. The machine then has an owner. If the file cannot be
@@ -140,7 +141,7 @@ pub(crate) async fn store_first(machine: &Arc<Machine>, checked: &ValidConfig) -
     // The caller is not authenticated, and must not take over a machine whose disk has been mounted in the meantime.
     // If that disk has a configuration, `disks::resume` restarts machined with it, and returns the caller's error.
     let resume = |paths: &Paths| is_stored(paths).then(|| disks::resume(paths));
-    if let Some(error) = CONFIG_WRITES.with_paths(&machine.paths, resume).await {
+    if let Some(error) = CONFIG_WRITES.run_with(&machine.paths, resume).await {
         return Err(error.into());
     }
     encryption::check_unchanged(machine, checked.config.machine.encryption.clone()).await?;
@@ -149,7 +150,7 @@ pub(crate) async fn store_first(machine: &Arc<Machine>, checked: &ValidConfig) -
         store(paths, &checked)?;
         Ok(keep(paths, &checked)?)
     };
-    CONFIG_WRITES.with_paths(&machine.paths, write).await
+    CONFIG_WRITES.run_with(&machine.paths, write).await
 }
 
 /// Like [`store_first`], for a configuration that the machine has `found` by itself. If the disk turns out to hold a

@@ -55,7 +55,7 @@ pub(super) fn is_secure_boot(machine: &Machine) -> Result<bool, Error> {
 
 /// Like [`is_secure_boot`], for async code.
 pub(crate) async fn secure_boot_state(machine: &Machine) -> Result<bool, Error> {
-    Ok(machine.owns_kernel && SYSTEM.with_paths(&machine.paths, read_secure_boot).await?)
+    Ok(machine.owns_kernel && SYSTEM.run_with(&machine.paths, read_secure_boot).await?)
 }
 
 fn read_secure_boot(paths: &Paths) -> Result<bool, Error> {

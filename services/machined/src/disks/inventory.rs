@@ -100,7 +100,7 @@ pub(crate) fn devices(paths: &Paths) -> Vec<block::Disk> {
 
 /// Like [`devices`], for async code.
 pub(crate) async fn list_devices(paths: &Paths) -> Vec<block::Disk> {
-    SYSTEM.with_paths(paths, devices).await
+    SYSTEM.run_with(paths, devices).await
 }
 
 /// How long a new disk may take to appear in `/sys/block` after its node has appeared in `/dev`.

@@ -24,10 +24,10 @@ mod write;
 use std::convert::Infallible;
 use std::sync::Arc;
 
+use daemon::task::BlockingQueue;
 use init_api::Request;
 use machine_config::{Install, KernelArgs};
 
-use crate::host::blocking::BlockingQueue;
 use crate::machine::{Machine, Paths};
 pub(crate) use addon::{Written, check as check_addon};
 pub(crate) use efi::secure_boot_state;

@@ -94,7 +94,7 @@ impl Started {
 }
 
 pub(crate) async fn started(machine: &Machine) -> Started {
-    if machine.owns_kernel { SYSTEM.with_paths(&machine.paths, Started::read).await } else { Started::default() }
+    if machine.owns_kernel { SYSTEM.run_with(&machine.paths, Started::read).await } else { Started::default() }
 }
 
 /// Returns the spare slot, or the reason why this machine has none.

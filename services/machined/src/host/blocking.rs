@@ -10,11 +10,8 @@
 use std::io;
 use std::path::PathBuf;
 
-use daemon::task;
+use daemon::task::{self, BlockingQueue};
 use nix::sys::statvfs::Statvfs;
-use tokio::sync::Mutex;
-
-use crate::machine::Paths;
 
 /// Writes to the STATE partition, and reads that must see all earlier writes. STATE holds the machine's
 /// configuration and identity. Writes of the configuration use a separate queue.
@@ -30,38 +27,6 @@ pub(crate) static PROCESSES: BlockingQueue = BlockingQueue::new();
 /// Short queries of the kernel and the firmware: the mount table, EFI variables and /sys/block.
 pub(crate) static SYSTEM: BlockingQueue = BlockingQueue::new();
 
-/// Runs jobs on a blocking thread, one at a time and in the order in which they arrive.
-///
-/// A job that has started always runs to its end, and the next one waits for that, even if the first job's caller has
-/// been cancelled. Steps that must not be separated therefore belong in one job.
-pub(crate) struct BlockingQueue(Mutex<()>);
-
-impl BlockingQueue {
-    pub(crate) const fn new() -> Self {
-        Self(Mutex::const_new(()))
-    }
-
-    /// Runs `job` after the earlier jobs. If the caller is cancelled while it waits for them, `job` never starts.
-    pub(crate) async fn run<T: Send + 'static>(&'static self, job: impl FnOnce() -> T + Send + 'static) -> T {
-        let guard = self.0.lock().await;
-        task::blocking(move || {
-            let _guard = guard;
-            job()
-        })
-        .await
-    }
-
-    /// Like [`Self::run`], for a job that needs the machine's paths.
-    pub(crate) async fn with_paths<T: Send + 'static>(
-        &'static self,
-        paths: &Paths,
-        job: impl FnOnce(&Paths) -> T + Send + 'static,
-    ) -> T {
-        let paths = paths.clone();
-        self.run(move || job(&paths)).await
-    }
-}
-
 /// Measures the file system at a path on the DATA partition.
 #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 pub(crate) async fn statvfs(path: PathBuf) -> io::Result<Statvfs> {
@@ -76,36 +41,5 @@ pub(crate) async fn uncancellable<T: Send + 'static>(work: impl Future<Output = 
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
         // The runtime is shutting down, and is about to drop the caller.
         Err(_) => std::future::pending().await,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::mpsc;
-
-    use futures_util::FutureExt as _;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn a_started_job_finishes_after_its_caller_is_cancelled_and_blocks_only_its_own_queue() {
-        static HUNG: BlockingQueue = BlockingQueue::new();
-        static OTHER: BlockingQueue = BlockingQueue::new();
-        let (release, released) = mpsc::channel();
-        let (log, logged) = mpsc::channel();
-        let job = |name: &'static str| {
-            let log = log.clone();
-            move || log.send(name).unwrap()
-        };
-        // `now_or_never` polls a call once and then drops it. The first job hangs until `release` is sent.
-        let first = job("cancelled while running");
-        assert!(HUNG.run(move || released.recv().map(|()| first())).now_or_never().is_none());
-        assert!(HUNG.run(job("cancelled while waiting")).now_or_never().is_none());
-        let mut last = Box::pin(HUNG.run(job("last")));
-        assert!((&mut last).now_or_never().is_none());
-        OTHER.run(job("other queue")).await;
-        release.send(()).unwrap();
-        last.await;
-        assert_eq!(Vec::from_iter(logged.try_iter()), ["other queue", "cancelled while running", "last"]);
     }
 }

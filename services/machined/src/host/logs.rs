@@ -8,10 +8,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use daemon::fs::{Events, Watcher};
+use daemon::task::BlockingQueue;
 use tokio::io::Interest;
 use tokio::sync::mpsc::Sender;
-
-use super::blocking::BlockingQueue;
 
 const CHUNK: usize = 64 * 1024;
 

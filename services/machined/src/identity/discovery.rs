@@ -66,7 +66,7 @@ pub(crate) async fn remember(machine: &Machine, current: &[IpAddr]) {
     });
     machine.membership.api_servers.send_replace(());
     let all = remembered(machine);
-    STATE_WRITES.with_paths(&machine.paths, move |paths| store(paths, &all)).await;
+    STATE_WRITES.run_with(&machine.paths, move |paths| store(paths, &all)).await;
 }
 
 #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]

@@ -89,7 +89,7 @@ async fn request_with_retry(machine: &Machine, config: &Config, node: &Node) -> 
                 let text = format!("joining {}: {error}", config.cluster.endpoint);
                 let node = node.clone();
                 let advice =
-                    STATE_READS.with_paths(&machine.paths, move |paths| expiry_advice(paths, &node, &error)).await;
+                    STATE_READS.run_with(&machine.paths, move |paths| expiry_advice(paths, &node, &error)).await;
                 let text = text + &advice.unwrap_or_default();
                 // Don't repeat the same message on every retry.
                 if text != last {
@@ -121,7 +121,7 @@ async fn request_certificates(
     node: &Node,
 ) -> Result<PerIdentity<Issued>, JoinError> {
     let paths = &machine.paths;
-    let own_key = STATE_WRITES.with_paths(paths, machine_key).await?;
+    let own_key = STATE_WRITES.run_with(paths, machine_key).await?;
     let mut keys = PerIdentity::new();
     let mut csrs = HashMap::new();
     for (identity, wanted) in node_requests(&node.hostname, &node.addresses, &[]) {
@@ -158,7 +158,7 @@ async fn request_certificates(
     }
     // One job writes all files, so that a cancelled renewal cannot leave keys beside the wrong certificates.
     let config = config.clone();
-    Ok(STATE_WRITES.with_paths(paths, move |paths| save(paths, &config, &issued).map(|()| issued)).await?)
+    Ok(STATE_WRITES.run_with(paths, move |paths| save(paths, &config, &issued).map(|()| issued)).await?)
 }
 
 /// Names the Lease in `kube-system` with which the control plane reserves a worker's name.
@@ -181,7 +181,7 @@ pub(crate) fn leave_request(paths: &Paths, hostname: &str) -> Result<LeaveReques
 async fn ask(machine: &Machine, config: &Config, node: &Node, request: JoinRequest) -> Result<JoinResponse, JoinError> {
     let paths = &machine.paths;
     files::write_all(paths, &[Entry::public(MACHINE_CA, config.machine.trusted_cas())])?;
-    let authenticated = STATE_WRITES.with_paths(paths, authenticated_tls).await;
+    let authenticated = STATE_WRITES.run_with(paths, authenticated_tls).await;
     let authenticated = authenticated.as_ref();
     let endpoint = &config.cluster.endpoint.host;
     // The candidates, without duplicates, are the cluster's endpoint, the control planes that this machine remembers,
@@ -290,7 +290,7 @@ fn save(paths: &Paths, config: &Config, issued: &PerIdentity<Issued>) -> Result<
 pub(crate) async fn stored(paths: &Paths, config: &Config, node: &Node) -> Option<PerIdentity<Issued>> {
     let config = config.clone();
     let node = node.clone();
-    STATE_WRITES.with_paths(paths, move |paths| load(paths, &config, &node)).await
+    STATE_WRITES.run_with(paths, move |paths| load(paths, &config, &node)).await
 }
 
 fn load(paths: &Paths, config: &Config, node: &Node) -> Option<PerIdentity<Issued>> {

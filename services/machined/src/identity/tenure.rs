@@ -141,7 +141,7 @@ async fn follow(machine: &Machine, name: &str) -> Result<(), client::Error> {
     {
         return Ok(());
     }
-    let since = STATE_READS.with_paths(&machine.paths, machine_id_time).await.unwrap_or_default();
+    let since = STATE_READS.run_with(&machine.paths, machine_id_time).await.unwrap_or_default();
     record.change(&api, |tenure| tenure.hand_to(&own, since)).await?;
     let params = WatchParams {
         label_selector: LABEL.to_owned(),

@@ -36,13 +36,13 @@ pub(crate) async fn bootstrap(machine: Arc<Machine>, token: Option<String>) {
     let _ =
         machine.membership.state.subscribe().wait_for(|member_state| member_state.inactive_reason().is_none()).await;
     let mut backoff = Backoff::default();
-    while !STATE_WRITES.with_paths(&machine.paths, |paths| paths.at(INITIAL_TOKEN_MARKER).exists()).await {
+    while !STATE_WRITES.run_with(&machine.paths, |paths| paths.at(INITIAL_TOKEN_MARKER).exists()).await {
         if let Err(error) = create_initial(&machine, &token).await {
             tracing::debug!("failed to create the initial bootstrap token: {error}");
             tokio::time::sleep(backoff.next_delay()).await;
             continue;
         }
-        if let Err(error) = STATE_WRITES.with_paths(&machine.paths, write_marker).await {
+        if let Err(error) = STATE_WRITES.run_with(&machine.paths, write_marker).await {
             return machine.console_warn(&format!("machines cannot join: {error}"));
         }
     }

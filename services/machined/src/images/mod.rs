@@ -117,7 +117,7 @@ pub(crate) async fn spool(
     machine: &Machine,
     mut chunks: impl Stream<Item = Result<Vec<u8>, Status>> + Unpin,
 ) -> Result<Arc<File>, ImportError> {
-    let file = DATA_DISK.with_paths(&machine.paths, |paths| tempfile::tempfile_in(paths.at(SPOOL))).await?;
+    let file = DATA_DISK.run_with(&machine.paths, |paths| tempfile::tempfile_in(paths.at(SPOOL))).await?;
     let mut file = tokio::fs::File::from_std(file);
     while let Some(chunk) = chunks.try_next().await.map_err(Box::new)? {
         file.write_all(&chunk).await?;

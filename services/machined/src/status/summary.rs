@@ -44,7 +44,7 @@ pub(crate) async fn collect(machine: &Machine, log: Log) -> Result<SummaryRespon
     static CPU: Mutex<Sample> = Mutex::new(Sample { busy: 0, total: 0, percent: 0 });
     let services = machine.init.services().await?;
     let read_disk = |paths: &Paths| (data(&paths.at("/var")), tail(&paths.at(LOG)).unwrap_or_default());
-    let from_disk = tokio::time::timeout(DISK_TIMEOUT, DATA_DISK.with_paths(&machine.paths, read_disk)).await;
+    let from_disk = tokio::time::timeout(DISK_TIMEOUT, DATA_DISK.run_with(&machine.paths, read_disk)).await;
     let (data, log_tail) = from_disk.unwrap_or_default();
     let read = |path| fs::read_to_string(machine.paths.at(path)).unwrap_or_default();
     let stats = KernelStats::from_file(machine.paths.at("/proc/stat"), current_system_info()).ok();

@@ -5,11 +5,11 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
+use daemon::task::BlockingQueue;
 use machine_api::v1::{Volume, VolumesResponse};
 use storage_api::{DATA, Kind, RECORD_FILE, Record};
 
 use super::report;
-use crate::host::blocking::BlockingQueue;
 use crate::machine::Paths;
 
 /// Shorter than the timeout of a health check, which calls [`read`].
@@ -19,7 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) async fn read(paths: &Paths) -> VolumesResponse {
     // Scans have their own queue of blocking calls, so that a hung disk under /var/mnt does not hold up other work.
     static SCANS: BlockingQueue = BlockingQueue::new();
-    let scanned = tokio::time::timeout(TIMEOUT, SCANS.with_paths(paths, scan)).await;
+    let scanned = tokio::time::timeout(TIMEOUT, SCANS.run_with(paths, scan)).await;
     scanned.unwrap_or_else(|_| VolumesResponse {
         volumes: Vec::new(),
         failures: vec!["a disk does not answer".to_owned()],

@@ -7,11 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use daemon::fs::WriteOptions;
+use daemon::task::BlockingQueue;
 use machine_config::{Config, Module};
 use tokio::sync::Mutex;
 
 use crate::config::Subscription;
-use crate::host::blocking::{BlockingQueue, NETWORK};
+use crate::host::blocking::NETWORK;
 use crate::host::files;
 use crate::machine::Machine;
 

@@ -73,7 +73,7 @@ pub(crate) fn version(machine: &Machine) -> String {
 /// Returns the state of the last upgrade or rollback, and a message that describes the state.
 pub(crate) async fn state(machine: &Machine) -> (UpgradeState, String) {
     let is_on_trial = *machine.trial.borrow() != TrialBoot::None;
-    let record = STATE_READS.with_paths(&machine.paths, Record::load).await;
+    let record = STATE_READS.run_with(&machine.paths, Record::load).await;
     record::state(record.attempt.as_ref(), &boot_id(machine), is_on_trial)
 }
 
@@ -118,7 +118,7 @@ impl<'a> Upgrade<'a> {
             return Err(Error::OnTrial);
         }
         // Not every release can read an XFS data partition, so XFS restricts the images that the machine may run.
-        let is_xfs = DATA_DISK.with_paths(&machine.paths, is_data_on_xfs).await;
+        let is_xfs = DATA_DISK.run_with(&machine.paths, is_data_on_xfs).await;
         let release = if is_xfs { release(machine)?.on_xfs() } else { release(machine)? };
         Ok(Self { machine, spare: slots::spare(machine).await?, release, _busy })
     }

@@ -71,7 +71,7 @@ impl Record {
 
     /// Waits for all updates that have begun, even those whose callers were cancelled, and then reads the record.
     pub(crate) async fn latest(paths: &Paths) -> Record {
-        STATE_WRITES.with_paths(paths, Record::load).await
+        STATE_WRITES.run_with(paths, Record::load).await
     }
 
     /// Changes the record durably.
@@ -79,7 +79,7 @@ impl Record {
         paths: &Paths,
         change: impl FnOnce(&mut Record) + Send + 'static,
     ) -> Result<(), FileError> {
-        STATE_WRITES.with_paths(paths, |paths| Record::update_blocking(paths, change)).await
+        STATE_WRITES.run_with(paths, |paths| Record::update_blocking(paths, change)).await
     }
 
     /// Like [`Record::update`], for callers on a blocking thread.

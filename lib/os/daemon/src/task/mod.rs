@@ -16,6 +16,7 @@
 //! instead of once for each call of `spawn`.
 
 pub mod local;
+mod queue;
 mod registry;
 #[cfg(test)]
 mod tests;
@@ -28,6 +29,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 
+pub use self::queue::BlockingQueue;
 use self::registry::Entry;
 pub use self::registry::{FAULT_FILE, LIST_PREFIX};
 

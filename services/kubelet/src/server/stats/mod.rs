@@ -8,12 +8,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use cri_api::v1;
+use daemon::task::BlockingQueue;
 use serde::Deserialize as _;
 use serde_json::Value;
-use tokio::sync::Mutex;
 
 use super::ErrorResponse;
-use crate::blocking::one_at_a_time;
 use crate::cgroups::usage::CgroupStats;
 use crate::observed::labels;
 use crate::pod::{Container, Pod, Resources};
@@ -23,10 +22,10 @@ use crate::volumes::csi;
 
 pub use host::{FsStats, NodeMemory, NodeStats};
 
-/// Held while a request reads /proc or cgroups.
-static KERNEL_READS: Mutex<()> = Mutex::const_new(());
-/// Held while a request measures file systems. A stalled disk thus does not hold up the CPU and memory metrics.
-static DISK_READS: Mutex<()> = Mutex::const_new(());
+/// Requests that read /proc or cgroups.
+static KERNEL_READS: BlockingQueue = BlockingQueue::new();
+/// Requests that measure file systems. A stalled disk thus does not hold up the CPU and memory metrics.
+static DISK_READS: BlockingQueue = BlockingQueue::new();
 
 /// CPU and memory usage of a cgroup; `None` where the runtime reports nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -107,13 +106,13 @@ pub struct PodStats {
 
 /// Collects the statistics of the node itself.
 pub async fn node() -> NodeStats {
-    one_at_a_time(&KERNEL_READS, NodeStats::read).await
+    KERNEL_READS.run(NodeStats::read).await
 }
 
 /// Measures the file system of the kubelet's root directory.
 pub async fn root_file_system(shared: &Shared) -> FsStats {
     let root = shared.root.clone();
-    one_at_a_time(&DISK_READS, move || FsStats::of(&root).unwrap_or_default()).await
+    DISK_READS.run(move || FsStats::of(&root).unwrap_or_default()).await
 }
 
 /// Collects the statistics of all running pods, except for those that take a walk through their files.
@@ -134,7 +133,7 @@ pub async fn without_files(shared: &Arc<Shared>) -> Result<Vec<PodStats>, ErrorR
         }
     }
     let shared = Arc::clone(shared);
-    let read = one_at_a_time(&KERNEL_READS, move || {
+    let read = KERNEL_READS.run(move || {
         for pod in &mut pods {
             read_cgroups(pod, &shared);
         }
@@ -152,7 +151,7 @@ pub async fn pods(shared: &Arc<Shared>) -> Result<Vec<PodStats>, ErrorResponse> 
     }
     let shared = Arc::clone(shared);
     // Measuring directories walks every file.
-    let measured = one_at_a_time(&DISK_READS, move || {
+    let measured = DISK_READS.run(move || {
         for pod in &mut pods {
             measure(pod, &shared, csi_stats.get(&pod.uid).unwrap_or(&HashMap::new()));
         }

@@ -54,7 +54,7 @@ impl UnjoinedApplier {
         let new = patched(request.document(paths).await?, request.patches)?;
         Ok(match self.current() {
             Some(old) => Proposal {
-                is_member: STATE_READS.with_paths(paths, join::has_joined).await,
+                is_member: STATE_READS.run_with(paths, join::has_joined).await,
                 ..Proposal::new(Some(&old), new)
             },
             None => {
@@ -80,7 +80,7 @@ impl UnjoinedApplier {
             *unjoined.lock() = Some(proposal.new);
             Ok(())
         };
-        CONFIG_WRITES.with_paths(paths, commit).await
+        CONFIG_WRITES.run_with(paths, commit).await
     }
 
     /// Records that an API call has arrived. This cancels a pending fallback, unless the fallback belongs to a

@@ -122,7 +122,7 @@ pub(crate) async fn preview(machine: &Arc<Machine>, old: Option<&Config>, new: &
         return Ok(preview);
     }
     let disks = super::list(machine).await?;
-    let known = STATE_READS.with_paths(&machine.paths, read_known).await?;
+    let known = STATE_READS.run_with(&machine.paths, read_known).await?;
     // A disk that is about to become the system disk cannot hold a volume.
     let system = super::plan::for_configuration(&disks, new.machine.install.as_ref(), String::new());
     let reserved = system.ok().map(|(disk, _)| disk);

@@ -12,7 +12,7 @@ use crate::machine::Machine;
 pub(super) async fn check(machine: &Machine, running: &Running) -> Option<Verdict> {
     let keys = running.config.machine.encryption.as_ref()?;
     let paths = &machine.paths;
-    if !STATE_READS.with_paths(paths, encryption::is_used).await {
+    if !STATE_READS.run_with(paths, encryption::is_used).await {
         return Some((Status::Failed, "the disk was formatted without encryption: reset the machine".to_owned()));
     }
     Some(evaluate(keys, matches!(disks::secure_boot_state(machine).await, Ok(true)), encryption::tpm_error(paths)))

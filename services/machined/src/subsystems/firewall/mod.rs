@@ -136,7 +136,7 @@ async fn converge(machine: &Machine, table: &mut Option<Table>, rules: String, n
     let lines: Vec<String> = nodes.iter().map(ToString::to_string).collect();
     files::replace(&path, lines.join("\n").as_bytes(), WriteOptions::PUBLIC)?;
     let store_members =
-        STATE_READS.with_paths(&machine.paths, data::record).await.map(|record| record.peers).unwrap_or_default();
+        STATE_READS.run_with(&machine.paths, data::record).await.map(|record| record.peers).unwrap_or_default();
     let mut machines = BTreeSet::from_iter(nodes);
     // `sweep` forgets the callers that have expired, and returns the remaining ones.
     machines.extend(store_members.iter().filter_map(|host| host.parse::<IpAddr>().ok()).chain(machine.callers.sweep()));

@@ -142,7 +142,7 @@ async fn converge(machine: &Machine, config: &Config, layer: &Layer, may_fetch: 
     let has_fallback = !matches!(provided, Ok(Some(_))) && mount_fallback(machine, config, layer).await;
     let mounted = {
         let name = layer.name.clone();
-        SYSTEM.with_paths(&machine.paths, move |paths| mount::manifest(paths, &name)).await
+        SYSTEM.run_with(&machine.paths, move |paths| mount::manifest(paths, &name)).await
     };
     let activated = if mounted.is_some() { activate(machine, config, layer).await } else { Ok(()) };
     let driver_error = activated.err().map(|error| error.to_string());
@@ -315,12 +315,12 @@ pub(crate) async fn collect(machine: &Machine, config: &Config) {
             tracing::warn!("{error}");
         }
     };
-    DATA_DISK.with_paths(&machine.paths, collect).await;
+    DATA_DISK.run_with(&machine.paths, collect).await;
 }
 
 /// Describes the configured layers, followed by the layers that are no longer configured but still mounted.
 pub(crate) async fn list(machine: &Machine, config: &Config) -> Vec<v1::Layer> {
-    let mounted = SYSTEM.with_paths(&machine.paths, mount::all).await;
+    let mounted = SYSTEM.run_with(&machine.paths, mount::all).await;
     let reports = machine.reports.layers.borrow().clone();
     let layers = &config.machine.settings.layers;
     let current = |layer: &Layer| {

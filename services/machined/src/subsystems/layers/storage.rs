@@ -52,7 +52,7 @@ pub(super) async fn prepare(machine: &Machine, root: &Path) -> Outcome {
     for name in MODULES {
         kernel::load(machine, &Module { name: name.to_owned(), parameters: Vec::new() }).await?;
     }
-    DATA_DISK.with_paths(&machine.paths, mount_iscsi_records).await?;
+    DATA_DISK.run_with(&machine.paths, mount_iscsi_records).await?;
     // A volume group with a dead disk must not keep iSCSI from starting.
     if let Err(error) = activate_volume_groups(machine).await {
         machine.console_warn(&format!("layer {NAME}: activating volume groups: {error}"));

@@ -37,7 +37,7 @@ pub(crate) async fn bootstrap(machine: &Machine, running: &Running) -> Result<()
     {
         return Err(Status::failed_precondition(format!("the cluster already exists; {reason}")));
     }
-    if data::QUEUE.with_paths(&machine.paths, data::exists).await {
+    if data::QUEUE.run_with(&machine.paths, data::exists).await {
         return Err(MembershipError::AlreadyMember.into());
     }
     // This lock tells other machines about the bootstrap. It is taken before probing them, so that if two machines
@@ -45,7 +45,7 @@ pub(crate) async fn bootstrap(machine: &Machine, running: &Running) -> Result<()
     let _bootstrapping = machine.membership.bootstrapping.write().await;
     probe::check_no_cluster(machine, running).await?;
     *changes += 1;
-    data::QUEUE.with_paths(&machine.paths, data::bootstrap).await.map_err(internal)?;
+    data::QUEUE.run_with(&machine.paths, data::bootstrap).await.map_err(internal)?;
     machine.stages.done("bootstrap", "founded the cluster");
     start(machine, running).await
 }
@@ -97,7 +97,7 @@ pub(crate) async fn leave(machine: &Machine, running: &Running, request: &ResetR
     let mut changes = machine.membership.changes.lock().await;
     *changes += 1;
     let has_no_member = |paths: &Paths| !data::exists(paths) || data::is_removed(paths);
-    if request.destroy_cluster || data::QUEUE.with_paths(&machine.paths, has_no_member).await {
+    if request.destroy_cluster || data::QUEUE.run_with(&machine.paths, has_no_member).await {
         return Ok(());
     }
     // The state says `Removed` but the disk does not: an earlier `decommission` was cancelled, so finish it.
@@ -110,9 +110,7 @@ pub(crate) async fn leave(machine: &Machine, running: &Running, request: &ResetR
         Ok(cluster) if plan::is_removed(cluster) => return decommission(machine).await,
         Ok(cluster) => quorum::voters(&cluster.members).all(|member| member.id == cluster.own),
         // No member answers, so rely on the peers that were last recorded on disk.
-        Err(_) => {
-            data::QUEUE.with_paths(&machine.paths, data::record).await.is_none_or(|record| record.peers.is_empty())
-        }
+        Err(_) => data::QUEUE.run_with(&machine.paths, data::record).await.is_none_or(|record| record.peers.is_empty()),
     };
     if is_last_voter {
         return Err(MembershipError::LastMember.into());
@@ -153,7 +151,7 @@ async fn remove_member(machine: &Machine, cluster: &Cluster, member: &StoreMembe
 async fn decommission(machine: &Machine) -> Result<(), Status> {
     publish(machine, MemberState::Removed);
     stop(machine).await?;
-    data::QUEUE.with_paths(&machine.paths, data::mark_removed).await.map_err(internal)
+    data::QUEUE.run_with(&machine.paths, data::mark_removed).await.map_err(internal)
 }
 
 /// Decommissions this machine after its member was removed through another machine.

@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use daemon::fs::WriteOptions;
+use daemon::task::BlockingQueue;
 use serde::{Deserialize, Serialize};
 
 use super::old_data;
-use crate::host::blocking::BlockingQueue;
 use crate::host::files::{self, FileError};
 use crate::identity::tokens::INITIAL_TOKEN_MARKER;
 use crate::machine::Paths;
@@ -51,7 +51,7 @@ pub(crate) fn exists(paths: &Paths) -> bool {
 
 /// Returns true if the machine has the data of a member that was not removed. A disk that hangs counts as true.
 pub(crate) async fn is_member(paths: &Paths) -> bool {
-    let check = QUEUE.with_paths(paths, |paths| exists(paths) && !is_removed(paths));
+    let check = QUEUE.run_with(paths, |paths| exists(paths) && !is_removed(paths));
     tokio::time::timeout(DISK_TIMEOUT, check).await.unwrap_or(true)
 }
 

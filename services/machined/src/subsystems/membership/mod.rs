@@ -60,9 +60,9 @@ pub(crate) async fn first_target(machine: &Machine, running: &Running) -> Target
         announce(machine, running);
         return Target::Worker;
     }
-    if data::QUEUE.with_paths(&machine.paths, data::is_removed).await {
+    if data::QUEUE.run_with(&machine.paths, data::is_removed).await {
         publish(machine, MemberState::Removed);
-    } else if data::QUEUE.with_paths(&machine.paths, data::exists).await {
+    } else if data::QUEUE.run_with(&machine.paths, data::exists).await {
         announce(machine, running);
         return Target::ControlPlane;
     } else {
@@ -167,11 +167,11 @@ enum Next {
 async fn step(machine: &Machine, running: &Running) -> Result<Next, Status> {
     // This mutex holds a count of the membership changes that administrators have made.
     let changes_before = *machine.membership.changes.lock().await;
-    if data::QUEUE.with_paths(&machine.paths, data::is_removed).await {
+    if data::QUEUE.run_with(&machine.paths, data::is_removed).await {
         // A machine that was removed from the store does not join again by itself, so there is nothing to poll.
         return Ok(Next::After(Duration::MAX));
     }
-    let has_data = data::QUEUE.with_paths(&machine.paths, data::exists).await;
+    let has_data = data::QUEUE.run_with(&machine.paths, data::exists).await;
     let (record, mut views) = if has_data { observe(machine, running).await } else { (None, Vec::new()) };
     let mut endpoint_answers = false;
     // Search for members if this machine has yet to join, or if a known peer has not answered.
@@ -201,7 +201,7 @@ async fn step(machine: &Machine, running: &Running) -> Result<Next, Status> {
 
 /// Queries this machine's member and its peers. Returns the updated record, and the view of each member that answered.
 async fn observe(machine: &Machine, running: &Running) -> (Option<Record>, Vec<View>) {
-    let old = data::QUEUE.with_paths(&machine.paths, data::record).await;
+    let old = data::QUEUE.run_with(&machine.paths, data::record).await;
     let own = running.node.ip.to_string();
     let asked: BTreeSet<String> = old.iter().flat_map(|old| old.peers.clone()).chain([own.clone()]).collect();
     let mut views = peers::survey(&machine.paths, &asked).await;
@@ -278,7 +278,7 @@ async fn add(machine: &Machine, running: &Running, views: &[View]) -> Result<(),
     let peers = others.clone().filter_map(peers::host).collect();
     let urls: Vec<String> = others.flat_map(|other| other.peer_urls.clone()).collect();
     let record = Record { cluster: via.cluster, member, peers, revision: via.revision };
-    data::QUEUE.with_paths(paths, move |paths| data::join(paths, &record, &urls)).await.map_err(internal)
+    data::QUEUE.run_with(paths, move |paths| data::join(paths, &record, &urls)).await.map_err(internal)
 }
 
 /// Fails if a worker already has this host name, because this machine's kubelet would take over that worker's Node. A
@@ -302,9 +302,9 @@ async fn check_name(paths: &Paths, name: &str, views: &[View]) -> Result<(), Sta
 async fn reconcile(machine: &Machine, running: &Running, record: &Record, views: &[View]) -> Result<Next, Status> {
     let paths = &machine.paths;
     let url = peers::url(running.node.ip);
-    if data::QUEUE.with_paths(paths, data::record).await.as_ref() != Some(record) {
+    if data::QUEUE.run_with(paths, data::record).await.as_ref() != Some(record) {
         let record = record.clone();
-        data::QUEUE.with_paths(paths, move |paths| data::keep(paths, &record)).await.map_err(internal)?;
+        data::QUEUE.run_with(paths, move |paths| data::keep(paths, &record)).await.map_err(internal)?;
         machine.membership.recorded.notify_one();
     }
     match plan::reconcile(record, &url, views) {
@@ -326,7 +326,7 @@ async fn reconcile(machine: &Machine, running: &Running, record: &Record, views:
         Step::Rejoin(host) => {
             publish(machine, MemberState::Joining(format!("the cluster was restored at {host}: joining it again")));
             stop(machine).await?;
-            let old = data::QUEUE.with_paths(paths, data::set_aside).await.map_err(internal)?;
+            let old = data::QUEUE.run_with(paths, data::set_aside).await.map_err(internal)?;
             machine.console_info(&format!("the store's previous data is kept in {}", old.display()));
             return Ok(Next::After(Duration::ZERO));
         }

@@ -38,7 +38,7 @@ pub(super) const ACCEPT_RA: &str = "2";
 impl Snapshot {
     pub(crate) async fn read(handle: &Handle, paths: &Paths) -> Result<Self, netlink::Error> {
         let links = handle.links().await?;
-        let snapshot = NETWORK.with_paths(paths, move |paths| Self::of_links(links, paths)).await;
+        let snapshot = NETWORK.run_with(paths, move |paths| Self::of_links(links, paths)).await;
         let addresses = handle.address_entries().await?;
         Ok(Self { addresses, routes: handle.routes().await?.into_iter().map(Route::from).collect(), ..snapshot })
     }

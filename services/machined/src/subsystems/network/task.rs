@@ -135,7 +135,7 @@ impl Task {
         self.is_stale = match link {
             // A link that the last plan did not want matters only if it is a NIC.
             Some(link) if !self.names.contains(&link.name) => {
-                NETWORK.with_paths(&self.paths, move |paths| Nic::read(&link, paths).is_some()).await
+                NETWORK.run_with(&self.paths, move |paths| Nic::read(&link, paths).is_some()).await
             }
             // The event is about one of our links, or does not say which link it is about.
             _ => true,
@@ -187,7 +187,7 @@ impl Task {
             }
             // The plan was empty or none of its steps succeeded, so another round would change nothing.
             if refused.len() == plan.steps.len() {
-                let stored_hostname = STATE_READS.with_paths(&self.paths, Paths::read_hostname).await;
+                let stored_hostname = STATE_READS.run_with(&self.paths, Paths::read_hostname).await;
                 self.publish(&plan, &snapshot, stored_hostname.as_deref());
                 return Ok([plan.problems, refused].concat());
             }

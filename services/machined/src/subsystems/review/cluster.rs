@@ -43,8 +43,7 @@ pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> CheckResult
     // The machine moves if its configured address changes to something other than the address that it has now.
     let moves = new_ip != Some(own_ip) && new_ip != fixed_node_ip(old, own_ip);
     // The membership record lists the other members of the store, so one peer means two members.
-    if moves && data::QUEUE.with_paths(&machine.paths, data::record).await.is_some_and(|record| record.peers.len() == 1)
-    {
+    if moves && data::QUEUE.run_with(&machine.paths, data::record).await.is_some_and(|record| record.peers.len() == 1) {
         notes.push(TWO_MEMBERS.to_owned());
     }
     if old.cluster.name != new.cluster.name {

@@ -48,7 +48,7 @@ impl PhysicalFunction {
         let global = handle.address_entries().await?.into_iter().filter(|entry| entry.global);
         let addressed: Vec<u32> = global.map(|entry| entry.interface).collect();
         let address = address.to_owned();
-        let mut pf = NETWORK.with_paths(paths, move |paths| Self::from_sysfs(paths, &address, &addressed)).await;
+        let mut pf = NETWORK.run_with(paths, move |paths| Self::from_sysfs(paths, &address, &addressed)).await;
         if let Some(index) = pf.link.filter(|_| !pf.functions.is_empty()) {
             let mut settings = handle.function_settings(index).await?;
             for (number, function) in (0..).zip(&mut pf.functions) {

@@ -42,7 +42,7 @@ pub(super) struct History {
 
 impl History {
     pub(super) async fn read(machine: &Machine) -> Self {
-        let last_synchronized = STATE_READS.with_paths(&machine.paths, |paths| floor::read(paths, floor::STORED)).await;
+        let last_synchronized = STATE_READS.run_with(&machine.paths, |paths| floor::read(paths, floor::STORED)).await;
         Self {
             clock: pki::now(),
             uptime: linux::clock::since_boot().as_secs().cast_signed(),

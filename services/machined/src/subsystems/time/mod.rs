@@ -215,7 +215,7 @@ async fn correct(
             history.anchor(&machine.paths, time.as_second());
         }
         // Store the time, so that the next boot can advance a clock that has been reset.
-        STATE_WRITES.with_paths(&machine.paths, |paths| floor::write(paths, floor::STORED, pki::now())).await;
+        STATE_WRITES.run_with(&machine.paths, |paths| floor::write(paths, floor::STORED, pki::now())).await;
     }
     machine.time.send_replace(TimeResponse {
         state: state.into(),

@@ -90,12 +90,12 @@ fn pending(paths: &Paths) -> Option<Pending> {
 }
 
 pub(crate) async fn is_pending(paths: &Paths) -> bool {
-    STATE_READS.with_paths(paths, pending).await.is_some()
+    STATE_READS.run_with(paths, pending).await.is_some()
 }
 
 /// Returns the reason why the last stored change was undone, if it was.
 pub(crate) async fn last(paths: &Paths) -> Option<String> {
-    STATE_READS.with_paths(paths, |paths| std::fs::read_to_string(paths.at(REASON)).ok()).await
+    STATE_READS.run_with(paths, |paths| std::fs::read_to_string(paths.at(REASON)).ok()).await
 }
 
 /// Cancels a pending fallback, so that the machine keeps the configuration that is in effect. Returns false if the
@@ -138,7 +138,7 @@ pub(crate) async fn run(machine: Arc<Machine>, mut published: watch::Receiver<Ar
 
 /// Probes the connectivity after a pending change until its timeout, and then keeps the change or rolls it back.
 async fn enforce_deadline(machine: &Arc<Machine>, config: &Config) -> Result<(), Failure> {
-    let Some(change) = STATE_READS.with_paths(&machine.paths, pending).await else { return Ok(()) };
+    let Some(change) = STATE_READS.run_with(&machine.paths, pending).await else { return Ok(()) };
     // On a running machine, the probes start late, because an early one could still succeed over the old network.
     let delay = if *machine.phase.borrow() == Phase::Running { change.timeout / 2 } else { Duration::ZERO };
     sleep(delay).await;
@@ -169,7 +169,7 @@ async fn conclude(machine: Arc<Machine>, change: Pending, is_cut_off: bool) -> R
     let Some(restart) = CONFIG_WRITES.run(decide).await? else { return Ok(()) };
     if matches!(restart, Request::Reboot) {
         kernel_args::sync(&machine).await?;
-        CONFIG_WRITES.with_paths(&machine.paths, disarm).await?;
+        CONFIG_WRITES.run_with(&machine.paths, disarm).await?;
     }
     machine.init.call(restart).await?;
     Ok(())
@@ -190,7 +190,7 @@ async fn is_connected(machine: &Machine, config: &Config, change: &Pending) -> b
     }
     hosts.push(config.cluster.endpoint.host.clone());
     // The endpoint may lead back to this machine, so only an answer with another host name counts.
-    let own = STATE_READS.with_paths(&machine.paths, Paths::read_hostname).await.unwrap_or_default();
+    let own = STATE_READS.run_with(&machine.paths, Paths::read_hostname).await.unwrap_or_default();
     let names: FuturesUnordered<_> = hosts.iter().map(|host| hostname_of(&machine.paths, host)).collect();
     names.any(|name| std::future::ready(name.is_some_and(|name| name != own))).await
 }
