@@ -20,7 +20,7 @@ use tests::support::stack::{Stack, cpu_seconds, memory_mb_at};
 use tokio::runtime::Runtime;
 
 use crate::api;
-use crate::pods::Stage;
+use crate::pods::NodeUnderTest;
 use crate::scheduling;
 use crate::sizes::Sizes;
 
@@ -146,7 +146,7 @@ fn pods(runtime: &Runtime, build: &Build) -> Result<Figures> {
         let mut import = cortenctl(&context.cluster, &context.artifacts.cortenctl());
         output(import.args(["image", "import"]).arg(&context.artifacts.image.test_web))?;
         context.eventually("the ServiceAccount of pods", || context.kubectl("get serviceaccount default").map(drop))?;
-        let mut stage = runtime.block_on(Stage::new(&context.cluster.kubeconfig()))?;
+        let mut stage = runtime.block_on(NodeUnderTest::new(&context.cluster.kubeconfig()))?;
         // `cycle(n)` starts and removes n pods, and returns the startup time. The first cycle is only a warm-up.
         runtime.block_on(stage.cycle(1))?;
         let meter = Meter::of_node(context)?;

@@ -33,7 +33,7 @@ struct Times {
 }
 
 /// The node under test, with a watch on the pods that this benchmark creates.
-pub struct Stage {
+pub struct NodeUnderTest {
     client: Client,
     node: String,
     changes: Changes,
@@ -46,11 +46,11 @@ pub struct Stage {
 /// Runs the benchmark on the cluster that the kubeconfig points to. It starts `sequential` pods one at a time, then
 /// `parallel` pods at once, and then measures the idle kubelet with each number of pods in `counts`.
 pub async fn run(kubeconfig: &Path, sequential: usize, parallel: usize, counts: &[usize]) -> Result<()> {
-    let mut stage = Stage::new(kubeconfig).await?;
+    let mut stage = NodeUnderTest::new(kubeconfig).await?;
     stage.measure_idle(0).await?;
     println!(
         "{:<20} {:>8} {:>8} {:>8} {:>8} {:>10} {:>8} {:>8} {:>8}   own share: target {OWN_SHARE_MS}",
-        "milliseconds per pod", "total", "p99", "runtime", "API", "scheduler", "kubelet", "of it", "own"
+        "milliseconds per pod", "total", "p99", "runtime", "API", "scheduler", "kubelet", "queries", "own"
     );
     // Warm up with one pod, whose start includes one-time initialization.
     stage.cycle(1).await?;
@@ -78,9 +78,9 @@ fn pod(number: usize) -> Value {
     json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"bench": "pods"}}, "spec": spec})
 }
 
-impl Stage {
+impl NodeUnderTest {
     /// Connects to the cluster and selects its first node.
-    pub async fn new(kubeconfig: &Path) -> Result<Stage> {
+    pub async fn new(kubeconfig: &Path) -> Result<NodeUnderTest> {
         let client = Client::from_kubeconfig(kubeconfig).with_context(|| kubeconfig.display().to_string())?;
         let nodes = client.list(NODES, None, &ListParams::default()).await?;
         let node =
@@ -89,7 +89,14 @@ impl Stage {
         let informer = Informer::start(client.clone(), PODS, params);
         informer.synced().await;
         let changes = informer.subscribe();
-        Ok(Stage { node: node.to_owned(), changes, _informer: informer, client, created: 0, alive: HashSet::new() })
+        Ok(NodeUnderTest {
+            node: node.to_owned(),
+            changes,
+            _informer: informer,
+            client,
+            created: 0,
+            alive: HashSet::new(),
+        })
     }
 
     /// Starts `count` pods and deletes them once all are running. Returns the time until all were running.
@@ -207,7 +214,7 @@ fn record_progress(seen: &mut HashMap<String, (Option<Instant>, Option<Instant>)
 
 /// Prints one row. `before` and `after` are the results of [`operations`] around the pod starts. The kubelet's share is
 /// the time on the node minus the runtime's work, and includes waiting for status queries. The shares are approximate
-/// when pods start concurrently, because their CRI calls overlap. The column "of it" is the part of the kubelet's share
+/// when pods start concurrently, because their CRI calls overlap. The column "queries" is the part of the kubelet's share
 /// that status queries take, and "own" is everything except the runtime.
 fn report(title: &str, rows: &[Times], before: &HashMap<String, f64>, after: &HashMap<String, f64>) {
     #[expect(clippy::cast_precision_loss, reason = "some hundreds of pods")]

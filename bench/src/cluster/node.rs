@@ -105,6 +105,8 @@ pub fn start(stack: &Stack, number: usize, fleet: &Arc<Fleet>) -> Result<JoinSet
     let name = apimachinery::meta::name(&node).to_owned();
     let kubelet = stack.client_as(&format!("system:node:{name}"), "system:nodes")?.with_serial_resumption();
     let proxy = stack.client_as(&format!("{WATCH_PROXY}:{name}"), WATCH_PROXY)?.with_serial_resumption();
+    // Start one watch for each path. The paths in `VIEWS` are watched in the *node view*, in which the API server sends
+    // only the fields that nodes need. The other paths are watched with all fields.
     let views = VIEWS.map(|path| (proxy.with_node_view(), path));
     let collections = COLLECTIONS.into_iter().chain(fleet.has_policies.then_some(watches::ALL_PODS));
     for (client, path) in views.into_iter().chain(collections.map(|path| (proxy.clone(), path))) {

@@ -40,6 +40,7 @@ pub fn run(context: &Context) -> Result<()> {
             println!("  {name}: {rate:.0} per second");
         } else {
             let percent = median(rounds.iter().map(|round| 100.0 * round[index] / round[0]).collect());
+            // In the output, "% of that" refers to the directory's rate, which is printed first.
             line(&format!("{name}: {rate:.0} per second, % of that"), percent, TARGET_PERCENT);
         }
     }

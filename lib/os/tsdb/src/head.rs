@@ -100,8 +100,9 @@ impl Head {
                 }
                 let stored = deflater.deflate(&target.rows);
                 Section::put(&mut payload, number, is_new.then_some(labels), target.rows.len(), &stored);
-                // The rows of the next frame will have about the same size, except that a target's first rows are
-                // larger, because they also define its series.
+                // Keep the buffer for the next frame, whose rows will have about the same size, and allow twice that
+                // size as headroom. Free it after a target's first rows in a block, which are unusually large because
+                // they also define its series.
                 let capacity = if is_new { 0 } else { 2 * target.rows.len() };
                 target.rows.clear();
                 target.rows.shrink_to(capacity);

@@ -190,9 +190,9 @@ fn the_older_service_keeps_a_node_port_that_two_services_claim() {
     let mut world = world_with_gateway();
     let port = |world: &World, gateway| frontend::node_port(&world.frontend(gateway).unwrap(), 80).unwrap();
     let held = port(&world, "edge/web");
-    // A node port is here the port on which the proxy listens, which a Service names as its `targetPort`. The younger
-    // Service of the Ingresses claims the same one. The routing table must end up with three ports: 80 and 443 for
-    // Ingresses, and the Gateway's port.
+    // In this crate, "node port" means a port on which the proxy listens. A Service names it as its `targetPort`.
+    // All Ingresses share the Service `gateway-ingress`. It is created after the Gateway's Service, and claims the same
+    // node port. The routing table must end up with three ports: 80 and 443 for Ingresses, and the Gateway's port.
     world.put(&format!("Service {NAMESPACE}/gateway-ingress {{ports: [{{port: 80, targetPort: {held}}}]}}"));
     assert_eq!(world.settle().table.ports.len(), 3);
     assert!(port(&world, "edge/web") == held && port(&world, "ingress") != held);

@@ -22,7 +22,8 @@ const RETRIES: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_sec
 enum Locked {
     #[error(transparent)]
     Disk(#[from] disks::Error),
-    /// This must not lead to maintenance mode, since a thief can damage the encrypted file system without having a key.
+    /// The machine must not enter maintenance mode without the passphrase. A thief needs no key to destroy the stored
+    /// configuration by damaging the encrypted file system, and could then supply their own and read the open disk.
     #[error("the disk is open, but its configuration is gone; use the passphrase to enter maintenance mode")]
     Unconfigured,
 }
@@ -82,6 +83,8 @@ async fn retry(machine: &Arc<Machine>, network: &Network) {
 
 /// Locks the TPM for the rest of this boot, and closes encrypted volumes that are not mounted. This must happen before
 /// a configuration gives anyone access, because a thief may have booted from another disk with their own configuration.
+///
+/// The TPM is locked by extending PCR 15, since it unseals disk keys only while that register is zero.
 pub(super) async fn withhold_keys(machine: &Arc<Machine>) -> daemon::Outcome {
     if let Err(error) = encryption::lock_tpm(machine).await {
         machine.console_warn(&format!("not starting until PCR 15 is extended or the TPM is disabled: {error}"));

@@ -88,8 +88,8 @@ impl Variables {
         self.insert_entry(DESCRIPTION, &load_option(DESCRIPTION, partition, sector_size, arch::NATIVE.efi.loader), None)
     }
 
-    /// Makes the firmware start `image` directly if the loader returns, as systemd-boot 257 does when the firmware
-    /// refuses the image that it has chosen.
+    /// Adds a fallback entry that starts `image` directly if the boot loader exits. systemd-boot 257 exits when the
+    /// firmware rejects the image that systemd-boot has selected.
     pub(super) fn boot_second(&self, partition: &Partition, sector_size: u64, image: &str) -> Result<(), Error> {
         if self.find(DESCRIPTION).is_none() {
             self.boot_first(partition, sector_size)?;

@@ -16,9 +16,9 @@ use crate::machine::Machine;
 /// The milestones of a configured machine's boot, in their order. Each may take arbitrarily long to reach.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Stage {
-    /// The configuration is loaded, and the TPM is locked.
+    /// The configuration is loaded, and the TPM is locked, so that it releases no disk key until the next boot.
     Config,
-    /// The clock is no earlier than the last known time. The boot has waited for nothing yet.
+    /// The clock is no earlier than the last known time. The boot's first steps that can block come after this.
     Clock,
     /// The stored layers (optional images with drivers) are mounted, and the configured kernel modules are loaded.
     Drivers,

@@ -129,8 +129,8 @@ impl FleetApi {
             self.events.log_and_send(machine, event);
         }
         if status.last_operation != machine.status.fleet.last_operation {
-            // This pass may have begun to power off the server. The next pass must see the new step in the cache, or it
-            // would still count the server towards the quorum.
+            // This pass may have begun to power off the server, which `last_operation` records. The next pass must see
+            // that record in the cache, or it would still count the server towards the control plane's quorum.
             let old_version = &machine.metadata.resource_version;
             let has_changed =
                 |cached: Option<&Machine>| cached.is_none_or(|cached| cached.metadata.resource_version != *old_version);

@@ -36,7 +36,8 @@ pub struct Entry<'a> {
     /// Nanoseconds since the Unix epoch.
     pub time: i64,
     pub is_stderr: bool,
-    /// `P` or `F`. In the copied logs of services and the kernel, `:SEVERITY:SOURCE:OFFSET` follows.
+    /// `P` or `F`. When `telemetry` copies a line of a service or the kernel into the log store, it appends
+    /// `:SEVERITY:SOURCE:OFFSET`. `SOURCE:OFFSET` is the position in the original log at which copying continues.
     pub tags: &'a [u8],
     pub text: &'a [u8],
 }

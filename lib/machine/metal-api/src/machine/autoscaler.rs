@@ -1,5 +1,9 @@
 //! The fields of a Machine's status that the cluster autoscaler writes.
 //!
+//! [`AutoscalerStatus`] holds the autoscaler's decision. When the autoscaler powers a server off (puts it to sleep),
+//! the server's Node is deleted. [`LastNode`] is a record of that Node, from which the autoscaler later tells which
+//! pods would fit on the server.
+//!
 //! The autoscaler builds its patches field by field, so these types do not implement `Serialize`.
 
 use std::collections::BTreeMap;

@@ -63,7 +63,8 @@ pub struct Operation {
     /// The number of consecutive repairs.
     #[schemars(extend("format" = "int32"))]
     pub attempts: u32,
-    /// The value of spec.erase for which the server was started.
+    /// For the cause Install, the request to erase a disk (spec.erase) as it was when the power cycle began. It is
+    /// recorded so that each request cuts the power only once.
     pub erase: Option<String>,
 }
 

@@ -55,7 +55,7 @@ pub(super) struct Target {
     pub(super) hostname: Option<String>,
     pub(super) role: Role,
     pub(super) config: Document,
-    /// The fields of `config` that patches on the command line name, as JSON pointers.
+    /// JSON pointers to the fields of `config` that were set by command-line patches.
     pub(super) patched: Vec<String>,
 }
 

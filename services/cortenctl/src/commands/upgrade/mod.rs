@@ -38,7 +38,7 @@ pub(crate) struct Upgrade {
     /// The signed image: a file or an http(s) URL with its .manifest beside it, or oci://REFERENCE
     #[arg(long)]
     image: String,
-    /// Accept an image whose data the running system cannot read
+    /// Upgrade even if the new system writes data that the current one cannot read, which rules out a rollback
     #[arg(long)]
     no_way_back: bool,
     /// Go on although a driver layer cannot be fetched for the image's kernel
@@ -110,10 +110,11 @@ impl Image {
         Ok(Self { options, bytes: bytes.into() })
     }
 
-    /// Returns the image's Kubernetes minor version. A machine has read both arguments from the image's manifest:
-    /// `version` is the Corten version, and `reported` is the Kubernetes version, or empty if the machine is too old.
+    /// Returns the image's Kubernetes minor version. The arguments come from a machine's reply to a dry run: `version`
+    /// is the image's Corten version, and `reported` is its Kubernetes version. `reported` is empty if the machine, or
+    /// the cortenctl that wrote the manifest, is too old to know that field.
     fn level(&self, version: &str, reported: &str) -> anyhow::Result<Level> {
-        // Prefer the image's own os-release: a manifest from an older cortenctl lacks the Kubernetes version.
+        // If the image is a local file, its own os-release is the most reliable source.
         let os_release = pe::Program::parse(&self.bytes).ok().and_then(|program| program.section(".osrel"));
         match os_release {
             Some(text) => Ok(Release::from_os_release(&String::from_utf8_lossy(text))?.kubernetes),
@@ -188,7 +189,8 @@ async fn run(upgrade: Option<&Upgrade>, options: &Options, global: &Global) -> a
     } else if machines.are_several() {
         sleeping_machines::warn(global).await;
     }
-    // Decide whether the Kubernetes API may be down while a control-plane machine reboots.
+    // Decide whether the Kubernetes API may be down while a control-plane machine reboots. Without either flag, it may
+    // be down only if that machine is the cluster's only control plane.
     let outage = if options.allow_outage {
         Outage::Accepted
     } else if options.cluster {

@@ -168,9 +168,10 @@ fn only_changed_addresses_are_reported_and_their_number_is_limited() {
         (node("a", "InternalIP", 1), (false, None)),
         (Delta::Synced, (true, Some(1))),
         (node("a", "InternalIP", 1), (false, Some(1))),
-        // The new Node counts as a change, but adds no address.
+        // The new Node counts as a change, but adds no address, because only InternalIPs are kept.
         (node("b", "ExternalIP", 1), (true, Some(1))),
-        // Only 8 of the 200 addresses are kept, in addition to the address of node `a`.
+        // Only the first 8 of the 200 addresses are kept. The ninth is that of node `a`: an address that two Nodes
+        // share is counted twice.
         (node("b", "InternalIP", 200), (true, Some(9))),
         (Delta::Deleted(Identity { name: "b".into(), ..Identity::default() }), (true, Some(1))),
     ] {

@@ -65,7 +65,10 @@ pub(crate) enum HostKind {
     Endpoint,
 }
 
-/// Checks one host. The endpoint may lead back to this machine, so a store at the address `own` is not a conflict.
+/// Checks one host. Fails if a store answers there, if the host is being bootstrapped, or if it is too busy to answer.
+///
+/// `own` is this machine's address. The endpoint may lead back to this machine, so a host that reports `own` as its
+/// store address does not count as another machine that is being bootstrapped.
 pub(crate) async fn check_no_cluster_at(
     paths: &Paths,
     host: &str,

@@ -12,7 +12,7 @@ use crate::machine::Machine;
 use crate::subsystems::membership::{data, roster};
 
 const TWO_MEMBERS: &str = "warning: if one of only two members changes its address, the store has no quorum until it \
-                           has the old one back: add a third member first";
+                           returns to its old address: add a third member first";
 
 pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> CheckResult {
     let new = &proposal.new.config;
@@ -24,7 +24,7 @@ pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> CheckResult
     let new_virtual_ip = if virtual_ip(new) == virtual_ip(old) { None } else { virtual_ip(new) };
     let new_name =
         new.machine.network.hostname.as_ref().filter(|name| old.machine.network.hostname.as_ref() != Some(name));
-    // The address is compared with the list of machines instead of being probed. A probe would also reach the
+    // The virtual IP is compared with the known machines instead of being probed. A probe would also reach the
     // control-plane machines that were patched earlier and already hold the virtual IP.
     let known =
         if new_virtual_ip.is_some() || new_name.is_some() { roster::known(machine, own_ip).await } else { Vec::new() };

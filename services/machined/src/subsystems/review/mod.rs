@@ -93,7 +93,7 @@ fn refuse(reason: impl std::fmt::Display) -> Status {
 
 /// Returns the error for a change that `--mode try` could not revert.
 fn refuse_trial(reason: &str) -> Status {
-    refuse(format!("{reason}; apply that without --mode try, and apart from any change of the network"))
+    refuse(format!("{reason}; apply this change without --mode try, separately from any network change"))
 }
 
 /// Proposes `patch` to a control-plane machine whose configuration already has the patch `before`.

@@ -152,19 +152,20 @@ async fn a_refused_batch_is_counted_and_not_repeated() {
 }
 
 #[tokio::test]
-async fn a_new_destination_starts_with_the_next_line_and_a_restart_repeats_none() {
+async fn a_new_destination_starts_with_the_next_line_and_a_restart_repeats_only_unanswered_lines() {
     let node = Node::new();
     let (mut loki, settings) = Loki::start().await;
     node.log("a_p", [(1, "old")]);
     node.start(&Settings::default()).await.stop().await;
-    for second in [2, 4] {
+    // The service runs twice. Each run logs a line that Loki answers, and one second later a line that it does not.
+    for first_second in [2, 4] {
         let service = node.start(&settings).await;
-        node.log("a_p", [(second, "answered")]);
+        node.log("a_p", [(first_second, "answered")]);
         let lines = loki.take_until("answered").await;
         // The old line (second 1) is never sent. The restart repeats only the unanswered line (second 3).
-        let expected_seconds = if second == 2 { vec![2] } else { vec![3, 4] };
+        let expected_seconds = if first_second == 2 { vec![2] } else { vec![3, 4] };
         assert_eq!(lines.iter().map(|(second, _)| *second).collect::<Vec<_>>(), expected_seconds);
-        node.log("a_p", [(second + 1, "unanswered")]);
+        node.log("a_p", [(first_second + 1, "unanswered")]);
         let _unanswered = loki.next_push().await;
         service.stop().await;
     }

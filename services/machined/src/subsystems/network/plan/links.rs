@@ -96,13 +96,14 @@ impl<'a> Planner<'a> {
 
     /// Sets a link down that is no longer configured, provided that machined had set it up.
     fn lower(&mut self, link: &Link) {
-        // Virtual functions have a link only while their NIC is up.
+        // A NIC with SR-IOV virtual functions stays up, because they would otherwise lose their carrier.
         let stays_up = self.snapshot.nics.get(&link.index).is_some_and(|nic| nic.has_virtual_functions);
         if !self.old.raised.contains(&link.index) {
             return;
         }
         let was_member = self.leave(link);
         if (was_member || link.up) && !stays_up {
+            // The link stays in the record until a later plan finds it down, so that a failed step is tried again.
             self.plan.record.raised.insert(link.index);
             self.step(link.index, Step::Down(link.index));
         }
