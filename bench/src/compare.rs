@@ -48,7 +48,7 @@ pub struct Options {
     baseline: PathBuf,
     /// A program `corten` of this checkout, such as the release build.
     candidate: PathBuf,
-    /// The root.img of the other checkout's QEMU board, on which its pods run.
+    /// The root.img that the other checkout builds for QEMU. The baseline's node boots from it in the workload `pods`.
     #[arg(long)]
     baseline_root: PathBuf,
     /// Number of alternating rounds. The results are medians.
@@ -146,13 +146,13 @@ fn pods(runtime: &Runtime, build: &Build) -> Result<Figures> {
         let mut import = cortenctl(&context.cluster, &context.artifacts.cortenctl());
         output(import.args(["image", "import"]).arg(&context.artifacts.image.test_web))?;
         context.eventually("the ServiceAccount of pods", || context.kubectl("get serviceaccount default").map(drop))?;
-        let mut stage = runtime.block_on(NodeUnderTest::new(&context.cluster.kubeconfig()))?;
+        let mut node = runtime.block_on(NodeUnderTest::new(&context.cluster.kubeconfig()))?;
         // `cycle(n)` starts and removes n pods, and returns the startup time. The first cycle is only a warm-up.
-        runtime.block_on(stage.cycle(1))?;
+        runtime.block_on(node.cycle(1))?;
         let meter = Meter::of_node(context)?;
         let first_revision = revision(context)?;
         for (count, waves) in WAVES {
-            let times = (0..waves).map(|_| Ok(runtime.block_on(stage.cycle(count))?.as_secs_f64() * 1000.0));
+            let times = (0..waves).map(|_| Ok(runtime.block_on(node.cycle(count))?.as_secs_f64() * 1000.0));
             figures.push((format!("ms to start {count} at once"), median_and_range(times.collect::<Result<_>>()?).0));
         }
         figures.extend(meter.read()?);

@@ -49,7 +49,8 @@ struct Global {
     /// Disruptive commands never default to several
     #[arg(short, long, global = true, value_delimiter = ',', value_name = "ADDR")]
     nodes: Vec<String>,
-    /// The host names that were given in `nodes`, by the addresses that have replaced them.
+    /// At startup, the host names in `nodes` are replaced by addresses. This maps each such address back to its name,
+    /// against which the machine's certificate is checked.
     #[arg(skip)]
     server_names: std::collections::BTreeMap<String, String>,
     /// Control-plane machines to discover the cluster from; the first reachable one is used
@@ -127,7 +128,7 @@ enum Command {
     Install(commands::install::Install),
     /// Write a signed image to a machine's spare slot and boot it; the machine goes back unless it becomes healthy
     Upgrade(commands::upgrade::Upgrade),
-    /// List the objects and settings of the cluster that this version's level of Kubernetes refuses
+    /// List the objects and settings of the cluster that this release's Kubernetes version refuses
     CheckUpgrade(commands::upgrade::preflight::Preflight),
     /// Return a machine to the system that it ran before
     Rollback(commands::upgrade::Options),
@@ -135,7 +136,7 @@ enum Command {
     Unlock(commands::unlock::Unlock),
     /// Change some fields of a machine's configuration
     Patch(commands::apply_config::Patch),
-    /// Print a machine's configuration, or list devices or layers
+    /// Print a machine's configuration, or list devices or driver layers
     #[command(subcommand)]
     Get(commands::get::Get),
     /// Show the details of a device

@@ -29,8 +29,10 @@ const HEADERS: &[(&str, &str)] = &[
 const MAX_STREAMS: u32 = 250;
 const SEND_BUFFER: usize = 64 << 10;
 /// How often a connection is checked for a session. A connection without a session is shut down gracefully, and
-/// dropped after another interval. The graceful shutdown lets downloads finish before the listener's timeout for
-/// unauthenticated connections would cut them off.
+/// dropped after another interval.
+///
+/// The listener cuts off a connection that has not authenticated within 32 seconds. The interval is half of that, so
+/// that responses in progress, such as the files of the sign-in page, have time to finish first.
 const SESSION_CHECK_INTERVAL: Duration = Duration::from_secs(16);
 
 pub async fn serve(listener: TcpListener, tls: Arc<rustls::ServerConfig>, routes: Arc<Routes>, shutdown: Shutdown) {

@@ -1,3 +1,6 @@
+//! Tests the parsing of command lines, and the table that says how Corten treats each setting of a Kubernetes
+//! component. A row of that table describes one setting, which has a flag, a field in a configuration file, or both.
+
 use std::collections::BTreeSet;
 
 use serde_json::json;

@@ -34,7 +34,12 @@ pub fn names(ingress: &Value) -> BTreeSet<String> {
     names
 }
 
-/// Rejects aliases that could be mistaken for a wildcard, the catch-all host, or a time in the annotation.
+/// Returns true for a host name or a wildcard such as `*.example.com`. An alias can be any text, so these are rejected:
+///
+/// - The empty name stands for the catch-all host.
+/// - A name with a leading dot or any other `*` could be mistaken for a wildcard, which `owners.rs` stores as
+///   `.example.com`.
+/// - A name with `=` would break the `NAME=TIME` entries of the annotation.
 fn is_name(name: &str) -> bool {
     let rest = name.strip_prefix("*.").unwrap_or(name);
     !rest.is_empty() && !rest.starts_with('.') && !rest.contains(['*', '='])

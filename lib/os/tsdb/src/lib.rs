@@ -127,6 +127,7 @@ impl Db {
         Ok(scan.finish())
     }
 
+    /// Adds the database's own metrics to `page`. Their names and help texts call the database "the history".
     pub fn metrics(&self, page: &mut Page) {
         let State { head, blocks } = &*self.state.lock();
         let series: usize = head.targets.values().map(|target| target.values.len()).sum();
@@ -135,6 +136,7 @@ impl Db {
             ("disk_bytes", Kind::Gauge, "Size of the history's files.", blocks.disk_bytes()),
             ("samples_appended_total", Kind::Counter, "Samples that were recorded.", head.appended),
             ("disk_errors_total", Kind::Counter, "Failed writes, syncs and removals.", blocks.disk_errors),
+            // `Db::open` truncates a file whose end is damaged, for example by a power cut.
             ("torn_files_total", Kind::Counter, "Files whose damaged end was cut off at the start.", blocks.torn_files),
         ] {
             page.single(&format!("telemetry_history_{name}"), kind, help, value);

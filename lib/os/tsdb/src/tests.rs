@@ -291,6 +291,8 @@ fn churn_in_one_namespace_is_bounded_and_harms_no_other() {
     let page = |round: i64, namespace: &str| -> String {
         (0..100).map(|n| format!("n{{namespace=\"{namespace}\",id=\"{round}-{n}-{padding}\"}} 1\n")).collect()
     };
+    // A series on a pod's page is charged to the pod's namespace, so the label `namespace="x"` does not evade the
+    // quota. A series on the node's page is charged to the namespace in its label.
     for round in 0..60 {
         let time = START + round * INTERVAL;
         scrape(&db, &pod("loud", "1"), time, &format!("steady {round}\n{}", page(round, "x")));
@@ -305,6 +307,7 @@ fn churn_in_one_namespace_is_bounded_and_harms_no_other() {
     assert!(metric(&db, "samples_dropped_total{reason=\"namespace_series\"}") > 4000.0);
     // The latest series of `quiet` (`m`, `q`) and the old series `steady` exist. The latest `n` were all over quota.
     assert_eq!(["steady", "m", "q", "n"].map(|name| values(&db, &named(name), now).len()), [1, 1, 1, 0]);
+    // Recording only `clock` until minute 62 passes the end of the first block, at minute 60, which resets the quotas.
     record(&db, now, 32 * MINUTE, 0);
     assert_eq!(metric(&db, "series"), 1.0, "ended series and silent targets are forgotten");
     scrape(&db, &pod("loud", "1"), START + 62 * MINUTE, "n 1");

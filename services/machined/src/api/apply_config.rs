@@ -288,8 +288,10 @@ async fn take_effect(
             }));
         }
         Action::Apply | Action::Try => {
+            // Hand the configuration to the subsystems, and wait until the network and the services use it.
             applier.publish();
             settled(applier).await?;
+            // Then wait for all other subsystems too, and collect their problems.
             notes = applier.publisher().applied(SETTLE_TIMEOUT).await;
         }
     }
@@ -359,6 +361,8 @@ pub(super) async fn end_trial(
     if !request.confirm {
         let applier = applier.clone();
         let reverting = uncancellable(async move {
+            // `revert` only makes the previous configuration the current one, and `undo` puts it into effect. That
+            // second step may cut the connection, so it waits until the client has its answer.
             applier.revert().await.map_err(status)?;
             tokio::spawn(task::finite("configuration change", async move {
                 wait_for_disconnect(peer).await;
@@ -376,6 +380,7 @@ pub(super) async fn end_trial(
     if !applier.is_settled() || opened < applier.running().since || !has_passed_new_firewall {
         settled(applier).await?;
         if !has_passed_new_firewall {
+            // `settled` does not cover the firewall, so wait until all subsystems have acted on the change.
             applier.publisher().applied(SETTLE_TIMEOUT).await;
             if let Some(problem) = firewall::problem(machine) {
                 return Err(Status::failed_precondition(problem));
@@ -404,7 +409,7 @@ pub(super) async fn get(api: &Api) -> Result<GetConfigResponse, Status> {
     Ok(GetConfigResponse { running, stored })
 }
 
-/// Waits until the current configuration has taken effect.
+/// Waits until the network and the services use the current configuration. Other subsystems may still be busy.
 async fn settled(applier: &Applier) -> Result<(), Status> {
     timeout(SETTLE_TIMEOUT, applier.settled()).await.map_err(|_| {
         Status::deadline_exceeded("the configuration was accepted, but has not taken effect yet: see logs machined")

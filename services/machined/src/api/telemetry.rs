@@ -1,7 +1,7 @@
 //! The RPCs Alerts, ClusterAlerts and ClusterLogs, which pass on data from the service `telemetry`.
 //!
-//! Alerts asks this machine's service over its Unix socket. The other two cover all nodes, and go through the API
-//! server with machined's identity, so this module has to check the caller's rights itself.
+//! Alerts asks this machine's service over its Unix socket. The other two merge the alerts or log lines of all nodes.
+//! They go through the API server with machined's identity, so this module has to check the caller's rights itself.
 
 use std::time::Duration;
 
@@ -77,8 +77,8 @@ pub(super) async fn logs(
     request: &ClusterLogsRequest,
 ) -> Result<Lines, Status> {
     if !is_admin && needs_admin(request) {
-        let logs = "the logs of pods or search the kernel's log";
-        return Err(Status::permission_denied(format!("only the group {} may read {logs}", machine_api::ADMIN)));
+        let actions = "read the logs of pods or search the kernel's log";
+        return Err(Status::permission_denied(format!("only the group {} may {actions}", machine_api::ADMIN)));
     }
     // This fails if telemetry is switched off.
     settings(running)?;

@@ -81,10 +81,11 @@ impl Reader {
             // until `previous_complete_at`.
             let is_superseded =
                 next.is_some_and(|next| self.mode == Mode::Snapshot || next.previous_complete_at <= Instant::now());
-            // The kubelet has removed the file (`released`), and `end` does not cut the file short.
-            let is_removed =
+            // A segment is *released* when only the store still has a hard link to its file, which then no longer
+            // grows. It counts as complete only if the requested range includes its last byte.
+            let is_released =
                 segment.released.is_some_and(|released| segment.id < end.segment || released.size <= end.offset);
-            let is_complete = is_superseded || is_removed;
+            let is_complete = is_superseded || is_released;
             let limit = if segment.id == end.segment { end.offset } else { u64::MAX };
             let progress = match File::open(stream.path(segment.id)) {
                 Ok(file) => self.read_file(&file, position, limit, is_complete, take)?,

@@ -91,8 +91,9 @@ impl<'a> Ingress<'a> {
         let is_prefix = entry.path_type == Some("Prefix");
         let is_exact = entry.path_type == Some("Exact");
         let mut locations = Vec::new();
-        // Add the location that the Ingress API specifies. In the class nginx, only plain Exact and Prefix paths get
-        // it. In other classes every path does, so that guarding a path only adds locations and keeps its precedence.
+        // Add the location that the Ingress API specifies. In the class nginx, only Exact and Prefix paths on a host
+        // without regular expressions get this location. In other classes every path gets it, even a guarded path, for
+        // which the locations of ingress-nginx are added below. Guarding a path thus never lowers its precedence.
         if !self.annotations.has_nginx_class || (!is_regex && (is_exact || is_prefix)) {
             locations.push(if is_exact {
                 entry.location(Matcher::Exact(path.to_owned()), Precedence::Exact, action.clone())
@@ -104,7 +105,7 @@ impl<'a> Ingress<'a> {
             locations.push(self.regex_location(entry, path, action.clone()));
         }
         if is_regex {
-            // ingress-nginx also creates a location for a Prefix path with a trailing slash.
+            // For a Prefix path such as `/a`, ingress-nginx creates a second location, `/a/`.
             if is_prefix && with_slash != path {
                 locations.push(self.regex_location(entry, &with_slash, action));
             }
@@ -176,7 +177,8 @@ impl Plan<'_> {
             // Longer guarded paths already come first. Of the others, find the shortest that the pattern shadows.
             let mut shorter = guarded.iter().take_while(|(path, _)| path.len() <= location.path.len());
             let shadowed = shorter.find(|(_, prefix)| {
-                // Run the regex only on a guarded prefix that extends the pattern's prefix and is longer than `/`.
+                // A pattern yields only to a guarded path that is more specific, so the guarded prefix must extend the
+                // pattern's prefix. The prefix `/`, of length 1, covers the whole host and is never more specific.
                 let needs_search = prefix.len() > pattern_prefix.len().max(1)
                     && prefix
                         .get(..pattern_prefix.len())

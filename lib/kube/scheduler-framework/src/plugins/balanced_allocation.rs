@@ -78,7 +78,7 @@ impl Plugin for BalancedAllocation {
 
     fn score<'a>(&'a self, cycle: &Cycle<'a>, _: &[&'a NodeInfo]) -> Option<Score<'a>> {
         let pod = cycle.pod;
-        // Best-effort pods do not change the balance; scoring them would pile them onto one node.
+        // A pod that requests none of the resources would get the same score on every node, so it is not scored.
         if self.resources.iter().all(|name| pod.spec.requests.get(name) == 0) {
             return None;
         }

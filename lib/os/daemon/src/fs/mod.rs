@@ -32,7 +32,9 @@ pub fn remove_if_exists(path: &Path) -> io::Result<()> {
 ///
 /// # Errors
 /// epoll(7) does not support the descriptor, or has reached its limit.
-#[expect(deprecated, reason = "the successor is unsafe for descriptors that may change or close; an OwnedFd cannot")]
+#[expect(deprecated, reason = "the replacement, `AsyncFd::register_with_interest`, is an unsafe function")]
 pub fn register(descriptor: OwnedFd, interest: Interest) -> io::Result<AsyncFd<OwnedFd>> {
+    // `with_interest` is deprecated because it is unsound if the descriptor is closed while it is registered. That is
+    // not a risk here, because the `AsyncFd` owns the descriptor.
     AsyncFd::with_interest(descriptor, interest)
 }

@@ -62,7 +62,8 @@ pub(super) async fn undo(name: Option<&str>, global: &Global) -> anyhow::Result<
     Ok(())
 }
 
-/// Describes a restore for the confirmation prompt.
+/// Describes a restore for the confirmation prompt. `objects` says where the restored objects come from. To *found* a
+/// store is to start a new one with `machine` as its only member.
 fn action(machine: &str, objects: &str) -> String {
     format!(
         "replace all objects by {objects}, stop the pods that are not among them, and found a new store on {machine}"

@@ -225,6 +225,8 @@ impl Volumes {
         Err(EncryptionError::NoKey(errors).into())
     }
 
+    /// Seals the secret of the TPM's key slot again. That secret is derived from STATE's key and does not change, so
+    /// the slots stay as they are and only the tokens are replaced.
     fn reseal(&self, paths: &Paths, state_key: &VolumeKey) -> Result<(), Error> {
         if self.headers[0].token(tpm::TOKEN).is_none() {
             return Err(EncryptionError::NotSealed.into());
@@ -318,8 +320,8 @@ pub(super) fn close(paths: &Paths) -> Result<(), Error> {
     Ok(mapped.try_for_each(|(_, _, name)| dm::remove(name))?)
 }
 
-/// Closes the volumes and fails if one of them is open but not mounted. PID 1 has then mounted another disk, whose
-/// owner could read the volumes' keys from the kernel.
+/// If a volume is open but not mounted, closes both volumes and returns an error. That state means that PID 1 has
+/// mounted another disk instead. Whoever configured that disk could read the keys of open volumes from the kernel.
 pub(crate) fn close_unless_mounted(paths: &Paths) -> Result<(), Error> {
     for (_, _, name) in VOLUMES.into_iter().filter(|(_, _, name)| is_mapped(paths, name)) {
         let device = dm::find(&paths.at("/sys/block"), name);

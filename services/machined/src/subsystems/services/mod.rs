@@ -4,6 +4,9 @@
 //! the machine off could never be reverted.
 //!
 //! Certificates are renewed here too, so that their files have one writer. Services reload them without a restart.
+//!
+//! An optional service is *switched on* while its argument file exists, and *switched off* otherwise. The file is
+//! written if the configuration enables the service, and `switches.rs` removes it if the configuration does not.
 
 pub(crate) mod args;
 mod bgp;
@@ -85,7 +88,7 @@ impl Running {
 /// (`--mode try`) when machined last exited. Services may still be running with its files, and are restarted.
 ///
 /// # Errors
-/// Signing, writing a file or switching a service fails. A worker that cannot join retries instead.
+/// Signing, writing a file, or switching a service on or off fails. A worker that cannot join retries instead.
 pub(crate) async fn start(
     machine: &Machine,
     config: Arc<Config>,
@@ -296,7 +299,7 @@ async fn replace(machine: &Machine, old: &[Entry], new: &[Entry], restarts: &[&s
             machine.init.call(Request::ServiceRestart(service.name)).await?;
         }
     }
-    // A service is switched on by its new files, so start those that were off before the files were written.
+    // Start the services that have just been switched on: they had no argument file before, and have one now.
     for spec in were_off.into_iter().filter(|spec| !machine.is_switched_off(spec)) {
         tracing::info!("switching on {}", spec.name);
         machine.init.call(Request::ServiceStart(spec.name.to_owned())).await?;

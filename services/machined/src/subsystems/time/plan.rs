@@ -96,7 +96,8 @@ impl Discipline {
         Action::Slew
     }
 
-    /// Describes the remaining `offset` to the kernel.
+    /// Builds the correction to pass to the kernel. `offset` is the amount to slew: the sample's offset, or zero if the
+    /// clock has just been stepped.
     pub(super) fn correction(&self, sample: &Sample, offset: SignedDuration, now: Timestamp) -> Correction {
         Correction {
             offset_nanos: nanos(offset),

@@ -201,9 +201,13 @@ fn a_single_server_is_believed_only_near_the_last_known_time() {
     // The CAs are valid from day 1000 to day 4650. Each row has a title and four times in days: the clock, this boot's
     // start according to NTP (`None` until this boot is synchronized), the last synchronized time, and the time that
     // the server reports. `expected` is true if the server is believed. The battery in the titles is that of the RTC.
-    // One server may set the time at most half a day before the last known time, and at most 30 days ahead. If the
-    // clock has stood still while the machine was off, as it does without a battery, the limit is 365 days ahead. There
-    // is no limit if no time is known, or if the CAs are not valid at the last known time.
+    //
+    // The "last known time" is `boot_time` plus a few seconds of uptime, or `last` if there is no `boot_time`. One
+    // server may report a time from half a day before the last known time, up to:
+    // - 30 days after the last known time, if this boot is synchronized;
+    // - otherwise 30 days after `clock`, if the clock kept running while the machine was off (`clock` is past `last`);
+    // - otherwise 365 days after the last known time, since a clock without a battery cannot tell how long it was off.
+    // There is no limit if no time is known, or if the CAs are not valid at the last known time.
     for (case, clock, boot_time, last, told, expected) in [
         ("never synchronized", 2000, None, None, 4000, true),
         ("a paused machine", 2000, Some(2000), Some(2000), 2020, true),

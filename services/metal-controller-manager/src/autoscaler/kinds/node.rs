@@ -1,5 +1,6 @@
-//! A Node as the autoscaler keeps it: the scheduler's view of the Node, and the fields that are needed to patch it and
-//! to record it before its server is powered off.
+//! A Node as the autoscaler keeps it: the scheduler's view of the Node, plus the fields needed to patch the Node and to
+//! fill in its Machine's `status.lastNode`. That status is written before the server is powered off, and later tells
+//! the autoscaler which pods would fit on the server.
 
 use std::sync::Arc;
 
