@@ -70,9 +70,10 @@ pub fn run(counts: &[u32], changes: usize, upstream: Option<&Path>) -> Result<()
                 measure(lab, programs, count, changes)?;
             }
         }
-        println!("targets: the same first packet at every count; up to {TARGET_SERVICES} Services, a change within");
         println!(
-            "         {TARGET_CHANGE_MS} ms at p99, from the request to the API server on, and {TARGET_MEMORY_MB} MB"
+            "targets: the first packet takes the same time at every count. With up to {TARGET_SERVICES} Services,\n\
+            - a change takes at most {TARGET_CHANGE_MS} ms at p99, timed from the request to the API server onward;\n\
+            - the proxy uses at most {TARGET_MEMORY_MB} MB of memory."
         );
         Ok(())
     })
@@ -84,6 +85,7 @@ fn cluster_ip(number: u32) -> Ipv4Addr {
 
 /// Creates a Service with three endpoints on another node that does not exist, so that packets to it get no response.
 async fn create(lab: &Lab, number: u32) -> Result<()> {
+    // The addresses from 10.248.0.1 upward are within the lab's pod range, 10.240.0.0/12, but no pod has them.
     let address = |index| Ipv4Addr::from_bits(Ipv4Addr::new(10, 248, 0, 1).to_bits() + 3 * number + index);
     let endpoints = (0..3).map(|index| json!({"addresses": [address(index)], "nodeName": "there"})).collect();
     let spec = json!({"clusterIP": cluster_ip(number)});

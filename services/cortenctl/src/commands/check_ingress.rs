@@ -192,7 +192,9 @@ impl Manifests {
                 findings.push(Finding::closed("InvalidKind", &message));
             }
         }
-        // A class such as `nginx-internal` suggests a second installation of ingress-nginx.
+        // A class such as `nginx-internal` suggests a second installation of ingress-nginx, with its own IP address.
+        // The gateway serves all classes on one IP address, and applies ingress-nginx's default settings, such as the
+        // redirect to HTTPS, only to the class `nginx`.
         if let Some(class) = gateway_class::named_class(ingress)
             && class != NGINX_CLASS
             && class.contains(NGINX_CLASS)

@@ -13,7 +13,8 @@ use serde_json::Value;
 use super::{Compiler, Problem, problem};
 use crate::cluster::{age_key, identity, oldest_first, select};
 
-/// The cost of one comparison, expressed as the number of bytes that take about as long to decode.
+/// The amount that a search charges to the budget for each item that it examines, such as a port, a listener or a
+/// certificate. Budgets are in bytes, and decoding this many bytes takes about as long as examining one item.
 pub(super) const COMPARISON_COST: usize = 64;
 /// The field that marks an object as set aside. For an Ingress, its value lists the hosts, separated by spaces.
 const SET_ASIDE: &str = "setAside";

@@ -15,6 +15,7 @@ const GET: &str = "GET / HTTP/1.1\nHost: a.test\nConnection: close\n\n";
 
 /// Serves an Ingress that sends all requests for `a.test` to `service`.
 async fn serve(rig: &mut Rig, service: &str, annotations: &str) {
+    // The words are the Ingress's name, its class, the host, the path, the path type, the Service and the annotations.
     rig.world.put_ingress(&format!("i corten a.test / Prefix {service} {annotations}"));
     rig.settle().await;
 }
@@ -107,6 +108,8 @@ fn gather(rig: &mut Rig, services: &[&str]) {
 /// answered, and the cookie that the response sets.
 async fn visit(rig: &Rig, cookie: &str) -> (String, Option<String>) {
     let words = rig.ask(&format!("ingress GET http://a.test/ cookie:{}", cookie.split(';').next().unwrap())).await;
+    // `words` has each response header as `<name=value`, and each line of the body. In the body, the echo Service names
+    // itself as `edge/NAME`, where `edge` is its namespace.
     let after = |start| words.iter().find_map(|word| word.strip_prefix(start).map(str::to_owned));
     (after("edge/").unwrap(), after("<set-cookie="))
 }

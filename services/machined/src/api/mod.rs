@@ -111,9 +111,11 @@ impl Api {
         Ok(self.configured()?.running())
     }
 
-    /// Records that a user or another machine has reached this machine, on a connection that was opened at `since`. A
-    /// configuration that might cut the machine off is rolled back automatically unless that happens. A running
-    /// machine's calls to itself, whose `caller` is its own host name, prove nothing and are ignored.
+    /// Records that a user or another machine has reached this machine, on a connection that was opened at `since`.
+    ///
+    /// A new configuration that might cut the machine off is rolled back automatically unless a call arrives
+    /// afterwards. A running machine's calls to itself, whose `caller` is its own host name, prove nothing and are
+    /// ignored.
     async fn reached(&self, caller: &str, since: std::time::Instant) {
         match &self.state {
             State::Running(applier) if caller != applier.running().node.hostname => applier.reached(since).await,
@@ -380,10 +382,12 @@ impl MachineService for Api {
         &self,
         request: Request<ApplyConfigRequest>,
     ) -> Result<Response<ApplyConfigResponse>, Status> {
+        // The value from the request's extensions is the `Peer`, which describes the caller's connection.
         apply_config::call(self, request.extensions().get().cloned(), request.get_ref()).await.map(Response::new)
     }
 
     async fn end_trial(&self, request: Request<EndTrialRequest>) -> Result<Response<EndTrialResponse>, Status> {
+        // The value from the request's extensions is the `Peer`, which describes the caller's connection.
         apply_config::end_trial(
             &self.machine,
             self.configured()?,

@@ -2,8 +2,8 @@
 //!
 //! Each subsystem is a row of [`table`], with its checks of a new configuration and its tasks. [`review`] runs the
 //! checks, and the [`Supervisor`] starts each task when the boot reaches its [`Stage`]. A task gets the configuration
-//! and reports its status through a [`crate::config::Subscription`]. The subsystem `services` instead publishes a new
-//! [`crate::config::Running`] when it is done.
+//! and reports its status through a [`crate::config::Subscription`]. The subsystem `services` has no subscription. It
+//! watches the configuration directly, and publishes a new [`crate::config::Running`] once a change has taken effect.
 //!
 //! The design follows Talos's controllers, without their database of resources.
 

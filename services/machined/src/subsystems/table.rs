@@ -1,8 +1,10 @@
 //! The table of subsystems. Each row has the checks that a new configuration must pass, and the tasks that apply it.
 //!
 //! The checks run from the top down, and the first error rejects the configuration. `--force` overrides a `forcible`
-//! check, but not a `strict` one. Each check gets the machine and the proposed configuration, `new`. The mark
-//! `prevents_lockout` means that a check also runs on a first configuration that the machine has fetched by itself.
+//! check, but not a `strict` one. Each check gets the machine and the proposed configuration, `new`.
+//!
+//! The mark `prevents_lockout` means that a check keeps the machine API reachable. When a machine fetches its first
+//! configuration by itself, only the checks with this mark run.
 //!
 //! A task starts when the boot reaches its [`Stage`]. A `lasting` task never returns, a `finite` task returns when its
 //! work is done, and a `graceful` task cleans up at shutdown.

@@ -36,7 +36,8 @@ pub struct Pod {
     pub ip: Option<IpAddr>,
     /// The TCP ports that its containers declare, with their names.
     pub ports: Vec<(String, u16)>,
-    /// One entry for each container that has been restarted and that the kubelet keeps running.
+    /// One entry for each container that has been restarted. Containers that will not run again are left out: those of
+    /// a pod that has ended, and init containers that have succeeded.
     pub crashes: Vec<Crash>,
 }
 

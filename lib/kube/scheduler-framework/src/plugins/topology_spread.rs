@@ -112,7 +112,8 @@ impl Plugin for PodTopologySpread {
         }
         let node_affinity = &pod.spec.required_node_affinity;
         let constraint = |default: &DefaultConstraint| {
-            // A node counts only if it has the topology labels of all constraints that are equally hard or soft.
+            // With `require_all_topologies`, a hard constraint counts a node only if the node has the topology labels
+            // of all hard constraints, and likewise for soft constraints. Otherwise, `required` is empty.
             let same_kind = self.default_constraints.iter().filter(|other| other.is_hard == default.is_hard);
             let required = same_kind.filter(|_| self.require_all_topologies);
             let nodes = NodeMatcher {

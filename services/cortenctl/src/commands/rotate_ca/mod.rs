@@ -211,7 +211,9 @@ fn read_secrets(args: &RotateCa, members: &[Member], global: &Global) -> anyhow:
         _ if args.only.is_empty() => true,
         // `--only` must name exactly the signers that the file replaces.
         Some(signers) => matches_only_flag(signers),
-        // The file's label does not list the signers, so `--only` cannot be verified. Reject it if `--force` is set.
+        // The file does not say which signers it replaces. `--force` takes such a file as a whole, which could replace
+        // more than `--only` names, so the two flags are rejected together. Without `--force`, `file::check` has
+        // accepted the file only because its rotation is already under way, and `--only` is ignored.
         None => !args.force,
     };
     ensure!(agrees, "{name} was not made for these signers: leave out --only, or name a new file with --secrets");

@@ -34,7 +34,7 @@ pub(super) struct Requester {
     pub(super) peer: IpAddr,
     /// Fingerprint of the machine's key, which it has proven to hold.
     pub(super) key: String,
-    /// The certificate that the machine presented, if the certificate is for this name and key.
+    /// The certificate that the machine presented, if its common name is `name` and its public key matches `key`.
     pub(super) certificate: Option<Certificate>,
     /// The addresses in that certificate.
     pub(super) certified_addresses: Vec<IpAddr>,
@@ -47,8 +47,9 @@ pub(super) struct Requester {
 pub(super) struct Certificate {
     /// The time of signing, in Unix seconds.
     pub(super) issued_at: i64,
-    /// True if the certificate contains the fingerprint of the machine's key. Certificates from older versions do not.
-    /// Those versions removed a machine by deleting its Node, so such a certificate alone cannot reclaim a name.
+    /// True if the certificate's organizational unit is the fingerprint of the machine's key. This is false for
+    /// certificates from older versions, which removed a machine by deleting its Node and revoked nothing. Such a
+    /// certificate may belong to a removed machine, so it is not enough to reclaim a name.
     pub(super) names_machine: bool,
 }
 

@@ -95,8 +95,8 @@ pub(crate) struct Proposal {
 }
 
 impl Proposal {
-    /// Proposes to replace `old` with `new`. The defaults are to apply it at once, and that the machine is not a member
-    /// of a cluster. [`Applier::propose`] overrides both.
+    /// Proposes to replace `old` with `new`. The proposal starts with `action` set to `Apply` and `is_member` set to
+    /// false. [`Applier::propose`] overrides both fields.
     pub(crate) fn new(old: Option<&ValidConfig>, new: ValidConfig) -> Self {
         let mut changes = Vec::new();
         if let Some(old) = old {
@@ -272,6 +272,7 @@ impl Applier {
                 self.lock().replace(proposal.new);
             }
             Action::Try => {
+                // Write the configuration to a file in /run, so that machined can undo its effects after a restart.
                 config::begin_trial(paths, &proposal.new)?;
                 let deadline = Instant::now() + timeout.unwrap_or_default();
                 let mut state = self.lock();
@@ -380,7 +381,8 @@ impl Applier {
         CONFIG_WRITES.run(revert).await
     }
 
-    /// Undoes the effects of a reverted trial, and only then removes the trial's file.
+    /// Undoes the effects of a reverted trial, and then removes the file in /run that holds the trial's configuration.
+    /// The file is removed last, because machined needs it to finish undoing the trial if it restarts in between.
     pub(crate) async fn undo(self: Arc<Self>) {
         self.publish();
         self.settled().await;

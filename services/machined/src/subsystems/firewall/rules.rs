@@ -36,8 +36,11 @@ pub(super) fn set_of(address: IpAddr) -> &'static str {
 /// Renders the whole table. `subnets` are those of the machine's own addresses.
 ///
 /// The chain `host` filters the packets for this machine and for Service addresses. It admits the cluster's machines
-/// and pods, and applies [`external_rules`] to all other sources. A new configuration may have to be confirmed through
-/// the machine API, so even established connections to that port pass through `host`.
+/// and pods, and applies [`external_rules`] to all other sources.
+///
+/// An administrator may have to confirm new rules through the machine API, to prove that they do not lock the
+/// administrator out. A connection that was opened under the old rules must not bypass the new ones, so even
+/// established connections to the API's port pass through `host`.
 ///
 /// The set `discovering` has the source ports of this machine's recent discovery broadcasts, so that the answers are
 /// admitted. Ports 68 and 546 are those of the DHCP clients. Priority -110 is just before DNAT.
@@ -146,7 +149,8 @@ fn ports(rule: &FirewallRule) -> String {
 /// Returns one rule for each address family among `networks`. The rule matches these networks against `field` (`saddr`
 /// or `daddr`), and ends with `rest`.
 fn each_family(field: &str, networks: &[IpNet], rest: &str) -> Vec<String> {
-    // Networks within others are left out, so that gaining or losing the virtual IP does not change the rules.
+    // Networks within others are left out. While the machine holds the virtual IP, its subnets include that address as
+    // a /32 within a larger subnet, and gaining or losing the address should not change the rules.
     let is_outermost =
         |net: &IpNet| !networks.iter().any(|other| other.prefix_len() < net.prefix_len() && other.contains(net));
     let mut outermost: Vec<IpNet> = networks.iter().map(IpNet::trunc).filter(is_outermost).collect();

@@ -201,7 +201,8 @@ pub(super) fn removal(cluster: &Cluster, member: &StoreMember) -> Result<String,
     }
 }
 
-/// Returns true if this machine's member has been removed. A member without a quorum may not have heard of it yet.
+/// Returns true if this machine's member has been removed. The list of members counts only if a quorum confirms it,
+/// because it may otherwise be outdated.
 pub(super) fn is_removed(cluster: &Cluster) -> bool {
     cluster.has_quorum && cluster.members.iter().all(|member| member.id != cluster.own)
 }

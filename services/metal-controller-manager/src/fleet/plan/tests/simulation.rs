@@ -129,7 +129,8 @@ fn check(world: &World) {
             // A server that is to be installed must be on. The rest is up to machined.
             match machine.provisioning_step() {
                 Some(ProvisioningStep::Booting) => !server.is_off,
-                // Without a Node, a cycle of `spec.power` ends as soon as the server is on.
+                // The last operation began because `spec.power` was set to Off. That operation must have ended, because
+                // with no Node to wait for, it succeeds as soon as the server is on again.
                 _ if machine.operation_cause() == Some(Cause::Request) => machine.active_operation().is_none(),
                 // Otherwise, only a server that started the simulation without a Node may lack one.
                 _ => NEW.contains(&index),
@@ -172,7 +173,8 @@ fn autoscale(world: &mut World, random: &mut StdRng) {
 /// Simulates machined, which asks for the network boot of a random new server.
 fn provision(world: &mut World, random: &mut StdRng) {
     let index = random.random_range(NEW);
-    // `spec.erase` is the owner's request to erase a server and install it anew. Half of the new servers have one.
+    // `spec.erase` is the owner's request to erase a disk and install on it. Half of the new servers have one.
+    // The value names the disk by its serial number, for which "serial" is a placeholder.
     if world.machine(index).status.provisioning.is_none() {
         world.machine(index).spec.erase = random.random_bool(0.5).then(|| "serial".into());
         world.set_provisioning_step(index, ProvisioningStep::Booting);
