@@ -214,8 +214,8 @@ fn record_progress(seen: &mut HashMap<String, (Option<Instant>, Option<Instant>)
 
 /// Prints one row. `before` and `after` are the results of [`operations`] around the pod starts. The kubelet's share is
 /// the time on the node minus the runtime's work, and includes waiting for status queries. The shares are approximate
-/// when pods start concurrently, because their CRI calls overlap. The column "queries" is the part of the kubelet's share
-/// that status queries take, and "own" is everything except the runtime.
+/// when pods start concurrently, because their CRI calls overlap. The column "queries" is the part of the kubelet's
+/// share that status queries take, and "own" is everything except the runtime.
 fn report(title: &str, rows: &[Times], before: &HashMap<String, f64>, after: &HashMap<String, f64>) {
     #[expect(clippy::cast_precision_loss, reason = "some hundreds of pods")]
     let pods = rows.len().max(1) as f64;

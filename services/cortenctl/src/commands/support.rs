@@ -83,10 +83,7 @@ async fn collect(bundle: &Bundle, directory: &str, client: &Client) -> anyhow::R
         Ok(redacted.text)
     };
     bundle.add(&path("config.yaml"), config).await?;
-    anyhow::ensure!(
-        knows_secrets,
-        "the machine was left out, since its secrets cannot be removed without its configuration"
-    );
+    anyhow::ensure!(knows_secrets, "left out the machine, since removing its secrets needs its configuration");
     let dmesg = async {
         let text = read(new_client().dmesg(DmesgRequest { follow: false }).await).await?;
         bundle.add_secrets(config_urls(&text));
