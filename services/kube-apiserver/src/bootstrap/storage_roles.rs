@@ -26,6 +26,7 @@ pub const ROLES: &[Role] = &[
         "system:local-storage",
         &[
             r(READ, CORE, &["namespaces", "nodes"]),
+            r(&["list", "watch"], CORE, &["pods"]),
             r(&["get", "list", "patch", "watch"], CORE, &["persistentvolumeclaims"]),
             r(&["patch"], CORE, &["persistentvolumeclaims/status"]),
             r(OWN, CORE, &["persistentvolumes"]),

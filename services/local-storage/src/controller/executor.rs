@@ -5,11 +5,11 @@
 //! and index entries that its last decision has read. Writes may destroy data, so they are made only after the API
 //! server has confirmed what the decision read from the caches.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use api_types::Resource;
+use api_types::{Object as _, Resource};
 use apimachinery::meta;
 use client::{Client, DeleteParams, EventQueue, EventRecorder, ListParams, Patch};
 use controller::{Action, Change, Controller, Error, InformerBuilder, ignore_not_found};
@@ -23,7 +23,7 @@ use serde_json::Value;
 use super::SnapshotController;
 use super::caches::Caches;
 use super::dependencies::{Dependencies, Dependency, ObjectKey};
-use super::kinds::Cached;
+use super::kinds::{Cached, UnscheduledPod};
 use super::plan::{Event, Incomplete, Plan, Precondition, Write};
 use crate::NAME;
 
@@ -182,7 +182,24 @@ impl Reconciler {
                 let list = ignore_not_found(self.client.list(*resource, None, &ListParams::default()).await)?;
                 Ok(list.map_or(0, |list| list.items.len()) == *count)
             }
+            Precondition::PodsUsing { claim, uids } => Ok(self.fetch_pods_using(claim).await? == *uids),
         }
+    }
+
+    /// Returns the UIDs of the unscheduled pods that use a claim.
+    async fn fetch_pods_using(&self, claim: &ObjectKey) -> Result<BTreeSet<String>, client::Error> {
+        let params = ListParams { field_selector: UnscheduledPod::SELECTOR.to_owned(), ..ListParams::default() };
+        let list = self.client.list(UnscheduledPod::RESOURCE, Some(&claim.namespace), &params).await?;
+        let mut uids = BTreeSet::new();
+        for item in &list.items {
+            // The informer leaves out a pod that it cannot read, so it must be left out here too.
+            if let Ok(pod) = client::nulls::from_value::<UnscheduledPod>(item)
+                && pod.claim_names().contains(&claim.name)
+            {
+                uids.insert(pod.metadata.uid);
+            }
+        }
+        Ok(uids)
     }
 
     async fn write(&self, write: &Write) -> Result<(), Error> {

@@ -6,7 +6,7 @@
 use api_types::{Meta as _, Object as _};
 use storage_api::{Kind, LocalData, Source};
 
-use super::kinds::{Claim, VolumeSnapshot};
+use super::kinds::{Claim, UnscheduledPod, VolumeSnapshot};
 
 /// Finds the LocalVolumes or LocalSnapshots of a namespace on a node. The limit on their number is called the
 /// *budget*.
@@ -32,6 +32,16 @@ pub fn claims_restoring_from(snapshot: &VolumeSnapshot) -> String {
 /// Finds the VolumeSnapshots that are still being taken of this claim.
 pub fn unfinished_snapshots_of(claim: &Claim) -> String {
     snapshots(claim.namespace(), claim.name())
+}
+
+/// Finds the claims of a namespace, bound or not, whose data source is a claim or a VolumeSnapshot.
+pub fn copies_in(namespace: &str) -> String {
+    format!("copies-in/{namespace}")
+}
+
+/// Finds the unscheduled pods that use a claim.
+pub fn pods_using(namespace: &str, claim: &str) -> String {
+    format!("pods/{namespace}/{claim}")
 }
 
 fn restores(namespace: &str, snapshot: &str) -> String {
@@ -60,12 +70,16 @@ pub fn keys_of_local_data(local: &impl LocalData) -> Vec<String> {
 
 pub fn keys_of_claim(claim: &Claim) -> Vec<String> {
     let is_being_provisioned = claim.selected_node().is_some() && claim.spec.volume_name.is_empty();
-    match &claim.spec.data_source {
-        Some(source) if is_being_provisioned && source.kind == VolumeSnapshot::RESOURCE.kind => {
-            vec![restores(claim.namespace(), &source.name)]
-        }
-        _ => Vec::new(),
+    let Some(source) = claim.copy_source() else { return Vec::new() };
+    let mut keys = vec![copies_in(claim.namespace())];
+    if is_being_provisioned && source.kind == VolumeSnapshot::RESOURCE.kind {
+        keys.push(restores(claim.namespace(), &source.name));
     }
+    keys
+}
+
+pub fn keys_of_pod(pod: &UnscheduledPod) -> Vec<String> {
+    pod.claim_names().iter().map(|claim| pods_using(pod.namespace(), claim)).collect()
 }
 
 pub fn keys_of_snapshot(snapshot: &VolumeSnapshot) -> Vec<String> {

@@ -7,6 +7,7 @@
 
 mod caches;
 mod capacity;
+mod colocation;
 mod dependencies;
 mod executor;
 mod indexes;
@@ -34,7 +35,7 @@ use storage_api::DRIVER;
 
 use self::executor::Executor;
 pub use self::install::clean_up;
-use self::kinds::{Claim, CsiDriver, Lease, StorageClass, VolumeSnapshotClass};
+use self::kinds::{Claim, CsiDriver, Lease, StorageClass, UnscheduledPod, VolumeSnapshotClass};
 use self::plan::Plan;
 use crate::NAME;
 
@@ -68,6 +69,7 @@ async fn run(client: Client, snapshot_controller: SnapshotController) {
         .reconciles(Informer::builder(client), capacity::reconcile_storage_node)
         .reconciles(own_capacities, capacity::reconcile_capacity)
         .reconciles(Informer::builder(client), install::reconcile_namespace)
+        .reconciles(Informer::builder(client).fields(UnscheduledPod::SELECTOR), colocation::reconcile_pod)
         .reads(Informer::<StorageClass>::builder(client))
         .reads(Informer::<VolumeSnapshotClass>::builder(client))
         .reads(named::<CsiDriver>(client, DRIVER))

@@ -6,6 +6,7 @@
 //! The caches may be out of date, so the plan records each read. The executor confirms the reads with the API server
 //! before it makes any write, and reconciles the object again when something that was read changes.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +19,8 @@ use serde_json::{Value, json};
 use super::SnapshotController;
 use super::caches::Caches;
 use super::dependencies::{Dependency, ObjectKey};
-use super::kinds::Cached;
+use super::indexes;
+use super::kinds::{Cached, Claim, UnscheduledPod};
 use super::nfs::NfsDirectory;
 use super::replace::Successor;
 
@@ -32,6 +34,8 @@ pub enum Precondition {
     Version(ObjectKey, Option<String>),
     /// The resource has exactly this many objects.
     Count(Resource<'static>, usize),
+    /// The unscheduled pods that use the claim are exactly those with these UIDs.
+    PodsUsing { claim: ObjectKey, uids: BTreeSet<String> },
 }
 
 #[derive(Debug)]
@@ -151,6 +155,20 @@ impl<'a> Plan<'a> {
         self.record_reads(&objects);
         self.preconditions.push(Precondition::Count(T::RESOURCE, objects.len()));
         objects
+    }
+
+    /// Reads the unscheduled pods that use a claim, sorted by name. The API server must confirm that there are no
+    /// others, because the scheduler's choice of a node can reach the caches before the pod that caused it.
+    pub fn unscheduled_pods_using(&mut self, claim: &Claim) -> Vec<Arc<UnscheduledPod>> {
+        let key = indexes::pods_using(claim.namespace(), claim.name());
+        let informers = self.untracked::<UnscheduledPod>();
+        let mut pods: Vec<Arc<UnscheduledPod>> = informers.iter().flat_map(|cache| cache.by_index(&key)).collect();
+        pods.sort_by(|left, right| left.name().cmp(right.name()));
+        self.dependencies.push(Dependency::Index(UnscheduledPod::RESOURCE, key));
+        self.dependencies.extend(pods.iter().map(|pod| Dependency::Object(ObjectKey::of(pod.as_ref()))));
+        let uids = pods.iter().map(|pod| pod.uid().to_owned()).collect();
+        self.preconditions.push(Precondition::PodsUsing { claim: ObjectKey::of(claim), uids });
+        pods
     }
 
     /// Returns the informers of a kind, for reads that are not recorded. Such reads are not confirmed, and changes

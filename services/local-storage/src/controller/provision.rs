@@ -15,7 +15,7 @@ use storage_api::{
 use super::kinds::{Claim, Node, PersistentVolume, StorageClass};
 use super::plan::Plan;
 use super::request::{self, ProvisionError};
-use super::{capacity, nfs, persistent_volumes, placement};
+use super::{capacity, colocation, nfs, persistent_volumes, placement};
 
 /// The reason of Events about a claim that gets no volume.
 pub const PROVISIONING_FAILED: &str = "ProvisioningFailed";
@@ -76,6 +76,9 @@ fn provision_local_volume(plan: &mut Plan<'_>, claim: &Claim, class: &StorageCla
     // The claim is valid. Nothing is created until the scheduler and the volume binder have done their part.
     if waits_for_scheduler || !request::is_provisioning_requested(claim, class) {
         return Ok(());
+    }
+    if let Some(node) = colocation::required_node(plan, claim)? {
+        spec.node_name = node;
     }
     if spec.node_name != selected {
         // The scheduler does not know where a source is. It places the pod on the node that the annotation names.
@@ -147,8 +150,9 @@ fn is_waiting_for(claim: &Claim, spec: &Spec) -> bool {
 /// Reports that the node could not create the volume, and starts over if that can help.
 fn handle_problem(plan: &mut Plan<'_>, local: &LocalVolume, claim: &Claim, problem: &Problem) {
     plan.warn(claim.identity(), PROVISIONING_FAILED, format!("node {}: {}", local.spec.node_name, problem.message));
-    // A copy of a volume or snapshot can be made only on the node of its source.
-    let is_tied_to_node = matches!(local.spec.source, Some(Source::Volume(_) | Source::Snapshot(_)));
+    // A copy can be made only on the node of its source, and its pod needs the other claims there.
+    let is_tied_to_node = matches!(local.spec.source, Some(Source::Volume(_) | Source::Snapshot(_)))
+        || colocation::required_node(plan, claim) == Ok(Some(local.spec.node_name.clone()));
     // If the data was lost, deleting the LocalVolume causes a new one to be created. If the node lacks space, another
     // node is chosen.
     if problem.reason == Reason::Lost {

@@ -4,6 +4,7 @@
 //! never sent to the API server. Corten's own kinds are defined in the crate `storage-api`.
 
 mod cluster;
+mod pods;
 mod snapshots;
 mod volumes;
 
@@ -15,6 +16,7 @@ use serde_json::{Value, json};
 use storage_api::{GROUP, LocalSnapshot, LocalVolume, StorageNode};
 
 pub use self::cluster::{CsiDriver, CsiStorageCapacity, Lease, Namespace, Node, StorageClass};
+pub use self::pods::UnscheduledPod;
 pub use self::snapshots::{
     BEING_DELETED, SNAPSHOT_GROUP, SnapshotError, VolumeSnapshot, VolumeSnapshotClass, VolumeSnapshotContent,
 };

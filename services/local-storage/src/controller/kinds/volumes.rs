@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use api_types::{ObjectMeta, impl_object};
+use api_types::{Object as _, ObjectMeta, impl_object};
 use apimachinery::quantity::Quantity;
 use client::resource::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES};
 use component_helpers::storage::CLASS_ANNOTATION;
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use storage_api::{BACKUP_LABEL, ClaimRef, DRIVER, NFS_PROVISIONER, RESTORE_ANNOTATION, SELECTED_NODE};
 
-use super::{Cached, keep_only};
+use super::{Cached, SNAPSHOT_GROUP, VolumeSnapshot, keep_only};
 use crate::controller::indexes;
 
 /// The annotation of a claim that names its provisioner. The volume binder sets it if no existing volume matches.
@@ -118,6 +118,14 @@ impl Claim {
 
     pub fn selected_node(&self) -> Option<&str> {
         self.metadata.annotation(SELECTED_NODE)
+    }
+
+    /// Returns the data source if it is a claim or a VolumeSnapshot. Sources of other kinds are left to populators.
+    pub fn copy_source(&self) -> Option<&DataSource> {
+        let source = self.spec.data_source_ref.as_ref().or(self.spec.data_source.as_ref())?;
+        let is_claim = source.api_group.is_empty() && source.kind == Claim::RESOURCE.kind;
+        let is_snapshot = source.api_group == SNAPSHOT_GROUP && source.kind == VolumeSnapshot::RESOURCE.kind;
+        if is_claim || is_snapshot { Some(source) } else { None }
     }
 
     pub fn is_block(&self) -> bool {

@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use storage_api::{LocalSnapshot, LocalVolume, StorageNode};
 
 use crate::controller::kinds::{
-    Claim, CsiDriver, CsiStorageCapacity, Lease, Namespace, Node, PersistentVolume, StorageClass, VolumeSnapshot,
-    VolumeSnapshotClass, VolumeSnapshotContent,
+    Claim, CsiDriver, CsiStorageCapacity, Lease, Namespace, Node, PersistentVolume, StorageClass, UnscheduledPod,
+    VolumeSnapshot, VolumeSnapshotClass, VolumeSnapshotContent,
 };
 use crate::controller::{SnapshotController, install};
 
@@ -39,6 +39,7 @@ fn built_in_kinds_have_all_fields_that_the_controller_reads() {
     assert_fields_exist::<Node>();
     assert_fields_exist::<PersistentVolume>();
     assert_fields_exist::<StorageClass>();
+    assert_fields_exist::<UnscheduledPod>();
 }
 
 #[test]

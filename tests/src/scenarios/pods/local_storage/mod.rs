@@ -224,11 +224,16 @@ fn copies(lab: &Lab<'_>) -> Result<()> {
     lab.apply(&[
         claim("restored", json!({"dataSource": lab::snapshot_source("before")})),
         claim("cloned", json!({"dataSource": {"kind": "PersistentVolumeClaim", "name": "data"}})),
+        claim("restored-cache", json!({})),
+        claim("cloned-cache", json!({})),
     ])?;
     let elsewhere = json!({"key": "kubernetes.io/hostname", "operator": "NotIn", "values": [lab.node_of("source")?]});
     let preference = json!([{"weight": 100, "preference": {"matchExpressions": [elsewhere]}}]);
     lab.start(&["restored", "cloned"].map(|name| {
         let mut pod = pod(name, name);
+        // The pod can start only if its new, empty claim follows the copy.
+        let cache = json!({"name": "cache", "persistentVolumeClaim": {"claimName": format!("{name}-cache")}});
+        pod["spec"]["volumes"] = json!([cache, pod["spec"]["volumes"][0]]);
         pod["spec"]["affinity"] =
             json!({"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": preference}});
         pod
