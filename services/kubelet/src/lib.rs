@@ -184,12 +184,7 @@ fn build(
     std::fs::create_dir_all(&flags.root_dir).map_err(|e| format!("{}: {e}", flags.root_dir.display()))?;
     log_links::prepare().map_err(|e| format!("{}: {e}", log_links::LOG_DIR))?;
     let machine = MachineInfo::detect(&flags.root_dir);
-    if !machine.cgroup2 && config.fail_cgroup_v1 {
-        return Err("the host has no cgroup v2 and failCgroupV1 is true".into());
-    }
-    if config.fail_swap_on && machine.swap > 0 {
-        return Err("running with swap on is not supported, please disable swap or set failSwapOn to false".into());
-    }
+    check_host(&config, &machine)?;
     let cgroups = if config.cgroups_per_qos { Some(cgroups(&config, &machine)?) } else { None };
     let client = Client::from_kubeconfig(&flags.kubeconfig)?.with_serial_resumption();
     let node_ips = node_ip::resolve(flags.node_ip.as_ref());
@@ -201,6 +196,7 @@ fn build(
         objects: objects::ObjectCache::new(client.clone(), wake.clone()),
         csi: Arc::new(volumes::csi::CsiManager::new(client.clone(), &node_name, &flags.root_dir, wake.clone())),
         claims: Arc::new(allocation::claims::DraManager::restore(&flags.root_dir, client.clone(), wake.clone())?),
+        exclusive_volumes: Arc::new(volumes::exclusive::ExclusiveVolumes::new(&flags.root_dir, wake.clone())),
         trust_bundles: volumes::trust_bundle::TrustBundles::new(client.clone(), wake.clone()),
         pod_allocations: pod_allocations::PodAllocations::new(wake.clone()),
         allocation: allocation::ResourceManagers::restore(
@@ -242,4 +238,15 @@ fn build(
         probe_metrics: probe_metrics::ProbeMetrics::default(),
         health_checks: client::metrics::HealthChecks::default(),
     })
+}
+
+/// Fails if the configuration forbids the kubelet to run on this host.
+fn check_host(config: &KubeletConfiguration, machine: &MachineInfo) -> Result<(), daemon::Failure> {
+    if !machine.cgroup2 && config.fail_cgroup_v1 {
+        return Err("the host has no cgroup v2 and failCgroupV1 is true".into());
+    }
+    if config.fail_swap_on && machine.swap > 0 {
+        return Err("running with swap on is not supported, please disable swap or set failSwapOn to false".into());
+    }
+    Ok(())
 }

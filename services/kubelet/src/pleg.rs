@@ -174,8 +174,12 @@ impl Pleg {
         for uid in volumes::pod_uids(&shared.root).into_iter().filter(is_orphan) {
             clean = false;
             let root = shared.root.clone();
+            let exclusive = Arc::clone(&shared.exclusive_volumes);
             self.teardowns.entry(uid.clone()).or_insert_with(|| {
-                let remove = move || log_cleanup_error(&uid, "directory", volumes::teardown(&root, &uid));
+                let remove = move || {
+                    log_cleanup_error(&uid, "directory", volumes::teardown(&root, &uid));
+                    exclusive.wake_waiting_pods();
+                };
                 tokio::spawn(task::isolated(on_own_thread("volume-teardown", remove)))
             });
         }

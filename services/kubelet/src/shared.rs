@@ -32,6 +32,7 @@ use crate::runtime::Cri;
 use crate::status::StatusManager;
 use crate::tokens::TokenManager;
 use crate::volumes::csi::CsiManager;
+use crate::volumes::exclusive::ExclusiveVolumes;
 use crate::volumes::trust_bundle::TrustBundles;
 
 #[derive(Debug)]
@@ -56,6 +57,7 @@ pub struct Shared {
     pub cri: Cri,
     pub objects: ObjectCache,
     pub csi: Arc<CsiManager>,
+    pub exclusive_volumes: Arc<ExclusiveVolumes>,
     pub trust_bundles: TrustBundles,
     pub tokens: TokenManager,
     pub images: ImageManager,

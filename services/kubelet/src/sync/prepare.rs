@@ -22,7 +22,7 @@ use crate::status::compute::PodFailure;
 use crate::volumes::csi::Expanded;
 use crate::volumes::error::{ClaimError, MountError};
 use crate::volumes::metrics::{CountedVolumes, observe_mount};
-use crate::volumes::{self, claim, payload};
+use crate::volumes::{self, claim, exclusive, payload};
 
 const CLAIMS: Resource = Resource::new("", "v1", "persistentvolumeclaims", "PersistentVolumeClaim", true);
 const VOLUMES: Resource = Resource::new("", "v1", "persistentvolumes", "PersistentVolume", false);
@@ -103,8 +103,11 @@ impl PodSync {
         error
     }
 
-    /// Resolves claims to PersistentVolumes. Results are kept from when the volumes are set up.
+    /// Resolves claims to PersistentVolumes, and acquires those that only one pod may use. Results are kept from when
+    /// the volumes are set up.
     async fn resolve_claims(&mut self, pod: &Arc<Pod>) -> Result<(), SyncError> {
+        let mut resolved = HashMap::new();
+        let mut exclusive_names = Vec::new();
         for volume in &pod.spec.volumes {
             let Some(name) = claim::name(pod, volume) else { continue };
             if self.claims.contains_key(&volume.name) {
@@ -124,8 +127,22 @@ impl PodSync {
                 .await
                 .map_err(|source| ClaimError::GetVolume { name: bound.clone(), source })?;
             claim::check(&found, &pv, &self.shared.admission_node(pod)?)?;
-            self.claims.insert(volume.name.clone(), Arc::new(pv));
+            if exclusive::is_exclusive(&found, &pv) {
+                exclusive_names.push(bound);
+            }
+            resolved.insert(volume.name.clone(), Arc::new(pv));
         }
+        if !exclusive_names.is_empty() {
+            let exclusive = Arc::clone(&self.shared.exclusive_volumes);
+            let pod = Arc::clone(pod);
+            // Pods take turns anyway, so they wait here instead of filling the pool of blocking threads.
+            static ACQUISITIONS: BlockingQueue = BlockingQueue::new();
+            ACQUISITIONS
+                .run(move || exclusive.acquire(&pod.metadata.uid, &pod.metadata.name, &exclusive_names))
+                .await?;
+        }
+        // Later calls skip the claims that are kept, so none is kept before its volume has been acquired.
+        self.claims.extend(resolved);
         Ok(())
     }
 

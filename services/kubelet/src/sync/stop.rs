@@ -179,8 +179,9 @@ impl PodSync {
         }
         self.shared.csi.release(uid).await.map_err(SyncError::ReleaseCsiVolumes)?;
         let gone = uid.clone();
-        let removed = on_own_thread("volume-teardown", move || volumes::teardown(&root, &gone)).await;
-        removed.map_err(SyncError::RemoveVolumes)?;
+        let exclusive = Arc::clone(&self.shared.exclusive_volumes);
+        let remove = move || volumes::teardown(&root, &gone).map(|()| exclusive.wake_waiting_pods());
+        on_own_thread("volume-teardown", remove).await.map_err(SyncError::RemoveVolumes)?;
         self.mounted = None;
         self.counted_volumes = volumes::metrics::CountedVolumes::default();
         if let Some(cgroups) = self.shared.cgroups.clone() {

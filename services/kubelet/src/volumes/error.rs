@@ -4,6 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use crate::downward_api::FieldError;
+use crate::path_error::PathError;
 use crate::pod::Volume;
 use crate::volumes::csi::error::CsiError;
 use crate::volumes::iscsi::IscsiError;
@@ -42,6 +43,10 @@ pub enum ClaimError {
     BoundElsewhere { volume: String, claim_uid: serde_json::Value },
     #[error("NodeAffinity check failed for volume {volume:?}: no matching NodeSelectorTerms")]
     NodeAffinityMismatch { volume: String },
+    #[error("volume {volume:?} uses the ReadWriteOncePod access mode and is already in use by pod {holder:?}")]
+    InUse { volume: String, holder: String },
+    #[error("cannot reserve a ReadWriteOncePod volume: {0}")]
+    Reserve(#[from] PathError),
 }
 
 /// A failure to set up one volume.

@@ -1,7 +1,8 @@
 //! Pod volumes: set up before containers start, updated while they run and torn down afterwards.
 //!
 //! Each type has a module: [`empty_dir`], [`host_path`], [`claim`], [`nfs`], [`iscsi`] and [`csi`]. For generated
-//! volumes, [`payload`] computes the files and [`atomic`] writes them. [`sub_path`] applies to all types.
+//! volumes, [`payload`] computes the files and [`atomic`] writes them. [`sub_path`] and [`exclusive`] apply to all
+//! types.
 //!
 //! # Adding a volume type
 //!
@@ -28,6 +29,7 @@ pub mod claim;
 pub mod csi;
 mod empty_dir;
 pub mod error;
+pub mod exclusive;
 mod host_path;
 pub mod iscsi;
 pub mod metrics;

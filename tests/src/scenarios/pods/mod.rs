@@ -19,6 +19,7 @@ pub mod pull_secrets;
 pub mod resize;
 pub mod resize_matrix;
 pub mod runtime_features;
+mod single_pod_access;
 pub mod storage;
 pub mod streams;
 pub mod workload;

@@ -5,6 +5,7 @@ use std::fs;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
+use super::single_pod_access;
 use crate::context::Context;
 use crate::scenarios::faults::kills;
 use crate::support::inspector;
@@ -145,7 +146,9 @@ pub fn run(context: &Context) -> Result<()> {
     volume_stats(context)?;
     expansion(context)?;
     volume_limit(context)?;
+    single_pod_access::start_first_pod(context)?;
     inspector::with_inspector(context, || restart_and_removal(context))?;
+    single_pod_access::hand_over(context)?;
     // Simulate a graceful exit of the driver's pod.
     let socket = driver.root.join("var/lib/kubelet/plugins_registry").join(format!("{DRIVER}-reg.sock"));
     fs::remove_file(&socket).with_context(|| socket.display().to_string())?;
