@@ -12,7 +12,8 @@ use crate::redact::redact;
 const KEYS: [&str; 4] =
     ["cluster.ca.key", "cluster.etcd", "cluster.serviceAccount", "cluster.apiServer.encryptionConfiguration"];
 /// Like [`KEYS`], on workers too. A machine with another one could not restore the backups of the others.
-const BACKUP_KEY: &str = "cluster.storage.backups.encryptionKey";
+const BACKUP_KEYS: [&str; 2] =
+    ["cluster.storage.backups.encryptionKey", "cluster.storage.backups.previousEncryptionKeys"];
 
 /// Returns true for a path, such as `cluster.scheduler.config`, that workers do not use.
 #[must_use]
@@ -31,7 +32,7 @@ impl Document {
         let mut redacted = tree["cluster"].clone();
         redact(&mut redacted, false, &mut Vec::new());
         let mut keys = leaves("cluster", &tree["cluster"]);
-        keys.retain(|(path, _)| path == BACKUP_KEY || KEYS.iter().any(|field| covers(field, path)));
+        keys.retain(|(path, _)| BACKUP_KEYS.contains(&path.as_str()) || KEYS.iter().any(|field| covers(field, path)));
         let mut settings = BTreeMap::from_iter(leaves("cluster", &redacted));
         settings.extend(keys);
         let is_worker = tree["machine"]["type"] == "worker";
@@ -53,6 +54,7 @@ fn leaves(path: &str, value: &Value) -> Vec<(String, String)> {
         Value::Array(items) if items.is_empty() => return Vec::new(),
         // The switches of services, such as `cluster.dns.disabled`, are false by default.
         Value::Bool(false) if is_switch(path) => return Vec::new(),
+        Value::Bool(false) if path == "cluster.storage.backups.readOnly" => return Vec::new(),
         Value::Bool(true) if path == "cluster.storage.snapshotController" => return Vec::new(),
         Value::String(text) => text.clone(),
         other => {

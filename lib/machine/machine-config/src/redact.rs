@@ -13,7 +13,7 @@ pub const REDACTED: &str = "REDACTED";
 /// Endings of the names of secret fields, in lower case.
 const SECRET_ENDINGS: [&str; 5] = ["key", "token", "password", "passphrase", "secret"];
 /// Fields in which everything is secret. The URL of a webhook is often all that it takes to call it.
-const SECRET_SECTIONS: [&str; 2] = ["headers", "webhooks"];
+const SECRET_SECTIONS: [&str; 3] = ["headers", "previousencryptionkeys", "webhooks"];
 
 #[derive(Debug)]
 pub struct Redacted {

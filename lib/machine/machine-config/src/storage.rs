@@ -1,6 +1,6 @@
 //! The section `cluster.storage`: the built-in storage driver and the backups of its volumes.
 
-use storage_api::Backups;
+use storage_api::{Backups, Retention};
 
 use crate::reader::Map;
 use crate::snapshots;
@@ -33,11 +33,20 @@ pub(crate) fn read(map: Map<'_>) -> Storage {
 fn backups(map: Map<'_>) -> Option<Backups> {
     let checked = |text: &str| snapshots::schedule(text).map(|_| text.to_owned());
     let schedule = map.optional("schedule").and_then(|f| f.parse(checked)).unwrap_or_else(|| SCHEDULE.to_owned());
-    let retention = map.optional("retention").and_then(|f| f.number(1, 10_000)).unwrap_or(RETENTION);
+    let periods = |name| map.optional(name).and_then(|f| f.number(0, 10_000)).unwrap_or(0);
+    let retention = Retention {
+        last: map.optional("retention").and_then(|f| f.number(1, 10_000)).unwrap_or(RETENTION),
+        hourly: periods("keepHourly"),
+        daily: periods("keepDaily"),
+        weekly: periods("keepWeekly"),
+    };
+    let read_only = map.optional("readOnly").and_then(|f| f.boolean()).unwrap_or(false);
+    let previous_encryption_keys =
+        map.items("previousEncryptionKeys").iter().filter_map(|f| f.parse_secret(encryption_key)).collect();
     let encryption_key = map.required("encryptionKey").and_then(|f| f.parse_secret(encryption_key));
     let s3 = map.required("s3").and_then(|f| snapshots::bucket(f.map()));
     map.finish();
-    Some(Backups { schedule, retention, encryption_key: encryption_key?, s3: s3? })
+    Some(Backups { schedule, retention, read_only, encryption_key: encryption_key?, previous_encryption_keys, s3: s3? })
 }
 
 fn encryption_key(text: &str) -> Result<[u8; 32], Invalid> {
@@ -70,8 +79,23 @@ mod tests {
         let off = Storage { enabled: false, snapshot_controller: false, backups: None };
         assert_eq!(of(with("disabled: true, snapshotController: false")), off);
         let backups = of(backups_with(KEY, "73")).backups.unwrap();
-        assert_eq!((&*backups.schedule, backups.retention), ("@daily", 7));
+        assert_eq!((&*backups.schedule, backups.retention), ("@daily", Retention::last(7)));
+        assert!(!backups.read_only && backups.previous_encryption_keys.is_empty());
         assert_eq!(&backups.encryption_key, b"0123456789abcdef0123456789abcdef");
+    }
+
+    #[test]
+    fn periods_and_previous_keys_are_read_and_the_keys_are_secret() {
+        const OLD: &str = "ODEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=";
+        let fields = "retention: 1, keepHourly: 2, keepDaily: 3, keepWeekly: 4, readOnly: true";
+        let patch = format!("cluster: {{storage: {{backups: {{{fields}, previousEncryptionKeys: ['{OLD}']}}}}}}");
+        let document = backups_with(KEY, "73").patch("p", &patch).unwrap();
+        let backups = crate::parse("c", document.text()).unwrap().cluster.storage.backups.unwrap();
+        assert_eq!(backups.retention, Retention { last: 1, hourly: 2, daily: 3, weekly: 4 });
+        assert!(backups.read_only && backups.previous_encryption_keys == [*b"8123456789abcdef0123456789abcdef"]);
+        assert!(!document.redacted().text.contains(OLD));
+        // Machines must agree on these keys too.
+        assert!(document.cluster_settings()["cluster.storage.backups.previousEncryptionKeys"].contains(OLD));
     }
 
     #[test]
@@ -79,6 +103,8 @@ mod tests {
         for (backups, reason) in [
             ("encryptionKey: c2hvcnQ=", "head -c 32 /dev/urandom"),
             ("encryptionKey: c2hvcnQ=!", "head -c 32 /dev/urandom"),
+            ("previousEncryptionKeys: [c2hvcnQ=]", "previousEncryptionKeys[0]: must be 32 random bytes"),
+            ("keepDaily: -1", "keepDaily: -1 is not a whole number"),
             ("schedule: daily", "is not a cron schedule"),
             ("retention: 0", "from 1 to"),
             ("retention: 1", "cluster.storage.backups.s3: is required"),

@@ -1,4 +1,5 @@
 //! The ID of a backup, which appears in the status of a LocalVolume, in annotations of claims, and in the bucket.
+//! Also the ID of the cluster that a backup is from.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,6 +8,20 @@ use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
 use serde::{Deserialize, Serialize};
+
+/// Stands for the cluster of a backup that names none, as those of earlier releases.
+pub const UNKNOWN_CLUSTER: &str = "unknown";
+
+/// Returns the ID by which backups name their cluster, such as `production.1a2b3c4d`, from `cluster.name` and the UID
+/// of the namespace `kube-system`.
+///
+/// That UID is random for each new cluster, even one with the same configuration, and it is part of every snapshot of
+/// the store. Unlike the certificate authorities, it is never rotated.
+pub fn cluster_id(name: &str, uid: &str) -> String {
+    // The ID becomes part of an object's name, which some S3 servers store as a file name of at most 255 bytes.
+    let safe = |text: &str| text.replace(|letter: char| !letter.is_ascii_alphanumeric() && letter != '.', "-");
+    format!("{:.63}.{:.8}", safe(name), safe(uid))
+}
 
 /// Identifies a backup as `NODE/NAMESPACE/CLAIM/VOLUME/TIME`, which is also the backup's path in the bucket. The node
 /// comes first, so that an S3 policy can confine each node to its own prefix.
@@ -79,6 +94,13 @@ impl From<BackupId> for String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_id_of_a_cluster_is_short_and_has_no_slash() {
+        assert_eq!(cluster_id("prod-1", "1a2b3c4d-0000-4000"), "prod-1.1a2b3c4d");
+        assert_eq!(cluster_id("a/b", "../x"), "a-b...-x");
+        assert_eq!(cluster_id(&"a".repeat(253), "1a2b3c4d").len(), 72);
+    }
 
     #[test]
     fn only_plain_names_and_one_form_of_time_are_read() {

@@ -4,6 +4,7 @@
 //! This crate must never perform I/O. Start reading at [`LocalVolume`] and its [`Spec`], then [`Record`].
 
 mod backup_id;
+mod claim_template;
 mod layout;
 mod objects;
 mod record;
@@ -11,11 +12,12 @@ mod settings;
 mod spec;
 mod status;
 
-pub use backup_id::{BackupId, InvalidBackupId};
+pub use backup_id::{BackupId, InvalidBackupId, UNKNOWN_CLUSTER, cluster_id};
+pub use claim_template::ClaimTemplate;
 pub use layout::{DATA, Format, InvalidParameter, InvalidSize, Layout};
 pub use objects::{Kind, LocalData, LocalSnapshot, LocalVolume, NodeSpec, STORAGE_NODES, StorageNode};
 pub use record::{RECORD_FILE, Record, directory};
-pub use settings::{Backups, Bucket, Settings};
+pub use settings::{Backups, Bucket, Retention, Settings};
 pub use spec::{ClaimRef, Source, Spec};
 pub use status::{BackupStatus, Disk, NodeStatus, Problem, Reason, Status};
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{BackupStatus, ClaimRef, DATA, Kind, Layout, Source};
+use crate::{BackupStatus, ClaimRef, ClaimTemplate, DATA, Kind, Layout, Source};
 
 pub const RECORD_FILE: &str = "record.json";
 
@@ -23,6 +23,10 @@ pub struct Record {
     pub id: String,
     pub kind: Kind,
     pub claim_ref: ClaimRef,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub claim_template: Option<ClaimTemplate>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cluster_uid: Option<String>,
     #[serde(flatten)]
     pub layout: Layout,
     pub bytes: u64,

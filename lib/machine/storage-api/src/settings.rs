@@ -6,6 +6,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Settings {
+    /// The value of `cluster.name`, for the origin of backups.
+    pub cluster_name: String,
     /// The names of the entries of `machine.volumes`. Each is a disk that can hold volumes, in addition to DATA.
     pub user_volumes: Vec<String>,
     /// The share of DATA (the disk that holds /var) that is never offered to volumes, because the kubelet would evict
@@ -21,6 +23,7 @@ pub struct Settings {
 impl Default for Settings {
     fn default() -> Self {
         Settings {
+            cluster_name: String::new(),
             user_volumes: Vec::new(),
             keep_free_percent: 15,
             keep_free_bytes: 0,
@@ -35,10 +38,33 @@ impl Default for Settings {
 pub struct Backups {
     /// The times of scheduled backups, in the syntax of a CronJob's schedule.
     pub schedule: String,
-    /// The number of backups to keep of each volume; at least one.
-    pub retention: u32,
+    pub retention: Retention,
+    /// If true, nothing in the bucket is written or deleted.
+    pub read_only: bool,
     pub encryption_key: [u8; 32],
+    /// Keys that only decrypt.
+    pub previous_encryption_keys: Vec<[u8; 32]>,
     pub s3: Bucket,
+}
+
+/// Which backups of each volume are kept. A backup stays if any of the rules keeps it, as with `restic forget`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Retention {
+    /// The number of newest backups.
+    pub last: u32,
+    /// The number of hours of which the newest backup is kept. Only hours that have a backup count.
+    pub hourly: u32,
+    /// The same for days, in UTC.
+    pub daily: u32,
+    /// The same for weeks, which begin on Monday.
+    pub weekly: u32,
+}
+
+impl Retention {
+    /// Keeps only the newest `count` backups.
+    pub fn last(count: u32) -> Self {
+        Retention { last: count, ..Retention::default() }
+    }
 }
 
 /// A bucket of a server that speaks Amazon's S3 API.

@@ -5,7 +5,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{BackupId, Layout};
+use crate::{BackupId, ClaimTemplate, Layout};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
@@ -15,6 +15,12 @@ pub struct Spec {
     pub node_name: String,
     /// The PersistentVolumeClaim that a volume serves, or the VolumeSnapshot that a snapshot serves.
     pub claim_ref: ClaimRef,
+    /// What is needed to create the claim again. It follows the claim while that is bound, and backups include it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub claim_template: Option<ClaimTemplate>,
+    /// The UID of the namespace kube-system, by which backups name the cluster that they are from.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cluster_uid: Option<String>,
     #[serde(flatten)]
     pub layout: Layout,
     /// The minimum size in bytes. Raising it expands a volume.
@@ -40,6 +46,10 @@ pub struct Spec {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 253))]
     pub backup_request: Option<String>,
+    /// The IDs of this volume's backups that a restore needs. The node does not prune them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(with = "Vec<String>")]
+    pub backups_in_use: Vec<BackupId>,
     /// If true, the node erases the data. Nothing else makes a node erase data. The control plane sets this once the
     /// object has been deleted and nothing refers to it.
     pub erase: bool,

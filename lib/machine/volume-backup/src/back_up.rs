@@ -10,6 +10,7 @@ use s3::Payload;
 use storage_api::BackupId;
 use tokio::task::spawn_blocking;
 
+use crate::catalog::{Kind, Origin};
 use crate::error::Error;
 use crate::image::Image;
 use crate::index::Index;
@@ -26,11 +27,20 @@ impl Repository {
     /// `index` is the path of the volume's local index file, which is created if it is missing.
     ///
     /// # Errors
-    /// The ID is taken, the image is unreadable or smaller than `about` says, or the bucket fails or loses an upload.
-    /// The next backup reuses the packs that were uploaded until then.
-    pub async fn back_up(&self, id: &BackupId, about: &About, image: &Path, index: &Path) -> Result<u64, Error> {
+    /// The repository is read-only, the ID is taken, the image is unreadable or smaller than `about` says, or the
+    /// bucket fails or loses an upload. The next backup reuses the packs that were uploaded until then.
+    pub async fn back_up(
+        &self,
+        id: &BackupId,
+        about: &About,
+        origin: &Origin,
+        image: &Path,
+        index: &Path,
+    ) -> Result<u64, Error> {
+        self.check_writable()?;
         let volume_path = manifest::volume_path(id);
-        if self.backups_in(&volume_path).await?.iter().any(|existing| manifest::name(existing) == manifest::name(id)) {
+        let existing = self.objects_in(&volume_path).await?;
+        if existing.iter().any(|object| object.kind == Kind::Manifest && object.name() == manifest::name(id)) {
             return Err(Error::Exists(id.to_string()));
         }
         let (manifest, sent) = self.send_packs(&volume_path, *about, image, index).await?;
@@ -39,6 +49,8 @@ impl Repository {
         if let Some(lost) = manifest.packs.iter().find(|pack| listed.binary_search(pack).is_err()) {
             return Err(Error::Lost(lost.name(&volume_path)));
         }
+        // The origin comes first, so that the backup never exists without it.
+        self.store_origin(id, origin).await?;
         let (keys, name) = (self.keys.clone(), manifest::name(id));
         let payload = spawn_blocking(move || keys.seal(&name, &manifest.encode())).await??;
         let name = manifest::name(id);
@@ -94,7 +106,7 @@ impl Repository {
     }
 
     /// Uploads an object, reads it back, and returns its size. Fails with [`Error::Changed`] if the content differs.
-    async fn store(&self, name: &str, payload: &Payload) -> Result<u64, Error> {
+    pub(crate) async fn store(&self, name: &str, payload: &Payload) -> Result<u64, Error> {
         self.bucket.put(name, payload).await?;
         match self.bucket.get(name, payload.bytes().len()).await {
             Ok(object) if object == payload.bytes() => Ok(object.len() as u64),

@@ -14,8 +14,12 @@ pub enum Error {
     Exists(String),
     #[error("{0} is missing from the bucket; the next backup will not need it")]
     Lost(String),
-    #[error("{0} was written with another encryptionKey")]
+    #[error(
+        "{0} was written with another encryptionKey; add that key to cluster.storage.backups.previousEncryptionKeys"
+    )]
     WrongKey(String),
+    #[error("this cluster may not write to the bucket, because cluster.storage.backups.readOnly is set")]
+    ReadOnly,
     #[error("{0} is damaged, or was written under another name")]
     Damaged(String),
     #[error("{0} is damaged, or was written by a newer version of Corten")]

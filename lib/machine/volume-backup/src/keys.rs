@@ -26,6 +26,8 @@ pub(crate) struct Keys {
     object: hmac::Key,
     block: hmac::Key,
     index: hmac::Key,
+    /// The keys from earlier encryption keys, which only open objects.
+    previous: Vec<Keys>,
 }
 
 impl Keys {
@@ -33,7 +35,17 @@ impl Keys {
         let root = hmac::Key::new(hmac::HMAC_SHA256, encryption_key);
         let derive = |purpose: &[u8]| hmac::Key::new(hmac::HMAC_SHA256, &sign::<32>(&root, &[purpose]));
         let fingerprint = sign(&root, &[b"fingerprint"]);
-        Keys { fingerprint, object: derive(b"object"), block: derive(b"block"), index: derive(b"index") }
+        Keys {
+            fingerprint,
+            object: derive(b"object"),
+            block: derive(b"block"),
+            index: derive(b"index"),
+            previous: Vec::new(),
+        }
+    }
+
+    pub(crate) fn with_previous(self, encryption_keys: &[[u8; 32]]) -> Self {
+        Keys { previous: encryption_keys.iter().map(Keys::new).collect(), ..self }
     }
 
     /// Hashes a block of the image. The hash is keyed, so that a tenant cannot construct two blocks with the same hash.
@@ -73,11 +85,12 @@ impl Keys {
         if header[0] != VERSION {
             return Err(Error::Version(name.to_owned()));
         }
-        if header[1..SALT_OFFSET] != self.fingerprint {
+        let mut known = std::iter::once(self).chain(&self.previous);
+        let Some(keys) = known.find(|keys| header[1..SALT_OFFSET] == keys.fingerprint) else {
             return Err(Error::WrongKey(name.to_owned()));
-        }
+        };
         let mut open = || {
-            let frame = self.object_key(name, header)?.open_in_place(nonce(), Aad::from(&*header), body).ok()?;
+            let frame = keys.object_key(name, header)?.open_in_place(nonce(), Aad::from(&*header), body).ok()?;
             let bytes = zstd::zstd_safe::get_frame_content_size(frame).ok()??;
             zstd::bulk::decompress(frame, bytes.try_into().ok()?).ok()
         };

@@ -8,6 +8,8 @@
 //! |---|---|
 //! | `packs/NODE/NAMESPACE/CLAIM/VOLUME/SEGMENT-RUN` | some blocks of one segment |
 //! | `manifests/NODE/NAMESPACE/CLAIM/VOLUME/TIME` | the packs that make up one backup |
+//! | `manifests/NODE/NAMESPACE/CLAIM/VOLUME/TIME.from.CLUSTER` | the backup's *origin*: its claim's template, in JSON |
+//! | `manifests/NODE/NAMESPACE/CLAIM/VOLUME/TIME.pin` | nothing; the backup is not pruned while this object exists |
 //!
 //! SEGMENT and RUN have 8 and 16 hexadecimal digits. RUN is random for each attempt, so no name is used twice. The
 //! manifest is written last, and a backup exists once its manifest does. Numbers are little-endian.
@@ -37,6 +39,7 @@
 //! A backup needs memory for three segments, plus about 16 bytes for each pack of the volume.
 
 mod back_up;
+mod catalog;
 mod error;
 mod image;
 mod index;
@@ -46,10 +49,12 @@ mod pack;
 mod prune;
 mod repository;
 mod restore;
+mod retention;
 mod segment;
 #[cfg(test)]
 mod tests;
 
+pub use catalog::{Backup, Origin};
 pub use error::Error;
 pub use manifest::About;
 pub use repository::Repository;

@@ -20,6 +20,7 @@ const RETRIES: u32 = 6;
 pub struct Repository {
     pub(crate) bucket: s3::Client,
     pub(crate) keys: Arc<Keys>,
+    pub(crate) is_read_only: bool,
 }
 
 impl Repository {
@@ -27,16 +28,14 @@ impl Repository {
     /// Fails if the CA certificate in the bucket's settings is invalid.
     pub fn new(settings: &Backups) -> Result<Self, Error> {
         let bucket = s3::Client::new(&settings.s3, Path::new(SYSTEM_CA_BUNDLE))?.with_retries(RETRIES);
-        Ok(Repository { bucket, keys: Arc::new(Keys::new(&settings.encryption_key)) })
+        let keys = Keys::new(&settings.encryption_key).with_previous(&settings.previous_encryption_keys);
+        Ok(Repository { bucket, keys: Arc::new(keys), is_read_only: settings.read_only })
     }
 
-    /// Returns all backups, oldest first, including those with another encryption key. A user is waiting for the
-    /// result, so the request is retried only once.
-    ///
     /// # Errors
-    /// Fails if the request to the bucket fails.
-    pub async fn list(&self) -> Result<Vec<BackupId>, Error> {
-        Repository { bucket: self.bucket.clone().with_retries(1), keys: self.keys.clone() }.backups_in("").await
+    /// Fails if the settings forbid writing to the bucket.
+    pub fn check_writable(&self) -> Result<(), Error> {
+        if self.is_read_only { Err(Error::ReadOnly) } else { Ok(()) }
     }
 
     /// Reads the format and size of the volume in a backup.
@@ -45,15 +44,6 @@ impl Repository {
     /// Fails if the request to the bucket fails, or if the backup is missing, damaged or encrypted with another key.
     pub async fn about(&self, id: &BackupId) -> Result<About, Error> {
         Ok(self.manifest(id).await?.about)
-    }
-
-    /// Returns the backups of one volume, or of all volumes if `volume_path` is empty, oldest first.
-    pub(crate) async fn backups_in(&self, volume_path: &str) -> Result<Vec<BackupId>, Error> {
-        let id = |name: &str, _| name.strip_prefix(manifest::PREFIX)?.parse::<BackupId>().ok();
-        let mut ids = self.bucket.list(&format!("{}{volume_path}", manifest::PREFIX), id).await?;
-        ids.retain(|id| manifest::volume_path(id).starts_with(volume_path));
-        ids.sort_by_key(|id| id.time);
-        Ok(ids)
     }
 
     /// Returns the packs (the objects that hold the data) of a volume, sorted.

@@ -46,6 +46,7 @@ pub(crate) mod unlock;
 pub(crate) mod upgrade;
 pub(crate) mod validate;
 pub(crate) mod version;
+mod volume_backups;
 pub(crate) mod volumes;
 
 use std::fs::{File, OpenOptions};

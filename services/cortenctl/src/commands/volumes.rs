@@ -11,6 +11,7 @@ use machine_api::v1::*;
 use storage_api::{BackupId, DATA};
 use tonic::{Code, Streaming};
 
+use super::volume_backups;
 use crate::connect::{self, Client};
 use crate::machines::Machines;
 use crate::output::{self, Output, Rows, one_line, printable};
@@ -42,6 +43,18 @@ pub(crate) enum Volumes {
         #[arg(value_name = CLAIM, value_parser = claim)]
         claim: VolumeClaim,
     },
+    /// Keep a backup from being pruned
+    Pin {
+        /// A backup that `volumes backups` lists
+        #[arg(value_name = "ID")]
+        backup: BackupId,
+    },
+    /// Let a pinned backup expire again
+    Unpin {
+        /// A backup that `volumes backups` lists
+        #[arg(value_name = "ID")]
+        backup: BackupId,
+    },
     /// Give a claim the content of a backup, creating the claim if it does not exist
     Restore(Restore),
     /// Move a claim's volume to another node, by way of a backup
@@ -58,13 +71,16 @@ pub(crate) enum Volumes {
 pub(crate) struct Restore {
     #[arg(value_name = CLAIM, value_parser = claim)]
     claim: VolumeClaim,
-    /// A backup that `volumes backups` lists [default: the claim's newest]
+    /// A backup that `volumes backups` lists [default: the claim's newest from this cluster]
     #[arg(long, value_name = "ID")]
     backup: Option<BackupId>,
+    /// Take the newest backup from another cluster, which `volumes backups` names
+    #[arg(long, value_name = "CLUSTER", conflicts_with = "backup")]
+    from_cluster: Option<String>,
     /// Name of the Node [default: that of the claim's volume, else that of its first pod]
     #[arg(long, value_name = "NODE")]
     to: Option<String>,
-    /// Class of a claim that is created [default: the cluster's default]
+    /// Class of a claim that is created [default: that of the claim that was backed up]
     #[arg(long, value_name = "CLASS")]
     storage_class: Option<String>,
     /// Fill this claim of the same namespace instead
@@ -83,7 +99,7 @@ fn claim(text: &str) -> anyhow::Result<VolumeClaim> {
 }
 
 /// Formats a claim as `NAMESPACE/NAME`.
-fn path(claim: Option<&VolumeClaim>) -> String {
+pub(super) fn path(claim: Option<&VolumeClaim>) -> String {
     claim.map(|claim| format!("{}/{}", claim.namespace, claim.name)).unwrap_or_default()
 }
 
@@ -97,13 +113,10 @@ pub(crate) async fn run(args: Volumes, global: &Global) -> anyhow::Result<()> {
         }
         Volumes::List { output } => list_disks(output, global).await,
         Volumes::Backups { of, output } => {
-            let of = of.unwrap_or_default();
-            let (namespace, claim) = of.split_once('/').unwrap_or((&of, ""));
-            let backups = backups(&mut connect().await?, namespace, claim).await?;
-            let rows: Rows =
-                backups.into_iter().map(|backup| vec![path(backup.claim.as_ref()), backup.time, backup.id]).collect();
-            output::print(output, &["CLAIM", "TIME", "ID"], &rows)
+            volume_backups::list(&mut connect().await?, &of.unwrap_or_default(), output).await
         }
+        Volumes::Pin { backup } => volume_backups::pin(&mut connect().await?, &backup, true).await,
+        Volumes::Unpin { backup } => volume_backups::pin(&mut connect().await?, &backup, false).await,
         Volumes::Backup { claim } => {
             print_progress(&claim, connect().await?.volume_back_up(claim.clone()).await?.into_inner()).await
         }
@@ -175,29 +188,14 @@ fn row(volume: Volume) -> Vec<String> {
     vec![path(claim.as_ref()), name, disk, format, size_bytes.to_string(), state, last_backup_time, messages.join("; ")]
 }
 
-async fn backups(client: &mut Client, namespace: &str, claim: &str) -> anyhow::Result<Vec<VolumeBackup>> {
-    let request = VolumeBackupsRequest { namespace: namespace.to_owned(), claim: claim.to_owned() };
-    Ok(client.volume_backups(request).await?.into_inner().backups)
-}
-
 async fn restore(args: Restore, mut client: Client, global: &Global) -> anyhow::Result<()> {
     let VolumeClaim { namespace, name } = args.claim;
     let backup = match args.backup {
-        Some(backup) => backup,
-        None => {
-            let all = backups(&mut client, &namespace, &name).await?;
-            // The backups are listed oldest first, so this iterates from the newest to the oldest.
-            let mut ids = all.iter().rev().filter_map(|backup| backup.id.parse::<BackupId>().ok());
-            let newest = ids
-                .next()
-                .with_context(|| format!("{namespace}/{name} has no backup: see cortenctl volumes backups"))?;
-            // A StatefulSet replaces a deleted claim with an empty one, which is backed up too. The newest backup may
-            // therefore be empty, so point out the last backup of the previous volume.
-            if let Some(earlier) = ids.find(|id| id.volume != newest.volume) {
-                eprintln!("cortenctl: the claim has had another volume; for its last data, add --backup {earlier}");
-            }
-            newest
+        Some(backup) => {
+            volume_backups::warn_of_origin(&mut client, &backup).await;
+            backup
         }
+        None => volume_backups::newest(&mut client, &namespace, &name, args.from_cluster.as_deref()).await?,
     };
     let claim = VolumeClaim { namespace, name: args.as_claim.unwrap_or(name) };
     let time = labels::with_age(&backup.time.to_string());

@@ -15,6 +15,8 @@ pub const SERVICES: &[Role] = &[
             r(&["create"], CORE, &["pods/eviction"]),
             r(&["create", "get", "patch"], CORE, &["persistentvolumeclaims"]),
             r(&["get", "list"], CORE, &["persistentvolumes"]),
+            // The backups of volumes name their cluster by the UID of this namespace.
+            named(&["get"], CORE, &["namespaces"], &["kube-system"]),
             r(&["list"], STORAGE, &["storageclasses"]),
             r(&["create", "delete", "get", "list", "patch"], &["storage.corten.dev"], &["localvolumes"]),
             r(&["create", "get", "list", "watch"], &["metal.corten.dev"], &["machines"]),

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use apimachinery::cron::Schedule;
 use client::resource::PERSISTENTVOLUMECLAIMS;
-use client::{Client, EventRecorder};
+use client::{Client, EventRecorder, ListParams};
 use controller::{Action, Controller, WorkQueue};
 use daemon::backoff::Backoff;
 use jiff::Timestamp;
 use parking_lot::Mutex;
-use storage_api::{BackupStatus, Kind, LocalVolume, Record, Spec};
+use storage_api::{BackupId, BackupStatus, Kind, LocalVolume, Record, Spec};
 use tokio::time::Instant;
 
 use super::{Agent, Key, plan, truncate_message};
@@ -24,6 +24,8 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_sec
 /// How often to check whether the last pod of a sealed volume has gone. A volume is sealed against new pods before it
 /// is moved, and its final backup waits until the running pods have ended.
 const SEALED_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long pruning waits for the API server.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The consecutive failed attempts to back up one volume.
 ///
@@ -123,6 +125,7 @@ impl Backups {
     async fn back_up(&self, agent: &Agent, volume: &LocalVolume, request: Option<String>, failures: u32) -> Action {
         let name = &volume.metadata.name;
         let claim = event_subject(PERSISTENTVOLUMECLAIMS, &volume.spec.claim_ref);
+        agent.driver.record_origin(name, &volume.spec).await;
         match agent.driver.back_up(name, request.clone()).await {
             Ok(BackupStatus { last, sent_bytes, .. }) => {
                 self.failures.lock().remove(name);
@@ -130,6 +133,10 @@ impl Backups {
                 if let Some(backup) = last {
                     let message = format!("Backup {backup} is verified; {sent_bytes} bytes were sent");
                     self.recorder.event(&claim, "Normal", "BackupSucceeded", &message).await;
+                    // A failure is only logged, because the backup has succeeded and the next one will prune again.
+                    if let Err(error) = prune(agent, &backup).await {
+                        tracing::warn!(%backup, "cannot prune older backups: {error}");
+                    }
                 }
                 Action::AwaitChange
             }
@@ -144,4 +151,18 @@ impl Backups {
             }
         }
     }
+}
+
+/// Deletes the expired backups of the volume whose last backup is `newest`.
+///
+/// The backups in use are read from the API server, not from the cache. A node that is cut off from the cluster keeps
+/// backing up, and that is just when its volumes are restored elsewhere.
+async fn prune(agent: &Agent, newest: &BackupId) -> daemon::Outcome {
+    // A node may list only its own volumes.
+    let field_selector = format!("spec.nodeName={},metadata.name={}", agent.node, newest.volume);
+    let params = ListParams { field_selector, ..ListParams::default() };
+    let list =
+        tokio::time::timeout(LOOKUP_TIMEOUT, agent.client.list(Kind::Volume.resource(), None, &params)).await??;
+    let volume: LocalVolume = client::nulls::from_value(list.items.first().ok_or("the LocalVolume is gone")?)?;
+    Ok(agent.driver.prune(newest, &volume.spec.backups_in_use).await?)
 }

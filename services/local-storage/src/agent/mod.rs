@@ -143,6 +143,9 @@ impl Agent {
         {
             tracing::warn!(%error, "failed to publish the free space");
         }
+        if key.kind == Kind::Volume {
+            self.driver.record_origin(&key.name, spec).await;
+        }
         if let Some(record) = self.driver.record(key.kind, &key.name) {
             status.format = Some(record.layout.format);
             status.bytes = record.bytes;

@@ -4,7 +4,7 @@
 //! under which an object is indexed.
 
 use api_types::{Meta as _, Object as _};
-use storage_api::{Kind, LocalData, Source};
+use storage_api::{BackupId, Kind, LocalData, RESTORE_ANNOTATION, Source};
 
 use super::kinds::{Claim, UnscheduledPod, VolumeSnapshot};
 
@@ -22,6 +22,11 @@ pub fn unfinished_copies_of(kind: Kind, source: &str) -> String {
 /// Finds the LocalVolumes that are about to replace `local_volume`.
 pub fn successors_of(local_volume: &str) -> String {
     format!("successors/{local_volume}")
+}
+
+/// Finds the claims and LocalVolumes that wait for a backup of `local_volume`, which serves a claim in `namespace`.
+pub fn restores_from(namespace: &str, local_volume: &str) -> String {
+    format!("backups/{namespace}/{local_volume}")
 }
 
 /// Finds the claims whose volumes are being provisioned from this VolumeSnapshot.
@@ -52,6 +57,24 @@ fn snapshots(namespace: &str, claim: &str) -> String {
     format!("snapshots/{namespace}/{claim}")
 }
 
+/// Returns the backup from which an unbound claim is to be filled. A tenant can name any backup, but restores only
+/// those of the claim's namespace.
+pub fn backup_awaited_by_claim(claim: &Claim) -> Option<BackupId> {
+    if !claim.spec.volume_name.is_empty() || claim.metadata.is_terminating() {
+        return None;
+    }
+    let backup: BackupId = claim.metadata.annotation(RESTORE_ANNOTATION)?.parse().ok()?;
+    if backup.namespace == claim.namespace() { Some(backup) } else { None }
+}
+
+/// Returns the backup from which a volume is being filled.
+pub fn backup_awaited_by_data(local: &impl LocalData) -> Option<&BackupId> {
+    match &local.spec().source {
+        Some(Source::Backup(backup)) if local.status().created.is_none() && !local.spec().erase => Some(backup),
+        _ => None,
+    }
+}
+
 pub fn keys_of_local_data(local: &impl LocalData) -> Vec<String> {
     let spec = local.spec();
     let mut keys = vec![budget(&spec.node_name, &spec.claim_ref.namespace)];
@@ -62,6 +85,9 @@ pub fn keys_of_local_data(local: &impl LocalData) -> Vec<String> {
             Some(Source::Backup(_)) | None => {}
         }
     }
+    if let Some(backup) = backup_awaited_by_data(local) {
+        keys.push(restores_from(&backup.namespace, &backup.volume));
+    }
     if let Some(replaced) = &spec.replaces {
         keys.push(successors_of(replaced));
     }
@@ -69,6 +95,10 @@ pub fn keys_of_local_data(local: &impl LocalData) -> Vec<String> {
 }
 
 pub fn keys_of_claim(claim: &Claim) -> Vec<String> {
+    // A claim cannot have both a backup and a data source.
+    if let Some(backup) = backup_awaited_by_claim(claim) {
+        return vec![restores_from(&backup.namespace, &backup.volume)];
+    }
     let is_being_provisioned = claim.selected_node().is_some() && claim.spec.volume_name.is_empty();
     let Some(source) = claim.copy_source() else { return Vec::new() };
     let mut keys = vec![copies_in(claim.namespace())];

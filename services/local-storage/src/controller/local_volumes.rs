@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use api_types::{Meta as _, Object as _};
 use serde_json::json;
-use storage_api::{BACKUP_LABEL, FINALIZER, Format, LocalData, LocalSnapshot, LocalVolume, Reason};
+use storage_api::{FINALIZER, Format, LocalData, LocalSnapshot, LocalVolume, Reason};
 
 use super::kinds::{Claim, Node, PersistentVolume};
 use super::plan::Plan;
-use super::{indexes, persistent_volumes, provision, replace};
+use super::{backups, indexes, persistent_volumes, provision, replace};
 
 /// How long a deleted object is kept after its Node has gone. If the node returns within this time, it still erases the
 /// data.
@@ -52,11 +52,12 @@ fn reconcile_provisioned_volume(plan: &mut Plan<'_>, local: &LocalVolume) {
         let message = format!("is erased only together with PersistentVolume {volume_name}");
         plan.warn(local.identity(), "VolumeInUse", message);
     }
-    let wants_backups = bound_claim.as_ref().is_some_and(|claim| claim.metadata.label(BACKUP_LABEL) == Some("true"));
+    let mut spec_patch = backups::spec_patch(plan, local, bound_claim.as_deref());
     // While another LocalVolume (a successor) is replacing this volume, this volume is sealed: no new pod may use it.
     // If there is no successor, the replacement has been aborted, and the seal is removed.
     let stays_sealed = spec.sealed && !replace::successors(plan, local.name()).is_empty();
-    plan.patch(local, json!({"spec": {"scheduledBackups": wants_backups, "sealed": stays_sealed}}));
+    spec_patch["sealed"] = stays_sealed.into();
+    plan.patch(local, json!({"spec": spec_patch}));
     if let Some(claim) = bound_claim {
         warn_if_unusable(plan, local, &claim);
     }

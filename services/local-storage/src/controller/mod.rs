@@ -5,6 +5,7 @@
 //! pure: it reads the caches through a [`Plan`], and adds the writes that it wants to that plan. The [`executor`]
 //! carries the plan out, and calls the function again whenever an object that the function has read changes.
 
+mod backups;
 mod caches;
 mod capacity;
 mod colocation;

@@ -6,9 +6,9 @@
 use std::sync::Arc;
 
 use jiff::{SignedDuration, Timestamp};
-use storage_api::{BackupId, BackupStatus, Format, Layout, Record};
+use storage_api::{BackupId, BackupStatus, Format, Kind, Layout, Record, Retention, Spec, UNKNOWN_CLUSTER, cluster_id};
 use tracing::{info, warn};
-use volume_backup::{About, Repository};
+use volume_backup::{About, Origin, Repository};
 
 use super::Driver;
 use super::create::plan;
@@ -38,8 +38,8 @@ fn next_time(now: Timestamp, earlier: impl IntoIterator<Item = Timestamp>) -> Ti
 }
 
 impl Driver {
-    /// Returns the repository of backups, and the number of backups to keep of each volume.
-    fn repository(&self) -> Result<(Repository, u32), Error> {
+    /// Returns the repository of backups, and the rules for which backups to keep.
+    fn repository(&self) -> Result<(Repository, Retention), Error> {
         let settings = self.settings.backups.as_ref().ok_or(Error::NoBucket)?;
         Ok((Repository::new(settings)?, settings.retention))
     }
@@ -75,7 +75,37 @@ impl Driver {
         .await
     }
 
-    /// Takes a snapshot of a volume, uploads and verifies it, and prunes older backups. Only one backup runs at a time.
+    /// Copies the claim's template and the cluster's UID from the spec into the volume's record, from which backups
+    /// take them. The record keeps what the spec lacks, as a spec from an earlier release does.
+    pub async fn record_origin(self: &Arc<Self>, id: &str, spec: &Spec) {
+        let Some(record) = self.record(Kind::Volume, id) else { return };
+        let claim_template = spec.claim_template.clone().or_else(|| record.claim_template.clone());
+        let cluster_uid = spec.cluster_uid.clone().or_else(|| record.cluster_uid.clone());
+        if claim_template == record.claim_template && cluster_uid == record.cluster_uid {
+            return;
+        }
+        let update = self.with_volume(id, move |driver, mut volume| {
+            volume.record.claim_template = claim_template;
+            volume.record.cluster_uid = cluster_uid;
+            // If the disk is full, backups still get the new values from memory, and the next write saves them.
+            driver.update_entry(&volume.record, |entry| entry.record = volume.record.clone());
+            driver.save(&volume)
+        });
+        // A changed label must not make the volume look unusable, so this is not reported as a problem.
+        if let Err(error) = update.await {
+            warn!(id, "cannot record the volume's claim: {error}");
+        }
+    }
+
+    /// Deletes the expired backups of the volume whose last backup is `newest`, except for those that are `in_use`.
+    pub async fn prune(&self, newest: &BackupId, in_use: &[BackupId]) -> Result<(), Error> {
+        // A backup that ran at the same time would lose its new packs.
+        let _guard = self.last_backup.lock().await;
+        let (repository, retention) = self.repository()?;
+        Ok(repository.prune(newest, retention, in_use).await?)
+    }
+
+    /// Takes a snapshot of a volume, and uploads and verifies it. Only one backup runs at a time.
     ///
     /// The outcome is stored in [`Record::backup`], even if it is a failure. `request` identifies the request for an
     /// unscheduled backup, and is stored only on success.
@@ -103,17 +133,14 @@ impl Driver {
         let status = store_outcome.await;
         let (backup, sent_bytes) = outcome?;
         info!(%backup, sent_bytes, "backed up a volume");
-        let (repository, retention) = self.repository()?;
-        // A failure to prune is only logged, because the backup has succeeded and the next backup will prune again.
-        if let Err(error) = repository.prune(&backup, retention).await {
-            warn!(%backup, "cannot prune older backups: {error}");
-        }
         status
     }
 
     /// Uploads a temporary snapshot of a volume. Returns the ID of the backup and the number of bytes sent.
     async fn upload(self: &Arc<Self>, id: &str, last_attempt: &mut Option<BackupId>) -> Result<(BackupId, u64), Error> {
         let (repository, _) = self.repository()?;
+        // This is checked before the snapshot, which would hold up the volume's writes for nothing.
+        repository.check_writable()?;
         // A failed attempt is not recorded in `backup.last`, but its ID must not be used again either.
         let attempt = last_attempt.as_ref().filter(|attempt| attempt.volume == id).map(|attempt| attempt.time);
         let take_snapshot = self.with_volume(id, move |driver, volume| {
@@ -133,13 +160,22 @@ impl Driver {
             let draft = Draft::temporary(driver, &volume)?;
             let about = About { format: layout.format, bytes: *bytes };
             let index = volume.dir.join(INDEX_FILE);
-            Ok((backup, about, draft.image(), index, DropOnBlockingThread(Some(draft))))
+            Ok((backup, about, driver.origin(&volume.record), draft.image(), index, DropOnBlockingThread(Some(draft))))
         });
-        let (backup, about, image, index, mut snapshot) = take_snapshot.await?;
+        let (backup, about, origin, image, index, mut snapshot) = take_snapshot.await?;
         *last_attempt = Some(backup.clone());
-        let sent_bytes = repository.back_up(&backup, &about, &image, &index).await;
+        let sent_bytes = repository.back_up(&backup, &about, &origin, &image, &index).await;
         tokio::task::spawn_blocking(move || drop(snapshot.0.take())).await?;
         Ok((backup, sent_bytes?))
+    }
+
+    fn origin(&self, record: &Record) -> Origin {
+        let cluster = match &record.cluster_uid {
+            Some(uid) => cluster_id(&self.settings.cluster_name, uid),
+            // The control plane still runs an earlier release.
+            None => UNKNOWN_CLUSTER.to_owned(),
+        };
+        Origin { cluster, claim: record.claim_template.clone() }
     }
 }
 

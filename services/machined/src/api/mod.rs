@@ -534,7 +534,11 @@ impl MachineService for Api {
         &self,
         request: Request<VolumeBackupsRequest>,
     ) -> Result<Response<VolumeBackupsResponse>, Status> {
-        volumes::backups(&*self.member()?, request.get_ref()).await.map(Response::new)
+        volumes::backups(&self.machine, &*self.member()?, request.get_ref()).await.map(Response::new)
+    }
+
+    async fn volume_pin(&self, request: Request<VolumePinRequest>) -> Result<Response<VolumePinResponse>, Status> {
+        volumes::pin(&*self.member()?, request.get_ref()).await.map(Response::new)
     }
 
     async fn volume_back_up(&self, request: Request<VolumeClaim>) -> Result<Response<volumes::Progress>, Status> {

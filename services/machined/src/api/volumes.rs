@@ -8,10 +8,11 @@ use storage_api::BackupId;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Status;
+use volume_backup::Backup;
 
 use super::{Running, api_client};
 use crate::machine::Machine;
-use crate::storage::{self, Claim, Error, Operation, Restore};
+use crate::storage::{self, Claim, Cluster, Error, Operation, Restore};
 
 pub(super) type Progress = UnboundedReceiverStream<Result<VolumeProgress, Status>>;
 
@@ -21,35 +22,64 @@ pub(super) async fn list(machine: &Machine, running: &Running) -> Result<Volumes
 }
 
 /// Lists the backups in the bucket. An empty namespace or claim in the request matches all.
-pub(super) async fn backups(running: &Running, wanted: &VolumeBackupsRequest) -> Result<VolumeBackupsResponse, Status> {
+pub(super) async fn backups(
+    machine: &Machine,
+    running: &Running,
+    wanted: &VolumeBackupsRequest,
+) -> Result<VolumeBackupsResponse, Status> {
     let matches = |wanted: &str, name: &str| wanted.is_empty() || wanted == name;
     let mut all = storage::repository(&running.config)?.list().await.map_err(Error::from)?;
-    all.retain(|id| matches(&wanted.namespace, &id.namespace) && matches(&wanted.claim, &id.claim));
-    let backup = |id: BackupId| VolumeBackup {
-        id: id.to_string(),
-        time: id.time.to_string(),
-        claim: Some(VolumeClaim { namespace: id.namespace, name: id.claim }),
+    all.retain(|Backup { id, .. }| matches(&wanted.namespace, &id.namespace) && matches(&wanted.claim, &id.claim));
+    // The list must also work while Kubernetes is down. The response then names no cluster.
+    let cluster = match api_client(machine, running) {
+        Ok(api) => Cluster::observe(&api, &running.config.cluster.name).await.map_err(Status::from),
+        Err(status) => Err(status),
     };
-    Ok(VolumeBackupsResponse { backups: all.into_iter().map(backup).collect() })
+    let cluster = cluster.unwrap_or_else(|status| {
+        tracing::warn!("cannot tell which backups are from this cluster: {}", status.message());
+        Cluster::default()
+    });
+    let backups = all.into_iter().map(|backup| cluster.describe(backup)).collect();
+    Ok(VolumeBackupsResponse { backups, cluster: cluster.id })
+}
+
+pub(super) async fn pin(running: &Running, request: &VolumePinRequest) -> Result<VolumePinResponse, Status> {
+    let backup = parse_id(&request.backup)?;
+    let repository = storage::repository(&running.config)?;
+    let outcome = if request.pinned { repository.pin(&backup).await } else { repository.unpin(&backup).await };
+    outcome.map_err(Error::from)?;
+    Ok(VolumePinResponse {})
+}
+
+fn parse_id(text: &str) -> Result<BackupId, Status> {
+    text.parse().map_err(|error| Status::invalid_argument(format!("{text:?} {error}")))
+}
+
+/// Refuses an operation that needs a new backup, if the cluster may not write one.
+fn check_writable(running: &Running) -> Result<(), Error> {
+    let is_read_only = running.config.cluster.storage.backups.as_ref().is_some_and(|backups| backups.read_only);
+    if is_read_only { Err(Error::ReadOnly) } else { Ok(()) }
 }
 
 pub(super) fn back_up(machine: &Machine, running: &Running, claim: VolumeClaim) -> Result<Progress, Status> {
+    check_writable(running)?;
     start(machine, running, Some(claim), |operation| async move { operation.back_up().await })
 }
 
 pub(super) fn move_to(machine: &Machine, running: &Running, request: VolumeMoveRequest) -> Result<Progress, Status> {
+    check_writable(running)?;
     let VolumeMoveRequest { claim, node } = request;
     start(machine, running, claim, |operation| async move { operation.move_to(&node).await })
 }
 
 pub(super) fn restore(machine: &Machine, running: &Running, request: VolumeRestoreRequest) -> Result<Progress, Status> {
     let VolumeRestoreRequest { claim, backup, node, storage_class } = request;
-    let backup = backup.parse().map_err(|error| Status::invalid_argument(format!("{backup:?} {error}")))?;
+    let backup = parse_id(&backup)?;
     let node = Some(node).filter(|node| !node.is_empty());
     let class = Some(storage_class).filter(|class| !class.is_empty());
     let config = running.config.clone();
     start(machine, running, claim, |operation| async move {
-        operation.restore(&storage::repository(&config)?, &Restore { backup, node, class }).await
+        operation.restore(&storage::repository(&config)?, Restore { backup, node, class, template: None }).await
     })
 }
 

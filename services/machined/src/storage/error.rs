@@ -12,6 +12,8 @@ pub(crate) enum Error {
     Timeout(&'static str),
     #[error("this needs cluster.storage.backups in the machine configuration")]
     NoBackups,
+    #[error("this needs a new backup, but cluster.storage.backups.readOnly is set")]
+    ReadOnly,
     #[error("local-storage is switched off by cluster.storage.disabled")]
     Disabled,
     #[error("there is no such claim")]

@@ -5,8 +5,10 @@
 //! caller or machined exits, and repeating a call resumes waiting for the operation in progress.
 
 mod error;
+mod new_claim;
 mod objects;
 mod operations;
+mod origin;
 mod plan;
 pub(crate) mod records;
 mod report;
@@ -19,6 +21,7 @@ use volume_backup::Repository;
 pub(crate) use error::Error;
 pub(crate) use objects::Claim;
 pub(crate) use operations::Operation;
+pub(crate) use origin::Cluster;
 pub(crate) use plan::Restore;
 pub(crate) use report::list;
 

@@ -44,11 +44,19 @@ impl Operation {
         self.execute(start, None).await
     }
 
-    pub(crate) async fn restore(&self, repository: &Repository, request: &Restore) -> Result<String, Error> {
+    pub(crate) async fn restore(&self, repository: &Repository, mut request: Restore) -> Result<String, Error> {
         let about = repository.about(&request.backup).await?;
-        let start = plan::restore(&self.observe().await?, &self.claim, request, &about)?;
+        let state = self.observe().await?;
+        if state.claim.is_none() {
+            request.template = repository.claim_template(&request.backup).await?;
+        }
+        let start = plan::restore(&state, &self.claim, &request, &about)?;
         let is_replacement = matches!(start, Start::CreateVolume(_));
         let outcome = self.execute(start, Some(&request.backup)).await?;
+        if outcome == plan::WAITS_FOR_POD {
+            // The backup may have been pruned before it was marked as in use.
+            repository.about(&request.backup).await?;
+        }
         let kept = "; unless the old volume is lost, it stays as released until you delete its LocalVolume";
         Ok(if is_replacement { outcome + kept } else { outcome })
     }
@@ -68,9 +76,11 @@ impl Operation {
             }
             Start::CreateClaim(claim) => {
                 let claim = with_timeout(api.create(PERSISTENTVOLUMECLAIMS, Some(namespace), &claim)).await?;
-                (self.report_progress)(format!(
-                    "created the claim; scheduled backups need its label {BACKUP_LABEL}=true"
-                ));
+                (self.report_progress)(if claim["metadata"]["labels"][BACKUP_LABEL] == "true" {
+                    "created the claim".to_owned()
+                } else {
+                    format!("created the claim; scheduled backups need its label {BACKUP_LABEL}=true")
+                });
                 claim
             }
             Start::PatchClaim(patch) => {
@@ -79,14 +89,16 @@ impl Operation {
             }
         };
         // Only a restore gets here, because a move always replaces a volume. Without a selected node, nothing is
-        // provisioned until a pod is scheduled, so there is nothing to wait for.
+        // provisioned until a pod is scheduled, so the backup only has to be kept until then.
         let has_node = claim["metadata"]["annotations"][SELECTED_NODE].is_string();
-        let Some(backup) = backup.filter(|_| has_node) else {
-            return Ok("the claim is filled from the backup when a pod uses it".to_owned());
-        };
+        let Some(backup) = backup else { return Err(Error::NotLocal) };
         let stage = || async {
             let claim = objects::find(api, PERSISTENTVOLUMECLAIMS, Some(namespace), name).await?;
-            plan::claim_stage(&claim.ok_or(Error::NoClaim)?, &objects::list_volumes(api).await?, backup)
+            let claim = claim.ok_or(Error::NoClaim)?;
+            if has_node {
+                return plan::claim_stage(&claim, &objects::list_volumes(api).await?, backup);
+            }
+            Ok(plan::retention_stage(&claim, objects::get_volume(api, &backup.volume).await?.as_ref(), backup))
         };
         self.wait(stage).await
     }

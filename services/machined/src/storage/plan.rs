@@ -6,17 +6,23 @@
 //!
 //! A volume is *lost* if its node reports that it no longer has the data.
 
+use std::collections::BTreeMap;
+
 use apimachinery::quantity::Quantity;
 use apimachinery::tree::{items, str_at};
 use component_helpers::storage::{is_default_class, newest_class};
 use serde_json::{Value, json};
 use storage_api::{
-    BackupId, DRIVER, FINALIZER, Format, LocalVolume, RESTORE_ANNOTATION, Reason, SELECTED_NODE, Source, Spec,
+    BackupId, ClaimTemplate, DRIVER, FINALIZER, Format, LocalVolume, RESTORE_ANNOTATION, Reason, SELECTED_NODE, Source,
+    Spec,
 };
 use volume_backup::About;
 
-use super::Error;
 use super::objects::{Claim, ClaimState, LOCAL_VOLUMES};
+use super::{Error, new_claim};
+
+/// The outcome of a restore that has transferred nothing yet.
+pub(super) const WAITS_FOR_POD: &str = "the claim is filled from the backup when a pod uses it";
 
 /// The parameters of a restore. The node and the StorageClass are optional.
 #[derive(Debug)]
@@ -24,6 +30,8 @@ pub(crate) struct Restore {
     pub(crate) backup: BackupId,
     pub(crate) node: Option<String>,
     pub(crate) class: Option<String>,
+    /// The claim as the backup describes it. It is read only if the claim has to be created.
+    pub(crate) template: Option<ClaimTemplate>,
 }
 
 /// The write with which a restore or a move begins.
@@ -81,7 +89,7 @@ pub(super) fn restore(state: &ClaimState, name: &Claim, request: &Restore, about
         return Err(Error::NodeNotReady(node.clone()));
     }
     if state.claim.is_none() {
-        return new_claim(state, name, request, about).map(Start::CreateClaim);
+        return new_claim::build(state, name, request, about).map(Start::CreateClaim);
     }
     let claim = claim(state)?;
     let class = str_at(claim, &["spec", "storageClassName"]);
@@ -145,6 +153,8 @@ fn replace(
     let spec = Spec {
         node_name: node.to_owned(),
         claim_ref: old.spec.claim_ref.clone(),
+        claim_template: old.spec.claim_template.clone(),
+        cluster_uid: old.spec.cluster_uid.clone(),
         layout: old.spec.layout.clone(),
         bytes: old.spec.bytes.max(old.status.bytes).max(min_bytes),
         source,
@@ -158,20 +168,6 @@ fn replace(
         "metadata": {"generateName": format!("{prefix}-"), "finalizers": [FINALIZER]},
         "spec": spec,
     })))
-}
-
-fn new_claim(state: &ClaimState, name: &Claim, request: &Restore, about: &About) -> Result<Value, Error> {
-    Ok(json!({
-        "apiVersion": "v1",
-        "kind": "PersistentVolumeClaim",
-        "metadata": {"namespace": name.namespace, "name": name.name, "annotations": annotations(request)},
-        "spec": {
-            "accessModes": ["ReadWriteOnce"],
-            "storageClassName": own_class(state, request.class.as_deref())?,
-            "volumeMode": about.format.volume_mode(),
-            "resources": {"requests": {"storage": quantity(about.bytes)}},
-        },
-    }))
 }
 
 /// Builds the patch that makes an unbound claim get its volume from the backup. It fails if a volume with other content
@@ -194,19 +190,19 @@ fn claim_patch(state: &ClaimState, claim: &Value, request: &Restore, about: &Abo
 
 /// Returns the name of the given or the default StorageClass, provided that the class makes volumes of `local-storage`
 /// that are backed by image files. Any other class would ignore the backup, and provide an empty volume.
-fn own_class<'a>(state: &'a ClaimState, name: Option<&'a str>) -> Result<&'a str, Error> {
+pub(super) fn own_class<'a>(state: &'a ClaimState, name: Option<&'a str>) -> Result<&'a str, Error> {
     let name = name.or(newest_class(state.classes.iter().filter(|class| is_default_class(class)))).unwrap_or_default();
     let has_images = |class: &Value| class["provisioner"] == DRIVER && class["parameters"]["type"] != "directory";
     let is_own = state.classes.iter().any(|class| class["metadata"]["name"] == name && has_images(class));
     if is_own { Ok(name) } else { Err(Error::ForeignClass(name.to_owned())) }
 }
 
-fn annotations(request: &Restore) -> Value {
-    let node = request.node.iter().map(|node| (SELECTED_NODE, node.clone()));
-    node.chain([(RESTORE_ANNOTATION, request.backup.to_string())]).collect()
+pub(super) fn annotations(request: &Restore) -> BTreeMap<String, String> {
+    let node = request.node.iter().map(|node| (SELECTED_NODE.to_owned(), node.clone()));
+    node.chain([(RESTORE_ANNOTATION.to_owned(), request.backup.to_string())]).collect()
 }
 
-fn quantity(bytes: u64) -> String {
+pub(super) fn quantity(bytes: u64) -> String {
     Quantity::from_bytes(i64::try_from(bytes).unwrap_or(i64::MAX)).to_string()
 }
 
@@ -302,4 +298,20 @@ pub(super) fn claim_stage(claim: &Value, volumes: &[LocalVolume], backup: &Backu
             None => format!("restoring on {node}"),
         }),
     })
+}
+
+/// Returns the progress of keeping `backup` from being pruned while a claim waits for its first pod. Only the node of
+/// the backed-up volume prunes, so nothing is to be done if that volume is gone.
+pub(super) fn retention_stage(claim: &Value, source: Option<&LocalVolume>, backup: &BackupId) -> Stage {
+    let is_filled = !str_at(claim, &["spec", "volumeName"]).is_empty();
+    let may_prune = source.is_some_and(|volume| {
+        let spec = &volume.spec;
+        let is_active = spec.claim_ref.namespace == backup.namespace && !volume.metadata.is_terminating();
+        is_active && !spec.backups_in_use.contains(backup)
+    });
+    if may_prune && !is_filled {
+        Stage::Waiting("waiting until local-storage keeps the backup from being pruned".to_owned())
+    } else {
+        Stage::Done(WAITS_FOR_POD.to_owned())
+    }
 }

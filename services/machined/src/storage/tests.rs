@@ -153,10 +153,10 @@ fn a_restore_fits_the_state_of_the_claim() {
     let about = About { format: Format::Xfs, bytes: 2 << 30 };
     let named = |namespace: &str| Claim { namespace: namespace.to_owned(), name: "data".to_owned() };
     for (change, node, expected) in table {
-        let request = Restore { backup: backup(), node: node.map(str::to_owned), class: None };
+        let request = Restore { backup: backup(), node: node.map(str::to_owned), class: None, template: None };
         assert_outcome(plan::restore(&claim_state(*change), &named("shop"), &request, &about), expected);
     }
-    let request = Restore { backup: backup(), node: None, class: Some("fast".to_owned()) };
+    let request = Restore { backup: backup(), node: None, class: Some("fast".to_owned()), template: None };
     assert_outcome(plan::restore(&claim_state(|_| {}), &named("shop"), &request, &about), "OtherClass(local)");
     assert_outcome(plan::restore(&claim_state(|_| {}), &named("spy"), &request, &about), "OtherNamespace(shop)");
 }
@@ -279,6 +279,20 @@ fn a_claim_counts_as_restored_only_with_a_volume_from_the_backup() {
         let claim = json!({"metadata": {"uid": "u", "annotations": {SELECTED_NODE: node}}, "status": {"phase": phase}});
         let found = stage(plan::claim_stage(&claim, volumes, &backup()));
         assert!(found.starts_with(expected), "{found}");
+    }
+}
+
+#[test]
+fn a_restore_without_a_pod_waits_until_its_backup_cannot_be_pruned() {
+    let unaware = volume("old", "n1");
+    let mut aware = unaware.clone();
+    aware.spec.backups_in_use.push(backup());
+    // Each row has the claim's volume name, the volume that was backed up, and whether the command has to wait.
+    for (name, source, waits) in
+        [("", Some(&unaware), true), ("", Some(&aware), false), ("", None, false), ("pv", Some(&unaware), false)]
+    {
+        let found = plan::retention_stage(&json!({"spec": {"volumeName": name}}), source, &backup());
+        assert_eq!(matches!(found, Stage::Waiting(_)), waits, "{found:?}");
     }
 }
 

@@ -12,7 +12,7 @@
 use futures_util::future::BoxFuture;
 
 use super::review::{
-    Check, addresses, cluster, encryption, forcible, hardware, identity, links, listeners, pod_subnets,
+    Check, addresses, backup_keys, cluster, encryption, forcible, hardware, identity, links, listeners, pod_subnets,
     service_settings, strict, writable,
 };
 use super::task::{Stage, Task, finite, graceful, lasting};
@@ -123,6 +123,7 @@ pub(super) static SUBSYSTEMS: &[Subsystem] = &[
             // The encryption keys cannot be changed with `--mode try`, since the revert would leave objects unreadable.
             strict(|_, new| Box::pin(async { encryption::not_on_trial(new) })),
             forcible(|machine, new| Box::pin(encryption::check(machine, new))),
+            forcible(|_, new| Box::pin(async { backup_keys::check(new) })),
         ],
         tasks: &[
             lasting("node condition", Stage::Credentials, |inputs| {

@@ -27,7 +27,23 @@ pub(super) const ROWS: &[Row] = &[
         "When claims with the label `storage.corten.dev/backup=true` are backed up. As `cluster.snapshots.schedule`.",
         "'0 3 * * *'",
     ),
-    row("cluster.storage.backups.retention", "number", Some("`7`"), "Backups to keep of each volume.", "14"),
+    row("cluster.storage.backups.retention", "number", Some("`7`"), "The newest backups to keep of each volume.", "14"),
+    row(
+        "cluster.storage.backups.keepHourly",
+        "number",
+        Some("`0`"),
+        "Also keeps the newest backup of each of this many hours. Only hours that have a backup count.",
+        "24",
+    ),
+    row("cluster.storage.backups.keepDaily", "number", Some("`0`"), "The same for days, in UTC.", "7"),
+    row("cluster.storage.backups.keepWeekly", "number", Some("`0`"), "The same for weeks, from Monday to Sunday.", "8"),
+    row(
+        "cluster.storage.backups.readOnly",
+        "boolean",
+        Some("`false`"),
+        "Whether the cluster only restores backups, and never writes to the bucket. Set it for a restore drill.",
+        "false",
+    ),
     row(
         "cluster.storage.backups.encryptionKey",
         "32 bytes in base64",
@@ -35,6 +51,13 @@ pub(super) const ROWS: &[Row] = &[
         "Encrypts the backups; `head -c 32 /dev/urandom | base64` makes one. Keep a copy outside the cluster: no\n\
          backup can be restored without it.",
         "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=",
+    ),
+    row(
+        "cluster.storage.backups.previousEncryptionKeys",
+        "list of keys",
+        Some("none"),
+        "Earlier values of `encryptionKey`. They only decrypt, so that older backups can still be restored.",
+        "[ODEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=]",
     ),
     row(
         "cluster.storage.backups.s3.endpoint",

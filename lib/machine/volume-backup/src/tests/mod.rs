@@ -8,6 +8,7 @@
 //! Debian has no small S3 server, so these tests implement one. `S3_SERVER=HOST:PORT` runs them against a real server
 //! that has a bucket `backups` for the access key `corten` and the secret `corten-secret`, over plain HTTP.
 
+mod catalog;
 mod server;
 
 use std::fs::{self, File};
@@ -18,10 +19,10 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use nix::fcntl::{FallocateFlags, fallocate};
 use s3::Payload;
-use storage_api::{BackupId, Backups, Bucket, Format};
+use storage_api::{BackupId, Backups, Bucket, ClaimTemplate, Format, Retention};
 
 use crate::pack::{BLOCK_BYTES, SEGMENT_BYTES};
-use crate::{About, Error, Repository};
+use crate::{About, Error, Origin, Repository};
 use server::Relay;
 
 const SEGMENT: u64 = SEGMENT_BYTES as u64;
@@ -32,6 +33,11 @@ const PART: u64 = 256 << 10;
 pub(crate) fn id(second: i64) -> BackupId {
     let [node, namespace, claim, volume] = ["n1", "shop", "data", "pvc-1"].map(str::to_owned);
     BackupId { node, namespace, claim, volume, time: Timestamp::from_second(second).unwrap() }
+}
+
+fn origin() -> Origin {
+    let claim = ClaimTemplate { labels: [("app".to_owned(), "db".to_owned())].into(), ..ClaimTemplate::default() };
+    Origin { cluster: "production.1a2b3c4d".to_owned(), claim: Some(claim) }
 }
 
 struct Volume {
@@ -62,7 +68,14 @@ impl Volume {
             ca: None,
             path_style: true,
         };
-        let settings = Backups { schedule: String::new(), retention: 1, encryption_key: [1; 32], s3 };
+        let settings = Backups {
+            schedule: String::new(),
+            retention: Retention::last(1),
+            read_only: false,
+            encryption_key: [1; 32],
+            previous_encryption_keys: Vec::new(),
+            s3,
+        };
         let directory = tempfile::tempdir().unwrap();
         let image = File::create(directory.path().join("image")).unwrap();
         let volume = Volume { directory, image, repository: Repository::new(&settings).unwrap(), settings, relay };
@@ -87,7 +100,11 @@ impl Volume {
 
     async fn back_up(&self, id: &BackupId) -> Result<u64, Error> {
         let about = About { format: Format::Xfs, bytes: self.image.metadata().unwrap().len() };
-        self.repository.back_up(id, &about, &self.path("image"), &self.path("index")).await
+        self.repository.back_up(id, &about, &origin(), &self.path("image"), &self.path("index")).await
+    }
+
+    async fn prune(&self, newest: i64, count: u32) -> Result<(), Error> {
+        self.repository.prune(&id(newest), Retention::last(count), &[]).await
     }
 
     /// Makes the backup with the time `second`, and checks that it can be restored. The upload must have `expected`
@@ -116,7 +133,7 @@ impl Volume {
     }
 
     async fn times(&self) -> Vec<i64> {
-        self.repository.list().await.unwrap().iter().map(|id| id.time.as_second()).collect()
+        self.repository.list().await.unwrap().iter().map(|backup| backup.id.time.as_second()).collect()
     }
 
     /// Stores a changed copy of an object.
@@ -189,7 +206,7 @@ async fn an_outdated_damaged_or_missing_index_only_causes_data_to_be_uploaded_ag
     let mut index = fs::read(volume.path("index")).unwrap();
     volume.write_random(0, PART);
     volume.round_trip(2, PART).await;
-    volume.repository.prune(&id(2), 1).await.unwrap();
+    volume.prune(2, 1).await.unwrap();
     // An outdated index refers to a pack that has been pruned.
     fs::write(volume.path("index"), &index).unwrap();
     volume.round_trip(3, PART).await;
@@ -234,7 +251,7 @@ async fn a_backup_fails_if_the_server_corrupts_an_object() {
     volume.settings.s3.authority = server::serve().await;
     volume.repository = Repository::new(&volume.settings).unwrap();
     // The test server corrupts every object with `rotten` in its name. The second attempt must not reuse the corrupt
-    // pack of the first. The third backs up an empty volume, so that the manifest is the only object.
+    // pack of the first. The third backs up an empty volume, so that it has no packs.
     let rotten = BackupId { claim: "rotten".to_owned(), ..id(1) };
     for tree in ["packs/", "packs/", "manifests/"] {
         if tree == "manifests/" {
@@ -254,7 +271,7 @@ async fn pruning_leaves_what_the_kept_backups_of_all_volumes_need() {
     for second in 1..=12 {
         volume.write_random(second as u64 * BLOCK, BLOCK);
         volume.back_up(&id(second)).await.unwrap();
-        volume.repository.prune(&id(second), 2).await.unwrap();
+        volume.prune(second, 2).await.unwrap();
         assert!(second == 1 || volume.restore(second - 1).await.unwrap() == before, "{second}");
         before = volume.content();
     }
@@ -264,11 +281,11 @@ async fn pruning_leaves_what_the_kept_backups_of_all_volumes_need() {
     // segment and the two segments of the other volume have one pack each.
     assert_eq!(volume.packs().await.len(), 5 + 3);
     // Pruning fails if the backup that is named as the newest does not exist.
-    assert!(volume.repository.prune(&id(13), 1).await.unwrap_err().is_not_found());
+    assert!(volume.prune(13, 1).await.unwrap_err().is_not_found());
     // The clock is set back to second 5. Pruning must then keep backup 12, which seems to be in the future.
     volume.write_random(0, PART);
     volume.round_trip(5, PART).await;
-    volume.repository.prune(&id(5), 1).await.unwrap();
+    volume.prune(5, 1).await.unwrap();
     assert!(volume.restore(12).await.unwrap() == before && volume.restore(5).await.unwrap() == volume.content());
 }
 
@@ -280,9 +297,9 @@ async fn backups_of_a_former_key_stay_whole_until_they_expire() {
     volume.repository = Repository::new(&Backups { encryption_key: [2; 32], ..volume.settings.clone() }).unwrap();
     assert!(matches!(volume.restore(1).await, Err(Error::WrongKey(_))));
     volume.round_trip(2, 2 * PART).await;
-    volume.repository.prune(&id(2), 2).await.unwrap();
+    volume.prune(2, 2).await.unwrap();
     former.restore(&id(1), &volume.path("restored")).await.unwrap();
-    volume.repository.prune(&id(2), 1).await.unwrap();
+    volume.prune(2, 1).await.unwrap();
     assert_eq!((volume.times().await, volume.packs().await.len()), (vec![2], 2));
 }
 
@@ -308,7 +325,7 @@ async fn a_backup_outlasts_a_short_outage_and_is_resumed_after_a_long_one() {
     volume.set_retries(0);
     for bytes in (0..20_000).step_by(400) {
         volume.relay.fail(bytes, i64::MAX);
-        let pruned = volume.repository.prune(&id(4), 1).await;
+        let pruned = volume.prune(4, 1).await;
         volume.relay.fail(0, 0);
         for second in volume.times().await {
             volume.restore(second).await.unwrap();

@@ -8,7 +8,7 @@ use client::resource::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES};
 use component_helpers::storage::CLASS_ANNOTATION;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use storage_api::{BACKUP_LABEL, ClaimRef, DRIVER, NFS_PROVISIONER, RESTORE_ANNOTATION, SELECTED_NODE};
+use storage_api::{BACKUP_LABEL, ClaimRef, ClaimTemplate, DRIVER, NFS_PROVISIONER, RESTORE_ANNOTATION, SELECTED_NODE};
 
 use super::{Cached, SNAPSHOT_GROUP, VolumeSnapshot, keep_only};
 use crate::controller::indexes;
@@ -51,6 +51,12 @@ pub struct Claim {
     pub metadata: ObjectMeta,
     pub spec: ClaimSpec,
     pub status: ClaimStatus,
+    /// The cache fills this in before it trims the metadata.
+    #[serde(skip)]
+    pub template: ClaimTemplate,
+    /// True if some labels or annotations were too large for the template.
+    #[serde(skip)]
+    pub is_template_truncated: bool,
 }
 
 #[derive(Debug, Default, Deserialize, Serialize)]
@@ -139,6 +145,14 @@ impl Claim {
 
 impl Cached for Claim {
     fn trim(&mut self) {
+        self.template = ClaimTemplate {
+            labels: self.metadata.labels.clone(),
+            annotations: self.metadata.annotations.clone(),
+            storage_class_name: self.class_name().to_owned(),
+            access_modes: self.spec.access_modes.clone(),
+            storage: self.spec.resources.requests.storage.clone(),
+        };
+        self.is_template_truncated = !self.template.sanitize();
         keep_only(&mut self.metadata.labels, &[BACKUP_LABEL]);
         let annotations = [CLASS_ANNOTATION, RESTORE_ANNOTATION, SELECTED_NODE, STORAGE_PROVISIONER];
         keep_only(&mut self.metadata.annotations, &annotations);

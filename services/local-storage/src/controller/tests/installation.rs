@@ -18,7 +18,7 @@ use storage_api::{FINALIZER, LocalVolume};
 use super::schemas::previous_definitions;
 use super::world::{SHOP, World, create_basic_objects};
 use crate::NAME;
-use crate::controller::kinds::{StorageClass, VolumeSnapshot, VolumeSnapshotClass};
+use crate::controller::kinds::{Namespace, StorageClass, VolumeSnapshot, VolumeSnapshotClass};
 use crate::controller::{SnapshotController, clean_up, install, run};
 
 /// The number of CRDs for Corten's own kinds. They come first in `install::definitions`.
@@ -79,7 +79,7 @@ fn an_upgrade_keeps_all_objects_and_stores_the_fields_that_the_previous_release_
         create_basic_objects(cluster, "Delete");
         for mut definition in previous_definitions() {
             definition["metadata"]["labels"] = json!({MANAGED_BY: NAME});
-            // No field has been added since the previous release, so `backupRequest` is removed to simulate one.
+            // `backupRequest` is removed to stand for a new field that the controller does not write itself.
             let spec = "/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties";
             definition.pointer_mut(spec).unwrap().as_object_mut().unwrap().remove("backupRequest");
             cluster.create(CUSTOMRESOURCEDEFINITIONS, definition);
@@ -92,7 +92,10 @@ fn an_upgrade_keeps_all_objects_and_stores_the_fields_that_the_previous_release_
         assert!(!stores_field());
         run_until_quiet(cluster, SnapshotController::Enabled).await;
         let after = cluster.read(|objects| objects.get_json(LocalVolume::RESOURCE, "", "kept")).unwrap();
-        assert_eq!((after.uid(), &after["spec"]), (before.uid(), &before["spec"]));
+        // The controller only tells the volume which cluster it is in.
+        let mut expected = before["spec"].clone();
+        expected["clusterUid"] = cluster.get::<Namespace>("", "kube-system").unwrap().uid().into();
+        assert_eq!((after.uid(), &after["spec"]), (before.uid(), &expected));
         assert!(stores_field());
     });
 }

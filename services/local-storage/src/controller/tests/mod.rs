@@ -3,6 +3,7 @@
 //! [`world`] simulates the nodes, the volume binder and the kubelet, and checks after every write that no bound claim
 //! has lost its data.
 
+mod backups;
 mod colocation;
 mod installation;
 mod scale;

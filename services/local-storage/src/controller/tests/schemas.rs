@@ -56,7 +56,7 @@ fn snapshot_kinds_have_all_fields_that_the_controller_reads() {
 
 #[test]
 fn the_derived_definitions_are_valid_and_equivalent_to_those_of_the_previous_release() {
-    // The only expected difference is harmless: the schema now declares that a generation is a 64-bit integer.
+    // Apart from new fields, the schema now only declares that a generation is a 64-bit integer, which is harmless.
     let added_format =
         r#"schema.openAPIV3Schema.properties.status.properties.observedGeneration.format: null -> "int64""#;
     let [volume, snapshot, storage_node] = previous_definitions();
@@ -69,6 +69,11 @@ fn the_derived_definitions_are_valid_and_equivalent_to_those_of_the_previous_rel
         // The fixtures have no descriptions. `differences` ignores descriptions in the schema, but not in columns.
         for column in derived["spec"]["versions"][0]["additionalPrinterColumns"].as_array_mut().unwrap() {
             column.as_object_mut().unwrap().remove("description");
+        }
+        // These optional fields are new.
+        let spec = &mut derived["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"];
+        for field in ["backupsInUse", "claimTemplate", "clusterUid"] {
+            spec["properties"].as_object_mut().unwrap().remove(field);
         }
         assert_eq!(differences(&previous, &derived), expected_differences);
     }

@@ -10,7 +10,7 @@ use axum::extract::{Path, Query};
 use axum::http::{Method, StatusCode};
 use axum::routing::{any, get};
 use parking_lot::Mutex;
-use storage_api::{BackupId, Backups, Bucket};
+use storage_api::{BackupId, Backups, Bucket, ClaimTemplate, Retention, Spec};
 use tokio::sync::{Notify, RwLock};
 
 use super::*;
@@ -65,7 +65,14 @@ async fn with_bucket(lab: &mut Lab) -> &'static Server {
         ca: None,
         path_style: true,
     };
-    lab.settings.backups = Some(Backups { schedule: String::new(), retention: 1, encryption_key: [1; 32], s3 });
+    lab.settings.backups = Some(Backups {
+        schedule: String::new(),
+        retention: Retention::last(1),
+        read_only: false,
+        encryption_key: [1; 32],
+        previous_encryption_keys: Vec::new(),
+        s3,
+    });
     lab.reopen().await;
     server
 }
@@ -85,6 +92,11 @@ fn a_backup_is_recorded_and_restored_only_in_its_namespace() {
         lab.settings.keep_free_percent = 100;
         let server = with_bucket(lab).await;
         write(&lab.start("a").await.unwrap().join("file"), b"then");
+        let claim_template = Some(ClaimTemplate { storage: "16Mi".to_owned(), ..ClaimTemplate::default() });
+        let spec = Spec { claim_template, cluster_uid: Some("1a2b".to_owned()), ..Spec::default() };
+        lab.driver.record_origin("a", &spec).await;
+        // A spec from an earlier release erases nothing.
+        lab.driver.record_origin("a", &Spec::default()).await;
         // "now" and "later" identify requests for a backup. The status keeps the last request that has succeeded.
         let first = lab.driver.back_up("a", Some("now".into())).await.unwrap();
         write(&lab.content("a"), b"next");
@@ -98,10 +110,14 @@ fn a_backup_is_recorded_and_restored_only_in_its_namespace() {
         lab.reopen().await;
         let status = lab.driver.record(Kind::Volume, "a").unwrap().backup;
         assert!(status.failure.is_some() && status.last == second.last && status.request == second.request);
+        assert_eq!(lab.driver.record(Kind::Volume, "a").unwrap().claim_template, spec.claim_template);
 
-        // Only one backup is kept, so the second has replaced the first.
+        // Only one backup is kept, so the second replaces the first once that is no longer in use.
         let pruned = first.last.unwrap();
         let last = second.last.unwrap();
+        lab.driver.prune(&last, std::slice::from_ref(&pruned)).await.unwrap();
+        assert!(server.objects.lock().contains_key(&format!("manifests/{pruned}.from..1a2b")));
+        lab.driver.prune(&last, &[]).await.unwrap();
         assert_fails(lab.driver.create(restored("b", OLD, &pruned)).await, Code::NotFound, "no backup");
         // The backup belongs to the namespace `shop`, and the default claim has another (empty) namespace.
         let foreign = Record { claim_ref: ClaimRef::default(), ..restored("b", OLD, &last) };

@@ -137,6 +137,7 @@ pub(super) const RULES: &[Rule] = &[
     quiet("VolumeRecords", READERS, CONFIGURED),
     quiet("Volumes", READERS, RUNNING),
     quiet("VolumeBackups", READERS, RUNNING),
+    logged("VolumePin", ADMINS, RUNNING),
     logged("VolumeBackUp", ADMINS, RUNNING),
     logged("VolumeRestore", ADMINS, RUNNING),
     logged("VolumeMove", ADMINS, RUNNING),

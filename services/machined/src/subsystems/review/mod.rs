@@ -5,6 +5,7 @@
 //! so that existing problems can be repaired one at a time.
 
 pub(super) mod addresses;
+pub(super) mod backup_keys;
 pub(super) mod cluster;
 pub(super) mod encryption;
 pub(super) mod hardware;

@@ -47,6 +47,7 @@ pub(super) fn file(config: &Config) -> Option<Entry> {
     let storage = &config.cluster.storage;
     let (keep_free_percent, keep_free_bytes) = keep_free(&config.machine.kubelet);
     let settings = Settings {
+        cluster_name: config.cluster.name.clone(),
         user_volumes: config.machine.volumes.iter().map(|volume| volume.name.clone()).collect(),
         keep_free_percent,
         keep_free_bytes,

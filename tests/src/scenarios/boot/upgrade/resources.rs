@@ -188,6 +188,10 @@ fn stored_objects(machine: &Context) -> Result<BTreeMap<String, Value>> {
     for object in machine.get(KINDS)?["items"].as_array().into_iter().flatten() {
         let metadata = &object["metadata"];
         let mut lasting = json!({"uid": metadata["uid"], "labels": metadata["labels"], "spec": object["spec"]});
+        // The later controller adds these fields to the volumes that it finds.
+        if let Some(spec) = lasting["spec"].as_object_mut() {
+            spec.retain(|field, _| !["claimTemplate", "clusterUid"].contains(&field.as_str()));
+        }
         // The other fields of a status follow the state of the machine, which reboots.
         for field in ["created", "format", "bytes", "capacity", "snapshotHandle", "provisioning", "inventory"] {
             lasting[field] = object["status"][field].clone();

@@ -127,12 +127,24 @@ mutating:
     misspelt: [-n $FIRST 127.0.0.1:1/App::v1, invalid]
     again: refused
 
-  # The cluster has no bucket, so only the refusals of these three are here.
+  # The cluster has no bucket, so only the refusals of these five are here.
   - command: volumes backup
     meant: -n $FIRST default/data
     call: VolumeBackUp
     misspelt: [data, with its namespace]
     mistakes: [[-n $WORKER default/data, control-plane], [default/Data, not the name of a claim]]
+    again: needs cluster.storage.backups
+
+  - command: volumes pin
+    meant: -n $FIRST $WORKER/default/data/pvc-1/20260102T030405Z
+    call: VolumePin
+    misspelt: [20260102T030405Z, is not of the form]
+    again: needs cluster.storage.backups
+
+  - command: volumes unpin
+    meant: -n $FIRST $WORKER/default/data/pvc-1/20260102T030405Z
+    call: VolumePin
+    misspelt: [20260102T030405Z, is not of the form]
     again: needs cluster.storage.backups
 
   - command: volumes restore

@@ -51,6 +51,7 @@ fn steps(context: &Context, weed: &Path) -> Result<()> {
     step("growth", grow(context))?;
     step("a snapshot and a clone", copy(context))?;
     step("scheduled backups", notes::are_backed_up(context, worker, &s3))?;
+    step("backups that are needed", notes::keep_needed_backups(context))?;
     step("a move", notes::move_to(context, context.node()))?;
     step("a deleted claim", notes::outlive_their_claim(context, worker))?;
     step("S3 goes and returns", interrupt_backup(context, &s3))?;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use qemu::Node;
 use serde_json::json;
 
@@ -16,7 +16,10 @@ const NAME: &str = "notes";
 const LABEL: &str = "storage.corten.dev/backup";
 
 pub fn are_backed_up(context: &Context, worker: &Node, s3: &SeaweedFs) -> Result<()> {
-    volumes::create(context, &[volumes::claim(NAME, None, "16Mi")])?;
+    let mut claim = volumes::claim(NAME, None, "16Mi");
+    claim["metadata"]["labels"] = json!({"owner": "label"});
+    claim["metadata"]["annotations"] = json!({"owner": "annotation"});
+    volumes::create(context, &[claim])?;
     run(context, "echo first > /data/file", Some(worker))?;
     context.kubectl(&format!("label pvc {NAME} {LABEL}=true"))?;
     let mut seen = BTreeSet::new();
@@ -39,6 +42,29 @@ pub fn are_backed_up(context: &Context, worker: &Node, s3: &SeaweedFs) -> Result
     Ok(())
 }
 
+/// Of two old backups, one is pinned and a claim without a pod waits for the other. Both outlast the retention.
+pub fn keep_needed_backups(context: &Context) -> Result<()> {
+    let old = backups(context, NAME)?;
+    let [pinned, awaited] = &old[..] else { bail!("the backups are {old:?}") };
+    volumes::cortenctl(context, &format!("pin {pinned}"))?;
+    volumes::cortenctl(context, &format!("restore default/{NAME} --backup {awaited} --as later"))?;
+    // The node prunes after each backup, and before it begins the next.
+    for _ in 0..=RETENTION {
+        volumes::cortenctl(context, &format!("backup default/{NAME}"))?;
+    }
+    let table = volumes::cortenctl(context, &format!("backups default/{NAME}"))?;
+    ensure!(table.contains(pinned) && table.contains(awaited), "a backup that is needed was pruned:\n{table}");
+    ensure!(table.lines().skip(1).all(|line| line.contains("this cluster")), "an origin is missing:\n{table}");
+    volumes::cortenctl(context, &format!("unpin {pinned}"))?;
+    context.kubectl("delete pvc later")?;
+    volumes::wait(context, "the end of the old backups", || {
+        volumes::cortenctl(context, &format!("backup default/{NAME}"))?;
+        let left = backups(context, NAME)?;
+        ensure!(!left.contains(pinned) && !left.contains(awaited), "{left:?} are left");
+        Ok(())
+    })
+}
+
 pub fn move_to(context: &Context, node: &Node) -> Result<()> {
     // No backup has this line.
     run(context, "echo second >> /data/file", None)?;
@@ -51,6 +77,8 @@ pub fn outlive_their_claim(context: &Context, node: &Node) -> Result<()> {
     context.kubectl(&format!("delete pvc {NAME} --timeout={}s", volumes::limit(context).as_secs()))?;
     wait_for_volumes(context, 0)?;
     volumes::cortenctl(context, &format!("restore default/{NAME} --to {}", node.name))?;
+    let metadata = &context.get(&format!("pvc {NAME}"))?["metadata"];
+    ensure!(metadata["labels"]["owner"] == "label" && metadata["annotations"]["owner"] == "annotation", "{metadata}");
     expect_on(context, node)
 }
 
