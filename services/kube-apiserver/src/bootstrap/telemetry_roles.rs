@@ -20,8 +20,8 @@ pub const ROLES: &[Role] = &[
             r(&["list"], TELEMETRY, &["alerts"]),
             r(&["list"], &["storage.corten.dev"], &["localvolumes"]),
             r(&["create", "patch"], CORE, &["events"]),
-            // For the UID in an Event.
-            r(&["get"], CORE, &["persistentvolumeclaims"]),
+            // For the UID in an Event, and for the claims that ask for backups.
+            r(&["get", "list"], CORE, &["persistentvolumeclaims"]),
         ],
     )
     .bound_to_users(&["system:telemetry"]),

@@ -33,6 +33,16 @@ pub struct Observed {
     /// The nodes that did not respond when they were asked for their alerts.
     pub unresponsive_nodes: Option<Vec<String>>,
     pub volumes: Option<Arc<Vec<Volume>>>,
+    pub labeled_claims: Option<Arc<Vec<LabeledClaim>>>,
+}
+
+/// A PersistentVolumeClaim that has got a volume, and has the label `storage.corten.dev/backup`.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct LabeledClaim {
+    pub namespace: String,
+    pub name: String,
+    /// The value of the label.
+    pub value: String,
 }
 
 /// The parts of a LocalVolume, which is a volume on a node's own disks, that the rules read.

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use telemetry_api::alerts::Alert;
 use telemetry_api::series::Labels;
 
-use super::facts::{Observed, Volume};
+use super::facts::{LabeledClaim, Observed, Volume};
 use super::node::Node;
 use super::notify::notification_log::{Entry, NotificationLog};
 use super::objects::{self, AlertList, Error};
@@ -46,6 +46,8 @@ struct State {
     tracker: Arc<Mutex<Tracker>>,
     /// `None` if the last attempt to list the volumes has failed.
     volumes: Option<Arc<Vec<Volume>>>,
+    /// The same for the claims that ask for backups.
+    labeled_claims: Option<Arc<Vec<LabeledClaim>>>,
     volumes_listed_at: Option<Instant>,
 }
 
@@ -97,6 +99,8 @@ impl Leader<'_> {
     async fn evaluate_cluster_rules(&self, state: &mut State, listed: Option<&AlertList>) -> Vec<Alert> {
         if state.volumes_listed_at.is_none_or(|time| time.elapsed() >= VOLUMES_INTERVAL) {
             state.volumes = ok_or_warn("list the volumes", objects::list_volumes(self.client).await).map(Arc::new);
+            let claims = objects::list_labeled_claims(self.client).await;
+            state.labeled_claims = ok_or_warn("list the claims", claims).map(Arc::new);
             state.volumes_listed_at = Some(Instant::now());
         }
         let observed = Observed {
@@ -104,6 +108,7 @@ impl Leader<'_> {
             // The list's `left_out` has the nodes whose alerts the API server could not fetch.
             unresponsive_nodes: listed.map(|list| list.left_out.keys().cloned().collect()),
             volumes: state.volumes.clone(),
+            labeled_claims: state.labeled_claims.clone(),
             ..Observed::default()
         };
         self.alerts.evaluate(&state.tracker, observed).await
@@ -134,7 +139,14 @@ impl State {
         let unresolved = notification_log.entries().filter(|entry| entry.resolved.is_none());
         let firing: Vec<_> = unresolved.map(|entry| entry.alert.clone()).collect();
         let tracker = Arc::new(Mutex::new(Tracker::new(rules::CLUSTER_RULES, Labels::new(), &firing)));
-        State { saved: notification_log.clone(), notification_log, tracker, volumes: None, volumes_listed_at: None }
+        State {
+            saved: notification_log.clone(),
+            notification_log,
+            tracker,
+            volumes: None,
+            labeled_claims: None,
+            volumes_listed_at: None,
+        }
     }
 
     /// Writes the notification log if it has changed. After a failure, the next pass tries again.

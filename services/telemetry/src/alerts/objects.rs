@@ -1,5 +1,5 @@
 //! The requests that alerting makes to the API server: for the ConfigMap with the notification log, for the alerts of
-//! all nodes, for LocalVolumes, and for the subjects of Events.
+//! all nodes, for LocalVolumes and claims, and for the subjects of Events.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,10 +10,10 @@ use client::{Client, ListParams, Patch};
 use controller::Api;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use storage_api::LocalVolume;
+use storage_api::{BACKUP_LABEL, LocalVolume};
 use telemetry_api::alerts::Alert;
 
-use super::facts::Volume;
+use super::facts::{LabeledClaim, Volume};
 use super::notify::notification_log::NotificationLog;
 
 const NAMESPACE: &str = "kube-system";
@@ -127,6 +127,33 @@ pub async fn list_volumes(client: &Client) -> Result<Vec<Volume>, Error> {
     Ok(volumes)
 }
 
+/// Lists the claims that have the backup label, with any value.
+pub async fn list_labeled_claims(client: &Client) -> Result<Vec<LabeledClaim>, Error> {
+    let mut params = ListParams { label_selector: BACKUP_LABEL.to_owned(), limit: 100, ..ListParams::default() };
+    let mut claims = Vec::new();
+    loop {
+        let page = with_timeout(client.list(PERSISTENTVOLUMECLAIMS, None, &params)).await?;
+        claims.extend(page.items.iter().filter_map(labeled_claim));
+        if page.continue_token.is_empty() {
+            return Ok(claims);
+        }
+        params.continue_token = page.continue_token;
+    }
+}
+
+/// Returns `None` for a claim that has no data yet, or is being deleted.
+fn labeled_claim(object: &Value) -> Option<LabeledClaim> {
+    let metadata = &object["metadata"];
+    if object["status"]["phase"] == "Pending" || !metadata["deletionTimestamp"].is_null() {
+        return None;
+    }
+    Some(LabeledClaim {
+        namespace: metadata["namespace"].as_str()?.to_owned(),
+        name: metadata["name"].as_str()?.to_owned(),
+        value: metadata["labels"][BACKUP_LABEL].as_str()?.to_owned(),
+    })
+}
+
 /// Extracts the alert rules' input. Returns `None` for a volume that is still being created, or is being deleted.
 fn volume(object: LocalVolume) -> Option<Volume> {
     let is_lost = object.is_lost();
@@ -183,6 +210,14 @@ mod tests {
     fn all_fields_exist() {
         controller_testing::schemas::assert_fields_exist::<ConfigMap>();
         controller_testing::schemas::assert_fields_exist::<PersistentVolumeClaim>();
+    }
+
+    #[test]
+    fn only_a_claim_with_data_needs_backups() {
+        for (phase, expected) in [("Pending", false), ("Bound", true), ("Lost", true)] {
+            let metadata = json!({"namespace": "shop", "name": "data", "labels": {BACKUP_LABEL: "true"}});
+            assert_eq!(labeled_claim(&json!({"metadata": metadata, "status": {"phase": phase}})).is_some(), expected);
+        }
     }
 
     #[test]

@@ -6,11 +6,14 @@
 //! A *finding* is one subject, such as a Node, for which a condition holds. A rule returns `None` if its data is not
 //! available.
 
+use std::collections::HashMap;
+
 use apimachinery::time::rfc3339;
+use jiff::SignedDuration;
 use telemetry_api::job::MACHINED;
 
 use super::machine::expires_within;
-use crate::alerts::facts::{Facts, Finding, Findings, Volume, findings_for};
+use crate::alerts::facts::{Facts, Finding, Findings, LabeledClaim, Volume, findings_for};
 use crate::alerts::node::Node;
 
 /// Returns a finding for each Node for which `describe` returns the rest of the sentence "Node NAME …".
@@ -91,4 +94,33 @@ pub fn overdue_backups(facts: &Facts) -> Findings {
         let is_overdue = (since.as_second() as f64) < due.first()?.value;
         is_overdue.then(|| format!("has had no backup since {}", rfc3339(since)))
     })
+}
+
+/// Finds the claims that ask for backups which nobody attempts. It starts from the claims, so it also covers those that
+/// the rules about volumes cannot see.
+pub fn unscheduled_backups(facts: &Facts) -> Findings {
+    let has_schedule = !facts.latest(MACHINED, "corten_volume_backups_due_timestamp_seconds")?.is_empty();
+    let mut scheduled = HashMap::new();
+    for volume in facts.observed.volumes.as_ref()?.iter().filter(|volume| volume.last_backup_or_creation.is_some()) {
+        scheduled.insert((&volume.namespace, &volume.claim), volume);
+    }
+    let is_in_future = |time| facts.now.duration_until(time) > SignedDuration::from_hours(1);
+    let mut findings = Vec::new();
+    for LabeledClaim { namespace, name, value } in facts.observed.labeled_claims.as_ref()?.iter() {
+        let reason = match (value.as_str(), scheduled.get(&(namespace, name))) {
+            ("false", _) => continue,
+            ("true", None) => "it has no volume of local-storage for which backups are scheduled",
+            // `failing_backups` or `lost_volumes` already reports this volume.
+            ("true", Some(volume)) if volume.backup_failure.is_some() || volume.is_lost => continue,
+            ("true", Some(_)) if !has_schedule => "cluster.storage.backups is not set, or its schedule never comes",
+            ("true", Some(volume)) if volume.last_backup_or_creation.is_some_and(is_in_future) => {
+                "its last backup is dated in the future, so its node sees no need for another"
+            }
+            ("true", Some(_)) => continue,
+            _ => "its label storage.corten.dev/backup is neither true nor false",
+        };
+        let description = format!("The claim {namespace}/{name} is not backed up: {reason}.");
+        findings.push(Finding::new(&[("namespace", namespace), ("persistentvolumeclaim", name)], description));
+    }
+    Some(findings)
 }

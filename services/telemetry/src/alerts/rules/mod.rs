@@ -211,6 +211,14 @@ pub static CLUSTER_RULES: &[Rule] = &[
     ),
     rule("VolumeBackupFailing", Warning, 30, cluster::failing_backups, BACK_UP_VOLUME),
     rule("VolumeBackupOverdue", Warning, 60, cluster::overdue_backups, BACK_UP_VOLUME),
+    rule(
+        "VolumeNotBackedUp",
+        Warning,
+        30,
+        cluster::unscheduled_backups,
+        "Look at `cortenctl volumes list`. Only image volumes of local-storage have backups, so remove the label from \
+         any other claim. See docs/volume-backups.md.",
+    ),
 ];
 
 /// Returns true for the alerts about an outage of the API server or the store. There is no leader during such an

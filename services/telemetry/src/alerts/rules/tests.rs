@@ -255,6 +255,33 @@ fn cluster_rules_fire_for_nodes_and_volumes() {
 }
 
 #[test]
+fn a_claim_that_asks_for_backups_and_gets_none_is_reported() {
+    let scheduled = Volume { last_backup_or_creation: Some(ago(1)), ..Volume::default() };
+    let dated = |time| Some(Volume { last_backup_or_creation: time, ..Volume::default() });
+    // Columns: the value of the claim's label, its LocalVolume, whether there is a schedule, and a part of the reason.
+    for (value, volume, has_schedule, expected) in [
+        ("true", Some(scheduled.clone()), true, None),
+        ("false", None, true, None),
+        ("yes", dated(None), true, Some("its label")),
+        // The volume is on an NFS server, or its LocalVolume is missing.
+        ("true", None, true, Some("it has no volume")),
+        ("true", dated(None), true, Some("it has no volume")),
+        ("true", Some(scheduled.clone()), false, Some("cluster.storage.backups")),
+        ("true", dated(Some(ago(-7200))), true, Some("its last backup is dated")),
+    ] {
+        let claim = crate::alerts::facts::LabeledClaim { value: value.into(), ..Default::default() };
+        let observed = Observed {
+            volumes: Some(Arc::new(Vec::from_iter(volume))),
+            labeled_claims: Some(Arc::new(vec![claim])),
+            ..Observed::default()
+        };
+        let metric = if has_schedule { "corten_volume_backups_due_timestamp_seconds" } else { "other" };
+        let expected = expected.map(|reason| format!("VolumeNotBackedUp: The claim / is not backed up: {reason}"));
+        check(&findings(MACHINED, 0, |_| format!("{metric} {}", NOW - 100), &observed), &expected.unwrap_or_default());
+    }
+}
+
+#[test]
 fn names_are_unique_and_remedies_name_what_exists() {
     let root = std::path::Path::new(env!("CARGO_WORKSPACE_DIR"));
     let read = |path: &str| std::fs::read_to_string(root.join(path)).unwrap_or_else(|_| panic!("{path}"));
