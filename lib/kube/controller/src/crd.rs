@@ -6,6 +6,8 @@
 //! The installer marks each CRD that it writes with a label and three annotations, from which [`CrdInstaller::decide`]
 //! later determines whether the CRD may be overwritten.
 
+use std::time::Duration;
+
 use api_types::{ObjectMeta, impl_object};
 use apimachinery::meta;
 use client::Client;
@@ -19,6 +21,9 @@ use tracing::info;
 
 use crate::{Action, Api, Controller, Error, Informer, WorkQueue};
 
+/// The interval at which the definitions are checked without an event. An informer reports nothing about a definition
+/// that is created and deleted between two of its lists.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(300);
 /// The label that names the component that manages an object.
 pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 /// The annotation with the release that last wrote the CRD. The full key of each annotation is `GROUP/NAME`, where
@@ -92,7 +97,7 @@ impl CrdInstaller {
             if let Some(definition) = definitions.iter().find(|definition| meta::name(definition) == name) {
                 self.install(definition).await?;
             }
-            Ok(Action::AwaitChange)
+            Ok(Action::Requeue(RESYNC_INTERVAL))
         };
         controller.run(reconcile).await;
     }
