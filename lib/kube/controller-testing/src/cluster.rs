@@ -16,7 +16,7 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::replica::{Replica, Work};
-use crate::server::{Link, ObjectKey, Objects, Part, Server};
+use crate::server::{Link, ObjectKey, Objects, Part, Server, Snapshot};
 use crate::{FaultCounts, Faults};
 
 /// The simulated time within which a condition must come true, or the cluster must become quiet.
@@ -180,6 +180,17 @@ impl Cluster {
     pub fn delete(&self, resource: Resource<'_>, namespace: &str, name: &str) -> bool {
         let key = ObjectKey::new(resource, namespace, name);
         self.server.write(|objects| objects.delete(&key, &Value::Null)).is_ok()
+    }
+
+    /// Takes a snapshot of the store.
+    pub fn snapshot(&self) -> Snapshot {
+        self.read(Objects::snapshot)
+    }
+
+    /// Puts all objects back as they were in a snapshot, as a restore of the store does. Watchers see the differences
+    /// as changes. Leases and Events are left alone.
+    pub fn restore(&self, snapshot: &Snapshot) {
+        self.server.write(|objects| objects.restore(snapshot));
     }
 
     fn dump(&self) -> String {

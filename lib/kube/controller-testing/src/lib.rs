@@ -25,5 +25,5 @@ mod tests;
 
 pub use cluster::Cluster;
 pub use faults::{FaultCounts, Faults};
-pub use server::Objects;
+pub use server::{Objects, Snapshot};
 pub use simulation::simulate;

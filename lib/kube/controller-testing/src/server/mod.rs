@@ -14,8 +14,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use parking_lot::Mutex;
 
 pub(crate) use self::link::Link;
-pub use self::objects::Objects;
 pub(crate) use self::objects::{ObjectKey, Part};
+pub use self::objects::{Objects, Snapshot};
 use crate::faults::Injector;
 
 type Invariant = Box<dyn FnMut(&Objects) + Send>;

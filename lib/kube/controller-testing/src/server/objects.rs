@@ -38,6 +38,12 @@ impl ObjectKey {
         }
     }
 
+    /// Converts a key of a [`Snapshot`]. The version stays empty, since storing an object does not need it.
+    fn at((resource, namespace, name): &(String, String, String)) -> Self {
+        let (plural, group) = resource.split_once('.').unwrap_or_default();
+        ObjectKey::new(Resource::new(group, "", plural, "", false), namespace, name)
+    }
+
     /// Returns true for Leases and Events, which change all the time and do not indicate a controller's progress.
     pub fn is_background(&self) -> bool {
         self.plural == LEASES.plural || self.plural == EVENTS.plural
@@ -95,7 +101,38 @@ pub struct Objects {
     foreground_changes: u64,
 }
 
+/// All objects but Leases and Events at one instant, keyed by resource, namespace and name.
+pub struct Snapshot(BTreeMap<(String, String, String), Arc<Value>>);
+
 impl Objects {
+    pub(crate) fn snapshot(&self) -> Snapshot {
+        let mut objects = BTreeMap::new();
+        for (resource, collection) in &self.collections {
+            for ((namespace, name), object) in &collection.objects {
+                objects.insert((resource.clone(), namespace.clone(), name.clone()), Arc::clone(object));
+            }
+        }
+        objects.retain(|place, _| !ObjectKey::at(place).is_background());
+        Snapshot(objects)
+    }
+
+    pub(crate) fn restore(&mut self, Snapshot(wanted): &Snapshot) {
+        let Snapshot(present) = self.snapshot();
+        let is_same_object = |place, object: &Value| wanted.get(place).is_some_and(|old| old.uid() == object.uid());
+        for (place, object) in &present {
+            // A definition only changes, because removing it would remove its objects too.
+            let key = ObjectKey::at(place);
+            if !is_same_object(place, object) && key.plural != CUSTOMRESOURCEDEFINITIONS.plural {
+                self.remove(&key);
+            }
+        }
+        for (place, object) in wanted {
+            if present.get(place) != Some(object) {
+                self.store(&ObjectKey::at(place), Value::clone(object));
+            }
+        }
+    }
+
     /// # Panics
     /// If the object does not fit `T`.
     pub fn get<T: Object>(&self, namespace: &str, name: &str) -> Option<T> {
