@@ -82,6 +82,11 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let mut tasks = JoinSet::new();
     let socket = csi::serve(Arc::clone(&driver), flags.node_name.clone(), flags.kubelet_root_dir);
     tasks.spawn(task::lasting("CSI", socket));
+    let trash = Arc::clone(&driver).run_trash();
+    tasks.spawn(task::lasting("trash", async move {
+        trash.await;
+        Ok(())
+    }));
     if let Some(address) = flags.metrics_bind_address {
         tasks.spawn(task::lasting("metrics", async move {
             ::controller::metrics::serve(address).await;

@@ -1,33 +1,45 @@
 //! The section `cluster.storage`: the built-in storage driver and the backups of its volumes.
 
+use std::time::Duration;
+
 use storage_api::{Backups, Retention};
 
 use crate::reader::Map;
-use crate::snapshots;
 use crate::values::{self, Invalid};
+use crate::{settings, snapshots};
 
 const SCHEDULE: &str = "@daily";
 const RETENTION: u32 = 7;
+const DAY_SECONDS: u64 = 24 * 3600;
+const DELETED_VOLUME_RETENTION: Duration = Duration::from_secs(DAY_SECONDS);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Storage {
     pub enabled: bool,
     pub snapshot_controller: bool,
+    pub deleted_volume_retention: Duration,
     pub backups: Option<Backups>,
 }
 
 impl Default for Storage {
     fn default() -> Self {
-        Storage { enabled: true, snapshot_controller: true, backups: None }
+        Storage {
+            enabled: true,
+            snapshot_controller: true,
+            deleted_volume_retention: DELETED_VOLUME_RETENTION,
+            backups: None,
+        }
     }
 }
 
 pub(crate) fn read(map: Map<'_>) -> Storage {
     let enabled = !map.optional("disabled").and_then(|f| f.boolean()).unwrap_or(false);
     let snapshot_controller = map.optional("snapshotController").and_then(|f| f.boolean()).unwrap_or(true);
+    let retention = map.optional("deletedVolumeRetention").and_then(|f| settings::duration(&f, 0..=365 * DAY_SECONDS));
+    let deleted_volume_retention = retention.unwrap_or(DELETED_VOLUME_RETENTION);
     let backups = map.optional("backups").and_then(|f| backups(f.map()));
     map.finish();
-    Storage { enabled, snapshot_controller, backups }
+    Storage { enabled, snapshot_controller, deleted_volume_retention, backups }
 }
 
 fn backups(map: Map<'_>) -> Option<Backups> {
@@ -76,8 +88,13 @@ mod tests {
     fn storage_is_on_and_backups_have_defaults() {
         let of = |document: Document| crate::parse("c", document.text()).unwrap().cluster.storage;
         assert_eq!(of(with("")), Storage::default());
-        let off = Storage { enabled: false, snapshot_controller: false, backups: None };
-        assert_eq!(of(with("disabled: true, snapshotController: false")), off);
+        let off = Storage {
+            enabled: false,
+            snapshot_controller: false,
+            deleted_volume_retention: Duration::ZERO,
+            backups: None,
+        };
+        assert_eq!(of(with("disabled: true, snapshotController: false, deletedVolumeRetention: 0s")), off);
         let backups = of(backups_with(KEY, "73")).backups.unwrap();
         assert_eq!((&*backups.schedule, backups.retention), ("@daily", Retention::last(7)));
         assert!(!backups.read_only && backups.previous_encryption_keys.is_empty());

@@ -1,12 +1,14 @@
 //! The types that `local-storage` shares with other components: its settings, the parameters of its StorageClasses, the
 //! custom resources through which the control plane instructs a node, and the records that a node keeps on its disks.
 //!
-//! This crate must never perform I/O. Start reading at [`LocalVolume`] and its [`Spec`], then [`Record`].
+//! This crate must never perform I/O. Start reading at [`LocalVolume`] and its [`Spec`], then [`Record`] and
+//! [`Ownership`].
 
 mod backup_id;
 mod claim_template;
 mod layout;
 mod objects;
+mod ownership;
 mod record;
 mod settings;
 mod spec;
@@ -16,7 +18,8 @@ pub use backup_id::{BackupId, InvalidBackupId, UNKNOWN_CLUSTER, cluster_id};
 pub use claim_template::ClaimTemplate;
 pub use layout::{DATA, Format, InvalidParameter, InvalidSize, Layout};
 pub use objects::{Kind, LocalData, LocalSnapshot, LocalVolume, NodeSpec, STORAGE_NODES, StorageNode};
-pub use record::{RECORD_FILE, Record, directory};
+pub use ownership::{Orphan, Ownership};
+pub use record::{RECORD_FILE, Record, TRASH, directory};
 pub use settings::{Backups, Bucket, Retention, Settings};
 pub use spec::{ClaimRef, Source, Spec};
 pub use status::{BackupStatus, Disk, NodeStatus, Problem, Reason, Status};

@@ -27,7 +27,7 @@ const DATA_COLUMNS: &[PrinterColumn] = &[
 ];
 
 /// Distinguishes volumes from snapshots, in the API and on a node's disks.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
     #[default]
@@ -84,6 +84,17 @@ impl LocalVolume {
     /// Returns the format that the node reports, or the requested one if the volume has not been created yet.
     pub fn format(&self) -> Format {
         self.status.format.unwrap_or(self.spec.layout.format)
+    }
+
+    /// Returns true if the node has reported on the current spec.
+    pub fn has_current_status(&self) -> bool {
+        self.status.observed_generation == self.metadata.generation
+    }
+
+    /// Returns true if the node has the data, and has followed the current spec.
+    pub fn is_available(&self) -> bool {
+        let has_data = self.status.created.is_some() && self.status.problem.is_none();
+        has_data && self.has_current_status() && self.newer_ownership().is_none()
     }
 
     /// Returns true if the node reports that it no longer has the data.

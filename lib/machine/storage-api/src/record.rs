@@ -5,9 +5,12 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{BackupStatus, ClaimRef, ClaimTemplate, DATA, Kind, Layout, Source};
+use crate::{BackupStatus, ClaimRef, ClaimTemplate, DATA, Kind, Layout, Ownership, Source};
 
 pub const RECORD_FILE: &str = "record.json";
+/// The subdirectory of [`directory`] that holds deleted volumes. The modification time of a volume's directory there is
+/// the time of its deletion.
+pub const TRASH: &str = "trash";
 
 /// Returns the directory of `local-storage` on a disk, relative to the root of the file system. It has one
 /// subdirectory for volumes and one for snapshots, named by [`Kind::plural`].
@@ -36,4 +39,20 @@ pub struct Record {
     /// If true, no further pod may start to use the volume.
     pub sealed: bool,
     pub backup: BackupStatus,
+    pub generation: u64,
+    /// The time at which `generation` was last raised, in RFC 3339, or empty if it is 0.
+    pub generation_time: String,
+    pub replaced_by: Option<String>,
+    pub released: bool,
+    pub scheduled_backups: bool,
+}
+
+impl Record {
+    pub fn ownership(&self) -> Ownership {
+        Ownership {
+            generation: self.generation,
+            claim_ref: self.claim_ref.clone(),
+            replaced_by: self.replaced_by.clone(),
+        }
+    }
 }

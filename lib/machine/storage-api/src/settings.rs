@@ -1,6 +1,8 @@
 //! The settings of `local-storage`. machined derives them from the machine configuration and writes them to a JSON
 //! file, which `local-storage` reads when it starts.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,6 +19,8 @@ pub struct Settings {
     pub keep_free_bytes: u64,
     /// Whether to install the VolumeSnapshot CRDs and bind VolumeSnapshots to their contents, for every CSI driver.
     pub snapshot_controller: bool,
+    /// How long a deleted volume can be brought back. Zero erases it at once.
+    pub deleted_volume_retention: Duration,
     pub backups: Option<Backups>,
 }
 
@@ -28,6 +32,7 @@ impl Default for Settings {
             keep_free_percent: 15,
             keep_free_bytes: 0,
             snapshot_controller: true,
+            deleted_volume_retention: Duration::from_secs(24 * 3600),
             backups: None,
         }
     }

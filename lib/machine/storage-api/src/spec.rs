@@ -2,6 +2,8 @@
 //!
 //! The doc comments of the fields are the descriptions that `kubectl explain` shows.
 
+use std::fmt;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -37,6 +39,24 @@ pub struct Spec {
     /// when the replacement is complete.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replaces: Option<String>,
+    /// The spec.generation of the volume in spec.replaces when the replacement was requested. The replacement is
+    /// aborted if that volume has reached a later generation.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replaces_generation: Option<u64>,
+    /// The LocalVolume that has taken this volume's place. No pod can use this volume until it is bound again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replaced_by: Option<String>,
+    /// A counter that is raised when the volume is given to a claim, is replaced, or stays after an aborted
+    /// replacement. The node does not follow a spec with a lower generation than one that it has seen, such as a spec
+    /// that a restore of the store has brought back.
+    pub generation: u64,
+    /// If true, this object was made for data that was already on the node's disk, and no claim has been bound to it
+    /// since. The node never creates such data, and no reclaim policy deletes it.
+    pub recovered: bool,
+    /// If true, an administrator has asked to bind this recovered volume to the claim in spec.claimRef.
+    pub bind_requested: bool,
+    /// If true, no claim uses the volume. Set this on a recovered volume to keep it without binding it.
+    pub released: bool,
     /// If true, no further pod may start to use the volume, and a requested backup waits until no pod uses it.
     pub sealed: bool,
     /// If true, the node backs the volume up on the cluster's schedule. This mirrors the claim's label
@@ -50,8 +70,8 @@ pub struct Spec {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(with = "Vec<String>")]
     pub backups_in_use: Vec<BackupId>,
-    /// If true, the node erases the data. Nothing else makes a node erase data. The control plane sets this once the
-    /// object has been deleted and nothing refers to it.
+    /// If true, the node erases the data, which it keeps in its trash for a while if it is a volume. Nothing else makes
+    /// a node erase data. The control plane sets this once the object has been deleted and nothing refers to it.
     pub erase: bool,
 }
 
@@ -60,11 +80,20 @@ pub struct Spec {
 #[serde(default)]
 pub struct ClaimRef {
     /// The namespace of the object.
+    #[schemars(length(max = 253))]
     pub namespace: String,
     /// The name of the object.
+    #[schemars(length(max = 253))]
     pub name: String,
     /// The UID of the object.
+    #[schemars(length(max = 253))]
     pub uid: String,
+}
+
+impl fmt::Display for ClaimRef {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.namespace, self.name)
+    }
 }
 
 /// The origin of the initial content of a volume or snapshot.

@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Number;
 
-use crate::{BackupId, Format};
+use crate::{BackupId, Format, Orphan, Ownership};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
@@ -32,6 +32,8 @@ pub struct Status {
     pub backup: BackupStatus,
     /// True once the node has erased the data, as spec.erase requests.
     pub erased: bool,
+    /// The owner that the record on the node's disk names. It outranks a spec with a lower generation.
+    pub ownership: Option<Ownership>,
 }
 
 impl Status {
@@ -82,12 +84,19 @@ pub struct BackupStatus {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct NodeStatus {
-    /// The disks that can hold volumes. The first is DATA.
+    /// The disks that can hold volumes. The first is the machine's data partition, which is named DATA.
     #[schemars(length(max = 256))]
     pub disks: Vec<Disk>,
+    /// Some of the volumes and snapshots on the disks that have no object. The control plane creates their objects, and
+    /// the node then lists the next ones.
+    #[schemars(length(max = 50))]
+    pub orphans: Vec<Orphan>,
 }
 
 impl NodeStatus {
+    /// The length to which the schema limits `orphans`.
+    pub const MAX_ORPHANS: usize = 50;
+
     pub fn disk(&self, name: &str) -> Option<&Disk> {
         self.disks.iter().find(|disk| disk.name == name)
     }
@@ -118,7 +127,7 @@ fn backup_id_if_valid<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Opti
 }
 
 /// Accepts any number, because JSON Schema also counts `1.0` and `1e30` as integers.
-fn saturating_u64<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
+pub(crate) fn saturating_u64<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     let number = Number::deserialize(deserializer)?;
     Ok(number.as_u64().unwrap_or_else(|| number.as_f64().unwrap_or_default() as u64))
 }

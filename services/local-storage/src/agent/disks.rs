@@ -1,4 +1,5 @@
-//! Reports the size and the free space of this node's disks in the status of its StorageNode.
+//! Reports the size and the free space of this node's disks in the status of its StorageNode, together with the data on
+//! them that has no object.
 //!
 //! A change that the driver has made, such as a new volume, is always published. Logs and container images change the
 //! free space all the time, so other changes are published only once they are large enough to matter to the scheduler.
@@ -6,11 +7,11 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use controller::{Action, All, Controller, Error};
+use controller::{Action, All, Change, Controller, Error, Informer};
 use futures_util::stream;
 use parking_lot::Mutex;
 use serde_json::json;
-use storage_api::{Disk, NodeStatus, Reason, Status};
+use storage_api::{Disk, LocalData, NodeStatus, Orphan, Reason, Status};
 
 use super::{Agent, BACKOFF, plan};
 
@@ -34,12 +35,43 @@ pub(super) async fn run(agent: &Agent) {
         reporter.must_be_exact.store(true, Ordering::Relaxed);
         Some((All, changes))
     });
+    // An empty list reports no change, but shows that all data is orphaned.
+    let first_lists = stream::once(async {
+        tokio::join!(agent.volumes.synced(), agent.snapshots.synced());
+        All
+    });
     Controller::singleton("local-storage-disks")
         .backoff(BACKOFF)
         .watches_optional(&agent.storage_node, |_| [All])
+        .watches_optional(&agent.volumes, if_added_or_removed)
+        .watches_optional(&agent.snapshots, if_added_or_removed)
+        .reconcile_on(first_lists)
         .reconcile_on(driver_changes)
         .run(|All| reporter.reconcile())
         .await;
+}
+
+/// Asks for a pass if an object has appeared or vanished, since that can change the orphans.
+fn if_added_or_removed<T>(change: &Change<T>) -> Option<All> {
+    if matches!(change, Change::Applied { old: Some(_), .. }) { None } else { Some(All) }
+}
+
+/// Lists some of the volumes and snapshots that are on the disks, but have no object on this node.
+fn orphans(agent: &Agent) -> Vec<Orphan> {
+    let mut orphans = orphans_of(agent, &agent.volumes);
+    orphans.extend(orphans_of(agent, &agent.snapshots));
+    orphans.truncate(NodeStatus::MAX_ORPHANS);
+    orphans
+}
+
+fn orphans_of<T: LocalData>(agent: &Agent, informer: &Informer<T>) -> Vec<Orphan> {
+    if !informer.is_synced() {
+        return Vec::new();
+    }
+    let mut records = agent.driver.records(T::KIND);
+    // A record without a claim was made by a direct call to the CSI socket, and never had an object.
+    records.retain(|record| !record.claim_ref.uid.is_empty() && informer.get("", &record.id).is_none());
+    records.iter().map(Orphan::of).collect()
 }
 
 impl Reporter<'_> {
@@ -55,14 +87,18 @@ impl Reporter<'_> {
             self.enqueue_matching(|_| true);
         }
         let storage_node = agent.storage_node.get("", &agent.node);
-        let published = storage_node.map(|object| object.status.disks.clone()).unwrap_or_default();
+        let NodeStatus { disks: published, orphans: published_orphans } =
+            storage_node.map(|object| object.status.clone()).unwrap_or_default();
         let has_more_space = published.iter().zip(&disks).any(|(old, new)| new.available_bytes > old.available_bytes);
         if must_be_exact && has_more_space {
             // The driver has freed space, so retry the objects that did not fit.
             self.enqueue_matching(|status| status.has_problem(Reason::NoRoom));
         }
         let is_outdated = if must_be_exact { published != disks } else { plan::has_drifted(&published, &disks) };
-        if is_outdated && let Err(error) = publish(agent, disks).await {
+        let has_other_orphans = published_orphans != orphans(agent);
+        if (is_outdated || has_other_orphans)
+            && let Err(error) = publish(agent, disks).await
+        {
             self.must_be_exact.store(true, Ordering::Relaxed);
             return Err(error.into());
         }
@@ -79,5 +115,5 @@ impl Reporter<'_> {
 /// Writes the status of the StorageNode. Does nothing until the control plane has created that object.
 pub(super) async fn publish(agent: &Agent, disks: Vec<Disk>) -> Result<(), client::Error> {
     let Some(storage_node) = agent.storage_node.get("", &agent.node) else { return Ok(()) };
-    agent.write_status(storage_node.as_ref(), json!(NodeStatus { disks })).await
+    agent.write_status(storage_node.as_ref(), json!(NodeStatus { disks, orphans: orphans(agent) })).await
 }

@@ -3,14 +3,14 @@
 //! It reconciles the LocalVolumes and LocalSnapshots whose `spec.nodeName` is this node: it has the driver create,
 //! expand or erase the data, and writes the outcome into the object's status. [`backups`] takes their backups, and
 //! [`disks`] reports the free space. Only `spec.erase` erases data. An object that vanishes or cannot be read erases
-//! nothing.
+//! nothing, and neither does a spec that is older than the record on the disk (see [`storage_api::Ownership`]).
 
 mod backups;
 mod disks;
-mod plan;
+pub mod plan;
 
-use std::collections::HashMap;
 use std::collections::hash_map::Entry;
+use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,14 +30,14 @@ use tonic::Code;
 
 use self::backups::Backups;
 use self::plan::Step;
-use crate::driver::{self, Driver};
+use crate::driver::{self, Deleted, Driver};
 
 const WORKERS: usize = 16;
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(120));
 /// The length to which the schema limits the messages in a status.
 const MAX_MESSAGE_CHARS: usize = 1000;
-/// One reconciliation takes at most a creation, an update (of the seal and the claim) and an expansion.
-const MAX_STEPS: usize = 3;
+/// One reconciliation takes at most a purge, a creation, an update of the record and an expansion.
+const MAX_STEPS: usize = 4;
 
 /// Identifies a LocalVolume or LocalSnapshot in the work queue.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -77,6 +77,8 @@ struct Agent {
     queue: WorkQueue<Key>,
     /// The slots that are in use, each with the objects that wait for it.
     busy_slots: Mutex<HashMap<CopySlot, Vec<Key>>>,
+    /// The objects whose latest reconciliation has found a problem.
+    failing: Mutex<HashSet<Key>>,
     backups: Backups,
 }
 
@@ -89,6 +91,7 @@ pub async fn run(client: Client, node: String, driver: Arc<Driver>, schedule: Op
         backups: Backups::new(&client, &node, schedule),
         queue: WorkQueue::new(),
         busy_slots: Mutex::default(),
+        failing: Mutex::default(),
         client,
         node,
         driver,
@@ -96,8 +99,8 @@ pub async fn run(client: Client, node: String, driver: Arc<Driver>, schedule: Op
     let controller = Controller::with_queue("local-storage-agent", agent.queue.clone())
         .workers(WORKERS)
         .backoff(BACKOFF)
-        .watches_optional(&agent.volumes, key_to_reconcile)
-        .watches_optional(&agent.snapshots, key_to_reconcile);
+        .watches_optional(&agent.volumes, |change| agent.key_to_reconcile(change))
+        .watches_optional(&agent.snapshots, |change| agent.key_to_reconcile(change));
     tokio::join!(controller.run(|key| agent.reconcile(key)), disks::run(&agent), agent.backups.run(&agent));
     Ok(())
 }
@@ -106,15 +109,19 @@ fn start_informer<T: Object>(client: &Client, node: &str) -> Informer<T> {
     Informer::builder(&client.with_watch_proxy()).fields(format!("spec.nodeName={node}")).start()
 }
 
-/// Returns the key to reconcile for a change, or `None` if the change is only the agent's own report of a problem. The
-/// numbers in that report can differ with each attempt, so reacting to it would retry without any backoff.
-fn key_to_reconcile<T: LocalData>(change: &Change<T>) -> Option<Key> {
-    let object = change.object().as_ref();
-    let is_same_spec = change.old().is_some_and(|old| old.spec() == object.spec());
-    if is_same_spec && object.status().problem.is_some() { None } else { Some(Key::of(object)) }
-}
-
 impl Agent {
+    /// Returns the key to reconcile for a change, or `None` if the change is only the agent's own report of a problem.
+    /// The numbers in that report can differ with each attempt, so reacting to it would retry without any backoff. A
+    /// problem that the agent does not have comes from a restore of the store, and must be corrected.
+    fn key_to_reconcile<T: LocalData>(&self, change: &Change<T>) -> Option<Key> {
+        let object = change.object().as_ref();
+        let key = Key::of(object);
+        let is_same_spec = change.old().is_some_and(|old| old.spec() == object.spec());
+        let has_current_problem =
+            object.status().problem.is_some() && object.status().observed_generation == object.metadata().generation;
+        if is_same_spec && has_current_problem && self.failing.lock().contains(&key) { None } else { Some(key) }
+    }
+
     async fn reconcile(&self, key: Key) -> Result<Action, Error> {
         match key.kind {
             Kind::Volume => self.reconcile_object(&self.volumes, &key).await,
@@ -123,7 +130,10 @@ impl Agent {
     }
 
     async fn reconcile_object<T: LocalData>(&self, informer: &Informer<T>, key: &Key) -> Result<Action, Error> {
-        let Some(object) = informer.get("", &key.name) else { return Ok(Action::AwaitChange) };
+        let Some(object) = informer.get("", &key.name) else {
+            self.failing.lock().remove(key);
+            return Ok(Action::AwaitChange);
+        };
         let spec = object.spec();
         let mut status = object.status().clone();
         // Data that has yet to be copied from a source needs a slot.
@@ -136,6 +146,11 @@ impl Agent {
             self.apply_spec(key, spec, &mut status).await
         };
         status.problem = outcome.err();
+        if status.problem.is_some() {
+            self.failing.lock().insert(key.clone());
+        } else {
+            self.failing.lock().remove(key);
+        }
         status.observed_generation = object.metadata().generation;
         // Publish the free space before the status reports the problem, or the scheduler would choose this node again.
         if status.has_problem(Reason::NoRoom)
@@ -147,10 +162,13 @@ impl Agent {
             self.driver.record_origin(&key.name, spec).await;
         }
         if let Some(record) = self.driver.record(key.kind, &key.name) {
+            status.ownership = Some(record.ownership());
             status.format = Some(record.layout.format);
             status.bytes = record.bytes;
             status.backup = self.backups.observe(&self.driver, spec, &record);
             status.created = Some(record.created);
+        } else if let Some(deleted) = self.deleted(key) {
+            status.ownership = Some(deleted.record.ownership());
         }
         if status != *object.status() {
             self.write_status(object.as_ref(), json!(status)).await?;
@@ -203,23 +221,28 @@ impl Agent {
         let kind = key.kind;
         let id = key.name.as_str();
         for _ in 0..MAX_STEPS {
-            // Measuring the disks is slow. It is only needed to tell lost data from a disk that is not mounted.
-            let is_missing = status.created.is_some() && self.driver.record(kind, id).is_none();
-            let disks = if is_missing { self.driver.disks().await } else { Vec::new() };
-            let disk = disks.iter().find(|disk| disk.name == spec.layout.disk);
-            match plan::next_step(spec, status, self.driver.record(kind, id).as_ref(), disk) {
+            match self.next_step(key, spec, status).await {
                 Step::Create => {
                     let Spec { claim_ref, layout, bytes, source, .. } = spec.clone();
                     let wanted =
                         Record { id: id.to_owned(), kind, claim_ref, layout, bytes, source, ..Record::default() };
                     self.driver.create(wanted).await.map_err(to_problem)?;
                 }
-                Step::Update => self.driver.update(kind, id, &spec.claim_ref, spec.sealed).await.map_err(to_problem)?,
+                Step::Update => {
+                    let spec = spec.clone();
+                    let change = move |record: &Record| plan::updated_record(&spec, record);
+                    self.driver.update(kind, id, change).await.map_err(to_problem)?;
+                }
+                Step::Undelete => self.driver.undelete(id).await.map_err(to_problem)?,
+                Step::Purge => self.driver.empty_trash_of(id).await.map_err(to_problem)?,
                 Step::Expand => {
                     self.driver.expand(id, spec.bytes).await.map_err(to_problem)?;
                 }
                 Step::Erase => {
-                    self.driver.delete(kind, id).await.map_err(to_problem)?;
+                    match kind {
+                        Kind::Volume => self.driver.move_to_trash(id).await.map_err(to_problem)?,
+                        Kind::Snapshot => self.driver.delete(kind, id).await.map_err(to_problem)?,
+                    }
                     status.erased = true;
                     break;
                 }
@@ -228,6 +251,22 @@ impl Agent {
             }
         }
         Ok(())
+    }
+
+    async fn next_step(&self, key: &Key, spec: &Spec, status: &Status) -> Step {
+        // Measuring the disks is slow. It is only needed to tell lost data from a disk that is not mounted.
+        let is_missing = plan::has_existed(spec, status) && self.driver.record(key.kind, &key.name).is_none();
+        let disks = if is_missing { self.driver.disks().await } else { Vec::new() };
+        let disk = disks.iter().find(|disk| disk.name == spec.layout.disk);
+        match (self.driver.record(key.kind, &key.name), self.deleted(key)) {
+            (None, Some(deleted)) => plan::step_for_deleted_volume(spec, status, &deleted),
+            (record, _) => plan::next_step(spec, status, record.as_ref(), disk),
+        }
+    }
+
+    /// Looks for the data of an object in the trash, which holds only volumes.
+    fn deleted(&self, key: &Key) -> Option<Deleted> {
+        if key.kind == Kind::Volume { self.driver.deleted(&key.name) } else { None }
     }
 
     /// Patches the status of an object, even if its spec has changed meanwhile. It is no error if the object is gone.

@@ -4,14 +4,20 @@
 use jiff::Timestamp;
 use storage_api::{Disk, Kind, Problem, Reason, Record, Spec, Status};
 
+use crate::driver::Deleted;
+
 /// The next thing to do for one object.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Step {
     Create,
-    /// Copies `sealed` (no further pod may start to use the volume) and `claim_ref` from the spec into the record.
+    /// Replaces the record by [`updated_record`].
     Update,
     Expand,
     Erase,
+    /// Takes the volume out of the trash.
+    Undelete,
+    /// Erases an unused volume in the trash, which has the name of the one that is to be created.
+    Purge,
     /// The spec cannot be fulfilled, and the status should say why.
     Report(Problem),
     Nothing,
@@ -20,10 +26,11 @@ pub enum Step {
 /// Decides the next step. `record` is `None` if the driver does not have the data. `disk` is the disk that the spec
 /// names, if the node has that disk.
 pub fn next_step(spec: &Spec, status: &Status, record: Option<&Record>, disk: Option<&Disk>) -> Step {
-    if record.is_none() && status.created.is_some() {
+    if record.is_none() && has_existed(spec, status) {
         return step_for_missing_data(spec, disk);
     }
-    if spec.erase {
+    let is_outdated = record.is_some_and(|record| record.ownership().outranks(spec));
+    if spec.erase && !is_outdated {
         return Step::Erase;
     }
     match record {
@@ -31,10 +38,47 @@ pub fn next_step(spec: &Spec, status: &Status, record: Option<&Record>, disk: Op
         // been set as `spec.source`.
         None if spec.replaces.is_some() && spec.source.is_none() => Step::Nothing,
         None => Step::Create,
-        Some(record) if record.sealed != spec.sealed || record.claim_ref != spec.claim_ref => Step::Update,
+        Some(record) if updated_record(spec, record) != *record => Step::Update,
+        Some(_) if is_outdated => Step::Nothing,
         Some(record) if record.bytes < spec.bytes && record.kind == Kind::Volume => Step::Expand,
         Some(_) => Step::Nothing,
     }
+}
+
+/// Returns true if the node has had the data of this object.
+pub fn has_existed(spec: &Spec, status: &Status) -> bool {
+    status.created.is_some() || spec.recovered
+}
+
+/// Returns the record with the owner and the settings of the spec, unless the spec is outdated.
+pub fn updated_record(spec: &Spec, record: &Record) -> Record {
+    if record.ownership().outranks(spec) {
+        // The pods of a former owner must not get the volume.
+        let is_for_former_owner = spec.claim_ref.uid != record.claim_ref.uid;
+        return Record { sealed: record.sealed || is_for_former_owner, ..record.clone() };
+    }
+    let Spec { claim_ref, sealed, generation, replaced_by, released, scheduled_backups, .. } = spec.clone();
+    Record { claim_ref, sealed, generation, replaced_by, released, scheduled_backups, ..record.clone() }
+}
+
+/// Decides about a LocalVolume whose data is in the trash.
+pub fn step_for_deleted_volume(spec: &Spec, status: &Status, deleted: &Deleted) -> Step {
+    let record = &deleted.record;
+    if spec.erase {
+        return Step::Erase;
+    }
+    if spec.recovered && spec.generation > record.generation {
+        return Step::Undelete;
+    }
+    // A volume gets its first generation with its PersistentVolume. Before that, no pod can have written to it.
+    if record.generation == 0 && !has_existed(spec, status) {
+        return Step::Purge;
+    }
+    // The controller answers Lost for a new volume by creating it again, which would not help here.
+    let reason = if has_existed(spec, status) { Reason::Lost } else { Reason::Failed };
+    let time = Timestamp::try_from(deleted.time).unwrap_or_default().strftime("%FT%TZ");
+    let command = format!("cortenctl volumes undelete {} --volume {}", spec.claim_ref, record.id);
+    Step::Report(Problem { reason, message: format!("it was deleted at {time}, and `{command}` brings it back") })
 }
 
 /// Decides about data that once existed and that the driver does not have now. Such data is never created again,
@@ -53,7 +97,7 @@ fn step_for_missing_data(spec: &Spec, disk: Option<&Disk>) -> Step {
         }
         Some(failure) => report(Reason::Failed, format!("the disk {name}: {failure}")),
         None if spec.erase => Step::Erase,
-        None => report(Reason::Lost, format!("its disk {name} was reset or replaced")),
+        None => report(Reason::Lost, format!("it was erased, or its disk {name} was reset or replaced")),
     }
 }
 
@@ -103,12 +147,19 @@ mod tests {
         let unmounted = json!({"failure": "is not mounted"});
         let report = |reason, message: &str| Step::Report(Problem { reason, message: message.to_owned() });
         let failed = |message| report(Reason::Failed, message);
+        let lost = "it was erased, or its disk DATA was reset or replaced";
         let cannot_erase = "the disk DATA: is not mounted; bring it back, or remove the finalizer of this object to \
                             leave the data there";
         // A null record or disk is missing from the node. DATA is the default disk.
         for (spec, status, record, disk, expected) in [
             (json!({}), &new, Value::Null, &mounted, Step::Create),
-            (json!({}), &created, Value::Null, &mounted, report(Reason::Lost, "its disk DATA was reset or replaced")),
+            (json!({}), &created, Value::Null, &mounted, report(Reason::Lost, lost)),
+            (json!({"recovered": true}), &new, Value::Null, &mounted, report(Reason::Lost, lost)),
+            // An outdated spec neither erases, nor expands, nor unseals a volume.
+            (json!({"erase": true, "bytes": 2}), &created, json!({"generation": 1}), &mounted, Step::Nothing),
+            (json!({}), &created, json!({"generation": 1, "sealed": true}), &mounted, Step::Nothing),
+            // A volume is sealed against its former owner.
+            (json!({"claimRef": {"uid": "former"}}), &created, json!({"generation": 1}), &mounted, Step::Update),
             (json!({}), &created, Value::Null, &unmounted, failed("the disk DATA: is not mounted")),
             (json!({}), &created, Value::Null, &Value::Null, failed("the disk DATA: is not in machine.volumes")),
             // Erasing is refused only if the data may still exist on a disk that is unavailable.

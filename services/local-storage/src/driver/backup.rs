@@ -79,6 +79,9 @@ impl Driver {
     /// take them. The record keeps what the spec lacks, as a spec from an earlier release does.
     pub async fn record_origin(self: &Arc<Self>, id: &str, spec: &Spec) {
         let Some(record) = self.record(Kind::Volume, id) else { return };
+        if record.ownership().outranks(spec) {
+            return;
+        }
         let claim_template = spec.claim_template.clone().or_else(|| record.claim_template.clone());
         let cluster_uid = spec.cluster_uid.clone().or_else(|| record.cluster_uid.clone());
         if claim_template == record.claim_template && cluster_uid == record.cluster_uid {

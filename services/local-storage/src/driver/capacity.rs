@@ -21,7 +21,7 @@ use super::{Driver, image};
 
 const MIB: u64 = 1 << 20;
 /// The unit in which `stat` counts the blocks of a file.
-const STAT_BLOCK_BYTES: u64 = 512;
+pub const STAT_BLOCK_BYTES: u64 = 512;
 /// The share of a user volume that is kept free for its file system's own needs, such as the extent trees of images.
 const USER_VOLUME_KEEP_PERCENT: u64 = 1;
 
@@ -110,13 +110,23 @@ enum Accuracy {
 struct Space {
     total: u64,
     unreserved: u64,
+    /// What `unreserved` would be after emptying the trash.
+    unreserved_without_trash: u64,
     keep_free: u64,
 }
 
 impl Space {
     /// Returns the space for new volumes, rounded down to whole MiB.
     fn available(&self) -> u64 {
-        self.unreserved.saturating_sub(self.keep_free) / MIB * MIB
+        self.usable(self.unreserved_without_trash, Lifetime::Permanent)
+    }
+
+    /// Returns the part of `unreserved` bytes that an image with this lifetime may take.
+    fn usable(&self, unreserved: u64, lifetime: Lifetime) -> u64 {
+        match lifetime {
+            Lifetime::Permanent => unreserved.saturating_sub(self.keep_free) / MIB * MIB,
+            Lifetime::Temporary => unreserved,
+        }
     }
 }
 
@@ -168,16 +178,32 @@ impl Driver {
             None => directory,
         };
         let total = directory.blocks() * directory.fragment_size();
-        let keep_free = if store.name == DATA {
-            let threshold =
-                (total / 100 * u64::from(self.settings.keep_free_percent)).max(self.settings.keep_free_bytes);
-            // Without a margin, any small write could cross the threshold. The kubelet would then evict pods in vain,
-            // because eviction frees no reserved space.
-            threshold + (threshold / 3).min(MAX_MARGIN_BYTES)
-        } else {
-            total / 100 * USER_VOLUME_KEEP_PERCENT
-        };
-        Ok(Space { total, unreserved: unreserved_bytes(free_bytes(&directory), free_bytes(&disk), &images), keep_free })
+        let (threshold, margin) = self.limits(store, total);
+        let (free, disk_free, trash) = (free_bytes(&directory), free_bytes(&disk), self.trash_bytes(store));
+        Ok(Space {
+            total,
+            unreserved: unreserved_bytes(free, disk_free, &images),
+            unreserved_without_trash: unreserved_bytes(free + trash, disk_free + trash, &images),
+            keep_free: threshold + margin,
+        })
+    }
+
+    /// Returns the free space below which the kubelet evicts pods, and the margin that volumes leave above that.
+    fn limits(&self, store: &Store, total: u64) -> (u64, u64) {
+        if store.name != DATA {
+            return (0, total / 100 * USER_VOLUME_KEEP_PERCENT);
+        }
+        let threshold = (total / 100 * u64::from(self.settings.keep_free_percent)).max(self.settings.keep_free_bytes);
+        // Without a margin, any small write could cross the threshold. The kubelet would then evict pods in vain,
+        // because eviction frees no reserved space.
+        (threshold, (threshold / 3).min(MAX_MARGIN_BYTES))
+    }
+
+    /// Returns true if half of the margin is used up, at which point the trash must give way.
+    pub(super) fn is_short_of_space(&self, store: &Store) -> Result<bool, Error> {
+        let directory = statvfs(store.base_dir()).at(store.base_dir())?;
+        let (threshold, margin) = self.limits(store, directory.blocks() * directory.fragment_size());
+        Ok(free_bytes(&directory) < threshold + (margin / 2).max(MIB))
     }
 
     pub(super) fn describe(&self, store: &Store) -> Disk {
@@ -188,21 +214,27 @@ impl Driver {
         }
     }
 
-    /// Checks that a disk has `needed` bytes available. The caller must hold [`Store::admission`] until it has
-    /// allocated the space or registered a [`Reservation`].
+    /// Checks that a disk has `needed` bytes available, and erases deleted volumes if that is what it takes. The caller
+    /// must hold [`Store::admission`] until it has allocated the space or registered a [`Reservation`].
     pub(super) fn admit(&self, store: &Store, needed: u64, lifetime: Lifetime) -> Result<(), Error> {
         // A full disk also rejects volumes that reserve nothing.
         let needed = needed.max(MIB);
-        let mut available = 0;
         // The slow, exact measurement is needed only if the worst case does not fit.
-        for accuracy in [Accuracy::WorstCase, Accuracy::Exact] {
-            let space = self.measure(store, accuracy)?;
-            available = if lifetime == Lifetime::Temporary { space.unreserved } else { space.available() };
-            if available >= needed {
+        let space = self.measure(store, Accuracy::WorstCase)?;
+        if space.usable(space.unreserved, lifetime) >= needed {
+            return Ok(());
+        }
+        loop {
+            let space = self.measure(store, Accuracy::Exact)?;
+            if space.usable(space.unreserved, lifetime) >= needed {
                 return Ok(());
             }
+            // A request that cannot fit anyway must not empty the trash.
+            let available = space.usable(space.unreserved_without_trash, lifetime);
+            if available < needed || !self.purge_oldest(store)? {
+                return Err(Error::NoSpace { node: self.node.clone(), disk: store.name.clone(), available, needed });
+            }
         }
-        Err(Error::NoSpace { node: self.node.clone(), disk: store.name.clone(), available, needed })
     }
 }
 

@@ -203,23 +203,14 @@ impl Driver {
 
     fn erase(&self, volume: &Volume) -> Result<(), Error> {
         let Record { kind, id, layout, .. } = &volume.record;
-        let usage = volume.usage()?;
-        // A mount inside the volume's directory also prevents the deletion, which would erase the mounted files.
-        if volume.is_staged(&usage) || usage.others.iter().any(|target| target.starts_with(&volume.dir)) {
-            return Err(Error::InUse(id.clone()));
-        }
-        // The directory is first moved out of the way. Dropping `trash` removes it.
-        let trash = self.store(&layout.disk)?.discard(&volume.dir)?;
+        volume.ensure_unused()?;
+        // The directory is first moved out of the way. Dropping `discarded` removes it.
+        let discarded = self.store(&layout.disk)?.discard(&volume.dir)?;
         self.state.lock().entries.remove(&(*kind, id.clone()));
         fault::point("discarded");
         daemon::fs::sync_parent(&volume.dir).at(&volume.dir)?;
-        if usage.devices.is_empty() {
-            // Truncating frees the space at once. XFS would free the blocks of a removed file only later, and ext4 at
-            // its next commit. An image that still backs a loop device is not truncated.
-            let image = File::options().write(true).open(trash.path().join(image::FILE));
-            let _ = image.and_then(|file| file.set_len(0).and_then(|()| file.sync_all()));
-        }
-        drop(trash);
+        discarded.free_image();
+        drop(discarded);
         info!(id, "deleted a {}", kind.name());
         self.notify();
         Ok(())

@@ -57,7 +57,7 @@ pub enum Error {
          it on a disk with XFS"
     )]
     NotAtomic(String),
-    #[error("volume {0} is being moved or restored; pods can use it again when that has finished")]
+    #[error("volume {0} is being moved or restored, or no longer belongs to this claim; see the claim's events")]
     Sealed(String),
     #[error("volume {id} is not staged at {}", .path.display())]
     NotStaged { id: String, path: PathBuf },

@@ -27,6 +27,7 @@ mod store;
 pub mod testing;
 #[cfg(test)]
 mod tests;
+mod trash;
 mod volume;
 
 use std::collections::BTreeMap;
@@ -34,7 +35,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use storage_api::{BackupId, ClaimRef, DATA, Disk, Kind, RECORD_FILE, Record, Settings};
+use storage_api::{BackupId, DATA, Disk, Kind, RECORD_FILE, Record, Settings};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tracing::warn;
 
@@ -45,10 +46,11 @@ pub use error::Error;
 use locks::{Key, Locks};
 pub use mounts::{Access, Statistics};
 use store::Store;
+pub use trash::Deleted;
 use volume::{Freezer, Volume};
 
 /// The maximum number of volumes and snapshots on one node.
-const MAX_RECORDS: usize = 2000;
+pub const MAX_RECORDS: usize = 2000;
 /// The maximum number of concurrent slow steps. A slow step, such as a full copy, can take minutes. The limit keeps
 /// most of the runtime's blocking threads free for mounts.
 const MAX_SLOW_STEPS: usize = 4;
@@ -73,6 +75,8 @@ struct State {
     entries: BTreeMap<Key, Entry>,
     /// The space reserved for the volumes and snapshots that are being created, keyed by their work directories.
     drafts: BTreeMap<PathBuf, Reservation>,
+    /// The deleted volumes that can still be brought back, keyed by their IDs.
+    trash: BTreeMap<String, Deleted>,
 }
 
 struct Entry {
@@ -161,13 +165,21 @@ impl Driver {
         self.changes.subscribe()
     }
 
-    /// Durably updates the fields `claim_ref` and `sealed` of a record. A sealed volume keeps its existing mounts, but
-    /// cannot get new ones.
-    pub async fn update(self: &Arc<Self>, kind: Kind, id: &str, claim: &ClaimRef, sealed: bool) -> Result<(), Error> {
-        let (id, claim_ref) = (id.to_owned(), claim.clone());
+    /// Durably replaces a record by the result of `change`, which must keep the fields that describe the data. A sealed
+    /// volume keeps its existing mounts, but cannot get new ones.
+    pub async fn update(
+        self: &Arc<Self>,
+        kind: Kind,
+        id: &str,
+        change: impl FnOnce(&Record) -> Record + Send + 'static,
+    ) -> Result<(), Error> {
+        let id = id.to_owned();
         self.locked(vec![(kind, id.clone())], move |driver| {
             let Volume { record, dir } = driver.volume(kind, &id)?;
-            let changed = Volume { record: Record { claim_ref, sealed, ..record.clone() }, dir };
+            let mut changed = Volume { record: change(&record), dir };
+            if changed.record.generation != record.generation {
+                changed.record.generation_time = jiff::Timestamp::now().to_string();
+            }
             if changed.record == record { Ok(()) } else { driver.save(&changed) }
         })
         .await
@@ -256,7 +268,10 @@ impl Driver {
         }
         if !*is_loaded {
             let entries: Vec<Entry> = store.load()?.into_iter().map(|record| recover(store, record)).collect();
+            let trash = store.load_trash()?;
             let mut state = self.state.lock();
+            state.trash.retain(|_, deleted| deleted.record.layout.disk != store.name);
+            state.trash.extend(trash.into_iter().map(|deleted| (deleted.record.id.clone(), deleted)));
             state.entries.retain(|_, entry| entry.record.layout.disk != store.name);
             for entry in entries {
                 // If the same volume or snapshot ID is on two disks, the record that was loaded first is kept.

@@ -3,11 +3,11 @@
 //! A store has a directory for each volume in `localvolumes/`, and one for each snapshot in `localsnapshots/`. Anything
 //! that is unfinished or half deleted is in `work/` instead. A single rename thus makes a volume appear or vanish, and
 //! `work/` can simply be emptied after a crash. The directory of a volume or snapshot contains its *record*, a JSON
-//! file that describes it. The functions of this module do blocking I/O.
+//! file that describes it. Deleted volumes wait in `trash/`. The functions of this module do blocking I/O.
 
 #![expect(clippy::disallowed_methods, reason = "the driver runs its steps on blocking threads")]
 
-use std::fs::{self, DirBuilder};
+use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt as _, DirEntryExt as _};
 use std::path::{Path, PathBuf};
@@ -16,10 +16,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use daemon::fs::{WriteOptions, sync_parent, write_atomic};
 use nix::sys::statfs::{XFS_SUPER_MAGIC, statfs};
 use parking_lot::Mutex;
-use storage_api::{DATA, Kind, RECORD_FILE, Record};
+use storage_api::{DATA, Kind, RECORD_FILE, Record, TRASH};
 use tracing::warn;
 
+use super::device::Device;
 use super::error::{At as _, Error};
+use super::{Deleted, image};
 
 const WORK: &str = "work";
 /// The depth down to which [`remove`] recurses. Even with names of 255 bytes, such a path is shorter than `PATH_MAX`.
@@ -69,6 +71,24 @@ impl Store {
 
     pub fn dir(&self, kind: Kind, id: &str) -> PathBuf {
         self.directory.join(kind.plural()).join(id)
+    }
+
+    pub fn trash_dir(&self, id: &str) -> PathBuf {
+        self.directory.join(TRASH).join(id)
+    }
+
+    /// Reads the records of the deleted volumes.
+    pub fn load_trash(&self) -> Result<Vec<Deleted>, Error> {
+        let mut trash = Vec::new();
+        for dir in list(&self.directory.join(TRASH))? {
+            let time = fs::metadata(&dir).and_then(|metadata| metadata.modified()).at(&dir)?;
+            // A volume with a damaged record cannot be brought back, but must still expire.
+            let id = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
+            let mut record = Record { id, ..read(&dir).unwrap_or_default() };
+            record.layout.disk.clone_from(&self.name);
+            trash.push(Deleted { record, time, allocated_bytes: None });
+        }
+        Ok(trash)
     }
 
     /// Removes what a crash has left in `work/`, and reads all records.
@@ -124,8 +144,8 @@ impl Store {
 
     /// Creates the directories of the store. They must be closed to other users, because the root of each volume is
     /// world-writable.
-    fn create_directories(&self) -> Result<(), Error> {
-        let dirs = [WORK, Kind::Volume.plural(), Kind::Snapshot.plural()].map(|name| self.directory.join(name));
+    pub fn create_directories(&self) -> Result<(), Error> {
+        let dirs = [WORK, TRASH, Kind::Volume.plural(), Kind::Snapshot.plural()].map(|name| self.directory.join(name));
         if self.name == DATA
             && let Some(parent) = self.directory.parent()
         {
@@ -148,6 +168,16 @@ pub struct WorkDir(PathBuf);
 impl WorkDir {
     pub fn path(&self) -> &Path {
         &self.0
+    }
+
+    /// Truncates the image, which frees its space at once. XFS would free the blocks of a removed file only later, and
+    /// ext4 at its next commit. An image that still backs a loop device is left alone.
+    pub fn free_image(&self) {
+        let path = self.0.join(image::FILE);
+        if Device::of(&path).is_ok_and(|devices| devices.is_empty()) {
+            let image = File::options().write(true).open(path);
+            let _ = image.and_then(|file| file.set_len(0).and_then(|()| file.sync_all()));
+        }
     }
 }
 

@@ -164,6 +164,16 @@ impl Volume {
         !usage.mounts.is_empty() || (self.format() == Format::Block && !usage.devices.is_empty())
     }
 
+    /// Fails if the volume is staged, or if something is mounted inside its directory. Deleting the volume would erase
+    /// those mounted files too.
+    pub fn ensure_unused(&self) -> Result<(), Error> {
+        let usage = self.usage()?;
+        if self.is_staged(&usage) || usage.others.iter().any(|target| target.starts_with(&self.dir)) {
+            return Err(Error::InUse(self.record.id.clone()));
+        }
+        Ok(())
+    }
+
     /// Mounts the file system, always for writing, so that a journal can be replayed.
     pub fn mount(&self, device: &Device, target: &Path, options: &Options) -> Result<(), Error> {
         let mut data: Vec<&str> = options.data.iter().map(String::as_str).collect();

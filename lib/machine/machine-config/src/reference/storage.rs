@@ -21,6 +21,13 @@ pub(super) const ROWS: &[Row] = &[
         "true",
     ),
     row(
+        "cluster.storage.deletedVolumeRetention",
+        "duration",
+        Some("`24h`"),
+        "How long `cortenctl volumes undelete` can bring back a deleted volume, space permitting. `0s` erases at once.",
+        "72h",
+    ),
+    row(
         "cluster.storage.backups.schedule",
         "cron schedule",
         Some("`@daily`"),

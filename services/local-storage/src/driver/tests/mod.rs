@@ -11,6 +11,7 @@ mod capacity;
 mod copies;
 mod faults;
 mod speed;
+mod trash;
 
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
@@ -183,7 +184,7 @@ fn a_sealed_volume_gets_no_new_mounts_even_after_a_restart() {
         // Sealing keeps further pods from using a volume. The existing mount stays valid, so starting it again
         // succeeds.
         let sealed = true;
-        lab.driver.update(Kind::Volume, "a", &ClaimRef::default(), sealed).await.unwrap();
+        lab.driver.update(Kind::Volume, "a", move |record| Record { sealed, ..record.clone() }).await.unwrap();
         lab.reopen().await;
         lab.start("a").await.unwrap();
         let second = lab.driver.publish("a", lab.staging("a"), lab.target("b"), Access::default()).await;
@@ -191,7 +192,7 @@ fn a_sealed_volume_gets_no_new_mounts_even_after_a_restart() {
         lab.stop("a").await;
         assert_fails(lab.start("a").await, Code::FailedPrecondition, "being moved or restored");
         let sealed = false;
-        lab.driver.update(Kind::Volume, "a", &ClaimRef::default(), sealed).await.unwrap();
+        lab.driver.update(Kind::Volume, "a", move |record| Record { sealed, ..record.clone() }).await.unwrap();
         lab.start("a").await.unwrap();
     });
 }

@@ -52,6 +52,7 @@ pub(super) fn file(config: &Config) -> Option<Entry> {
         keep_free_percent,
         keep_free_bytes,
         snapshot_controller: storage.snapshot_controller,
+        deleted_volume_retention: storage.deleted_volume_retention,
         backups: storage.backups.clone(),
     };
     storage.enabled.then(|| Entry::secret(FILE, format!("{:#}\n", json!(settings))))

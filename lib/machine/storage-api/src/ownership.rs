@@ -1,0 +1,253 @@
+//! The rule by which a node's disks outrank the cluster's store.
+//!
+//! Restoring a snapshot of the store brings back old objects, and with them old orders: to erase a volume, to replace
+//! it, or to give it to a claim. Every change of a volume's owner therefore raises its *generation*, and the node keeps
+//! the highest generation in the record on its disk. A spec with a lower generation is *outdated*, and the node does
+//! not follow it. The generation is a fencing token, and is unrelated to `metadata.generation`.
+//!
+//! The doc comments of the fields are the descriptions that `kubectl explain` shows.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::status::saturating_u64;
+use crate::{ClaimRef, Format, Kind, Layout, LocalVolume, Record, Spec};
+
+/// Says whose a volume is.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Ownership {
+    /// The highest spec.generation that the node has followed.
+    #[serde(deserialize_with = "saturating_u64")]
+    pub generation: u64,
+    /// The claim that the volume serves, or last served.
+    pub claim_ref: ClaimRef,
+    /// The LocalVolume that has taken this volume's place, if there is one.
+    #[schemars(length(max = 253))]
+    pub replaced_by: Option<String>,
+}
+
+impl Ownership {
+    /// Returns true if `spec` comes from an older state of the cluster than this ownership, which is that on the disk.
+    ///
+    /// After a store restore, the control plane can reach the same generation a second time by a different change.
+    /// Generation 0 is exempt, because earlier releases change the claim without raising the generation.
+    pub fn outranks(&self, spec: &Spec) -> bool {
+        let has_same_owner = self.claim_ref.uid == spec.claim_ref.uid && self.replaced_by == spec.replaced_by;
+        self.generation > spec.generation
+            || (self.generation == spec.generation && self.generation > 0 && !has_same_owner)
+    }
+}
+
+/// A volume or snapshot that is on a node's disk, but has no object on that node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Orphan {
+    /// The name of the LocalVolume or LocalSnapshot.
+    #[schemars(length(max = 253))]
+    pub name: String,
+    /// Whether this is a volume or a snapshot.
+    pub kind: Kind,
+    /// The owner that the record on the disk names.
+    pub ownership: Ownership,
+    /// The disk that holds the data.
+    #[schemars(length(max = 64))]
+    pub disk: String,
+    /// The format of the data.
+    pub format: Format,
+    /// True if the image reserves no space.
+    pub sparse: bool,
+    /// The size in bytes.
+    #[serde(deserialize_with = "saturating_u64")]
+    pub bytes: u64,
+    /// True if the volume was last known to have no claim.
+    pub released: bool,
+    /// True if the volume was last known to be backed up on the schedule.
+    pub scheduled_backups: bool,
+}
+
+impl Orphan {
+    pub fn of(record: &Record) -> Orphan {
+        Orphan {
+            name: record.id.clone(),
+            kind: record.kind,
+            ownership: record.ownership(),
+            disk: record.layout.disk.clone(),
+            format: record.layout.format,
+            sparse: record.layout.sparse,
+            bytes: record.bytes,
+            released: record.released,
+            scheduled_backups: record.scheduled_backups,
+        }
+    }
+
+    /// Builds the spec of the object that the data gets back on `node`. The spec asks for no change on the disk.
+    pub fn spec(&self, node: &str) -> Spec {
+        let Ownership { generation, claim_ref, replaced_by } = self.ownership.clone();
+        Spec {
+            node_name: node.to_owned(),
+            layout: Layout { disk: self.disk.clone(), format: self.format, sparse: self.sparse },
+            bytes: self.bytes,
+            // Without this field, earlier releases would take the volume for a failed attempt, and erase it.
+            persistent_volume_name: (self.kind == Kind::Volume).then(|| format!("pvc-{}", claim_ref.uid)),
+            sealed: replaced_by.is_some(),
+            scheduled_backups: self.scheduled_backups,
+            released: self.released,
+            recovered: true,
+            generation,
+            claim_ref,
+            replaced_by,
+            ..Spec::default()
+        }
+    }
+
+    /// Builds the spec that gives this volume to `claim`. `existing` is the volume's object, if it has one. `current`
+    /// is the volume that the claim has now, if any.
+    pub fn binding(
+        &self,
+        node: &str,
+        claim: ClaimRef,
+        existing: Option<&LocalVolume>,
+        current: Option<&LocalVolume>,
+    ) -> Spec {
+        let recovered = self.spec(node);
+        let generation = self.ownership.generation.max(existing.map_or(0, LocalVolume::latest_generation));
+        // A volume whose disk is now on another node replaces itself, because its PersistentVolume names the node.
+        let replaced = current.filter(|current| current.metadata.name != self.name || current.spec.node_name != node);
+        Spec {
+            claim_ref: claim,
+            generation: generation.saturating_add(1),
+            replaces: replaced.map(|volume| volume.metadata.name.clone()),
+            replaces_generation: replaced.map(LocalVolume::latest_generation),
+            replaced_by: None,
+            sealed: false,
+            released: false,
+            bind_requested: true,
+            persistent_volume_name: existing
+                .and_then(|volume| volume.spec.persistent_volume_name.clone())
+                .or(recovered.persistent_volume_name.clone()),
+            ..recovered
+        }
+    }
+}
+
+impl Spec {
+    /// Converts the result of [`Orphan::binding`] into a JSON merge patch for the spec of an existing LocalVolume.
+    pub fn as_binding_patch(&self) -> Value {
+        let mut patch = json!(self);
+        // Absent fields are not serialized, but a merge patch needs null to remove them.
+        patch["replaces"] = json!(self.replaces);
+        patch["replacesGeneration"] = json!(self.replaces_generation);
+        patch["replacedBy"] = Value::Null;
+        patch
+    }
+}
+
+impl LocalVolume {
+    /// Returns the ownership on the node's disk if that is newer than the spec.
+    pub fn newer_ownership(&self) -> Option<&Ownership> {
+        self.status.ownership.as_ref().filter(|ownership| ownership.outranks(&self.spec))
+    }
+
+    /// Returns the higher one of the generations in the spec and on the disk.
+    pub fn latest_generation(&self) -> u64 {
+        self.spec.generation.max(self.status.ownership.as_ref().map_or(0, |ownership| ownership.generation))
+    }
+
+    /// Returns true if the volume was recovered from a disk, had a claim at that time, and has none now.
+    pub fn awaits_claim(&self) -> bool {
+        self.spec.recovered && !self.spec.released && !self.metadata.is_terminating()
+    }
+
+    /// Describes how the cluster's objects disagree with the node's disk, and the command that resolves it.
+    pub fn disagreement(&self) -> Option<String> {
+        let name = &self.metadata.name;
+        let claim = &self.spec.claim_ref;
+        let bind = |claim: &ClaimRef, volume: &str| format!("`cortenctl volumes bind {claim} --volume {volume}`");
+        let set_aside =
+            format!("`kubectl patch localvolume {name} --type=merge -p '{{\"spec\":{{\"released\":true}}}}'`");
+        let newer = self.newer_ownership();
+        let replaced_by = match newer {
+            Some(ownership) if ownership.claim_ref.uid == claim.uid => ownership.replaced_by.as_ref(),
+            None if self.is_lost() => self.status.ownership.as_ref().and_then(|on_disk| on_disk.replaced_by.as_ref()),
+            None if self.awaits_claim() => self.spec.replaced_by.as_ref(),
+            _ => None,
+        };
+        if self.metadata.is_terminating() {
+            None
+        } else if let Some(successor) = replaced_by {
+            // The replacement may have been aborted just before the store was restored, unknown to this disk.
+            let remedy = format!("run {}, or use `--volume {name}` if you aborted that", bind(claim, successor));
+            let rest = if newer.is_none() && !self.is_lost() {
+                format!("; if the claim is in order, run {set_aside}")
+            } else {
+                String::new()
+            };
+            Some(format!("the volume {name} of {claim} has since been replaced; {remedy}{rest}"))
+        } else if let Some(problem) = self.status.problem.as_ref().filter(|_| self.is_lost()) {
+            let remedy = format!("`cortenctl volumes restore {claim}`, or delete the claim and LocalVolume {name}");
+            Some(format!("the volume of {claim} is lost: {}; otherwise run {remedy}", problem.message))
+        } else if let Some(Ownership { claim_ref: owner, .. }) = newer
+            && owner.uid != claim.uid
+        {
+            let remedy = format!("delete {claim} and run {}, or run {}", bind(owner, name), bind(claim, name));
+            Some(format!("{claim} has the volume {name}, which has since been given to the claim {owner}; {remedy}"))
+        } else if self.awaits_claim() {
+            let remedy = format!("to use it, run {}; to set it aside, run {set_aside}", bind(claim, name));
+            Some(format!("the volume {name} holds data of {claim}, but no claim uses it; {remedy}"))
+        } else {
+            None
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::from_value;
+
+    use super::*;
+
+    #[test]
+    fn a_spec_is_outdated_if_the_disk_has_seen_a_later_or_a_different_change() {
+        let owner = |generation: u64, uid: &str| json!({"generation": generation, "claimRef": {"uid": uid}});
+        let replaced = json!({"generation": 2, "claimRef": {"uid": "a"}, "replacedBy": "new"});
+        for (on_disk, spec, is_outdated) in [
+            (owner(2, "a"), owner(2, "a"), false),
+            (owner(2, "a"), owner(3, "b"), false),
+            (owner(2, "a"), owner(1, "a"), true),
+            (owner(2, "a"), owner(2, "b"), true),
+            (owner(2, "a"), replaced.clone(), true),
+            (replaced, owner(2, "a"), true),
+            (owner(0, "a"), owner(0, "b"), false),
+        ] {
+            let ownership: Ownership = from_value(on_disk.clone()).unwrap();
+            assert_eq!(ownership.outranks(&from_value(spec.clone()).unwrap()), is_outdated, "{on_disk} {spec}");
+        }
+    }
+
+    #[test]
+    fn each_disagreement_names_its_command() {
+        let claim = |name: &str| json!({"namespace": "shop", "name": name, "uid": name});
+        let on_disk = |name, replaced_by: Option<&str>| json!({"ownership": {"generation": 2, "claimRef": claim(name), "replacedBy": replaced_by}});
+        let lost = json!({"problem": {"reason": "Lost", "message": "gone"}});
+        for (mut spec, status, expected) in [
+            (json!({"generation": 2}), on_disk("data", None), None),
+            (json!({"generation": 1}), on_disk("data", Some("new")), Some("volumes bind shop/data --volume new")),
+            (json!({"generation": 1}), on_disk("other", None), Some("volumes bind shop/other --volume old")),
+            // The controller catches up with the disk by itself.
+            (json!({"generation": 1}), on_disk("data", None), None),
+            (json!({"recovered": true}), json!({}), Some("volumes bind shop/data --volume old")),
+            (json!({"recovered": true, "released": true}), json!({}), None),
+            (json!({}), lost, Some("volumes restore shop/data")),
+        ] {
+            spec["claimRef"] = claim("data");
+            let volume: LocalVolume =
+                from_value(json!({"metadata": {"name": "old"}, "spec": spec, "status": status})).unwrap();
+            match (volume.disagreement(), expected) {
+                (Some(found), Some(expected)) => assert!(found.contains(expected), "{found}"),
+                (found, expected) => assert_eq!(found.as_deref(), expected, "{spec}"),
+            }
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! Tests of the trash, in which deleted volumes wait until they expire or their space is needed.
+
+use std::time::{Duration, SystemTime};
+
+use super::*;
+
+#[test]
+#[ignore = "needs root, xfsprogs and e2fsprogs"]
+fn a_deleted_volume_survives_a_power_cut_and_comes_back_until_it_expires() {
+    run(async |lab| {
+        for (id, format) in [("image", Format::Ext4), ("folder", Format::Directory)] {
+            lab.create(volume(id, DATA, format, 16)).await;
+            lab.start(id).await.unwrap();
+            write(&lab.content(id), b"kept");
+            assert_fails(lab.driver.move_to_trash(id).await, Code::FailedPrecondition, "in use");
+            lab.stop(id).await;
+            lab.driver.move_to_trash(id).await.unwrap();
+            let time = lab.driver.deleted(id).unwrap().time;
+            lab.cut_power().await;
+            assert_eq!(lab.driver.deleted(id).unwrap().time, time);
+            assert_fails(lab.start(id).await, Code::NotFound, id);
+
+            let retention = lab.settings.deleted_volume_retention;
+            lab.driver.sweep(time + retention - Duration::from_secs(1)).await.unwrap();
+            lab.driver.undelete(id).await.unwrap();
+            lab.start(id).await.unwrap();
+            assert_eq!(lab.read(id), "kept");
+            lab.stop(id).await;
+
+            lab.driver.move_to_trash(id).await.unwrap();
+            lab.driver.sweep(SystemTime::now() + retention).await.unwrap();
+            assert_fails(lab.driver.undelete(id).await, Code::NotFound, id);
+        }
+        lab.settings.deleted_volume_retention = Duration::ZERO;
+        lab.reopen().await;
+        lab.create(volume("a", DATA, Format::Block, 16)).await;
+        lab.driver.move_to_trash("a").await.unwrap();
+        lab.assert_no_leftovers();
+    });
+}
+
+#[test]
+#[ignore = "needs root, xfsprogs and e2fsprogs"]
+fn the_oldest_deleted_volume_gives_way_when_its_space_is_needed() {
+    run(async |lab| {
+        let ids = ["first", "second", "third"];
+        let empty = lab.available_mib(OLD).await;
+        for id in ids {
+            lab.create(volume(id, OLD, Format::Block, 200)).await;
+            lab.driver.move_to_trash(id).await.unwrap();
+        }
+        let driver = &lab.driver;
+        let in_trash = || ids.into_iter().filter(|id| driver.deleted(id).is_some()).collect::<Vec<_>>();
+        assert!(lab.available_mib(OLD).await.abs_diff(empty) <= 3, "the trash must count as available");
+
+        let too_large = driver.create(volume("a", OLD, Format::Block, empty + 50)).await;
+        assert_fails(too_large, Code::ResourceExhausted, "has room for");
+        assert_eq!(in_trash(), ids);
+        // The trash holds 600 MiB, so this volume needs 100 of them.
+        lab.create(volume("a", OLD, Format::Block, empty - 500)).await;
+        assert_eq!(in_trash(), ["second", "third"]);
+
+        // Something other than a volume fills the disk.
+        driver.sweep(SystemTime::now()).await.unwrap();
+        assert_eq!(in_trash(), ["second", "third"]);
+        shell(&lab.root, "fallocate -l 1G var/mnt/old/filler || true");
+        driver.sweep(SystemTime::now()).await.unwrap();
+        assert_eq!(in_trash(), ["third"]);
+    });
+}

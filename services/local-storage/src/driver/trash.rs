@@ -1,0 +1,225 @@
+//! Keeps deleted volumes for a while, so that `cortenctl volumes undelete` can bring them back.
+//!
+//! A deleted volume's directory is renamed into `trash/`, which also works on a full disk. The directory's modification
+//! time is the time of the deletion. The trash holds no promise of space: it counts as available, and its oldest
+//! volumes are erased as soon as a new volume, a backup or the node itself needs that space.
+
+#![expect(clippy::disallowed_methods, reason = "the driver runs its steps on blocking threads")]
+
+use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use daemon::fs::sync_parent;
+use storage_api::{Format, Kind, Record};
+use tracing::{info, warn};
+
+use super::capacity::STAT_BLOCK_BYTES;
+use super::error::{At as _, Error};
+use super::store::Store;
+use super::volume::Volume;
+use super::{Driver, Entry, MAX_RECORDS, fault};
+
+/// How often the free space is checked while the trash holds anything. The trash must give way before the kubelet,
+/// which checks every ten seconds, starts to evict pods.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A volume in the trash.
+#[derive(Clone, Debug)]
+pub struct Deleted {
+    pub record: Record,
+    pub time: SystemTime,
+    /// The space that erasing the volume would free, or `None` if it has not been measured yet.
+    pub allocated_bytes: Option<u64>,
+}
+
+impl Driver {
+    /// Returns the volume with this ID if it is in the trash.
+    pub fn deleted(&self, id: &str) -> Option<Deleted> {
+        self.state.lock().trash.get(id).cloned()
+    }
+
+    /// Moves a volume to the trash, or erases it if the trash is switched off. It is not an error if the ID does not
+    /// exist, unless a disk that might hold it is not mounted. A staged volume cannot be deleted.
+    pub async fn move_to_trash(self: &Arc<Self>, id: &str) -> Result<(), Error> {
+        if self.settings.deleted_volume_retention.is_zero() {
+            return self.delete(Kind::Volume, id).await;
+        }
+        let id = id.to_owned();
+        self.locked(vec![(Kind::Volume, id.clone())], move |driver| match driver.volume(Kind::Volume, &id) {
+            Err(Error::NotFound { .. }) => Ok(()),
+            volume => driver.put_in_trash(volume?),
+        })
+        .await
+    }
+
+    fn put_in_trash(&self, volume: Volume) -> Result<(), Error> {
+        volume.ensure_unused()?;
+        let Volume { record, dir } = volume;
+        let store = self.store(&record.layout.disk)?;
+        self.purge(&record.id)?;
+        let time = SystemTime::now();
+        File::open(&dir).and_then(|dir| dir.set_modified(time).and_then(|()| dir.sync_all())).at(&dir)?;
+        let target = store.trash_dir(&record.id);
+        store.create_directories()?;
+        // Walking a directory volume can take minutes, so that is left to the sweep.
+        let allocated_bytes = (record.layout.format != Format::Directory).then(|| allocated_bytes(&dir));
+        fs::rename(&dir, &target).at(&dir)?;
+        info!(id = record.id, "moved a volume to the trash");
+        {
+            let mut state = self.state.lock();
+            state.entries.remove(&(Kind::Volume, record.id.clone()));
+            state.trash.insert(record.id.clone(), Deleted { record, time, allocated_bytes });
+        }
+        self.notify();
+        fault::point("in the trash");
+        sync_parent(&target).and_then(|()| sync_parent(&dir)).at(&dir)
+    }
+
+    /// Takes a volume out of the trash.
+    pub async fn undelete(self: &Arc<Self>, id: &str) -> Result<(), Error> {
+        let id = id.to_owned();
+        self.locked(vec![(Kind::Volume, id.clone())], move |driver| {
+            let not_found = || Error::NotFound { node: driver.node.clone(), kind: Kind::Volume, id: id.clone() };
+            let store = driver.store(&driver.deleted(&id).ok_or_else(not_found)?.record.layout.disk)?;
+            let dir = store.dir(Kind::Volume, &id);
+            // Without this lock, another volume could be admitted on the strength of this one's space.
+            let _admission = store.admission.lock();
+            let record = driver.take_from_trash(&id, |from| fs::rename(from, &dir).at(from))?.ok_or_else(not_found)?.0;
+            driver.state.lock().entries.insert((Kind::Volume, id.clone()), Entry { record, is_staged: false });
+            info!(id, "took a volume out of the trash");
+            driver.notify();
+            sync_parent(&dir).at(&dir)
+        })
+        .await
+    }
+
+    /// Erases a volume that is in the trash. Does nothing if it is not there.
+    pub async fn empty_trash_of(self: &Arc<Self>, id: &str) -> Result<(), Error> {
+        let id = id.to_owned();
+        self.blocking(move |driver| driver.purge(&id)).await
+    }
+
+    /// Removes a volume from the list of the trash, and lets `take` move its directory away. Only one caller can get
+    /// the volume. Returns `None` if it is not in the trash.
+    fn take_from_trash<T>(
+        &self,
+        id: &str,
+        take: impl FnOnce(&Path) -> Result<T, Error>,
+    ) -> Result<Option<(Record, T)>, Error> {
+        let Some(disk) = self.deleted(id).map(|deleted| deleted.record.layout.disk) else { return Ok(None) };
+        let store = self.store(&disk)?;
+        let Some(deleted) = self.state.lock().trash.remove(id) else { return Ok(None) };
+        match take(&store.trash_dir(id)) {
+            Ok(taken) => Ok(Some((deleted.record, taken))),
+            Err(error) => {
+                self.state.lock().trash.insert(id.to_owned(), deleted);
+                Err(error)
+            }
+        }
+    }
+
+    fn purge(&self, id: &str) -> Result<(), Error> {
+        let Some(disk) = self.deleted(id).map(|deleted| deleted.record.layout.disk) else { return Ok(()) };
+        let store = self.store(&disk)?;
+        if let Some((_, discarded)) = self.take_from_trash(id, |dir| store.discard(dir))? {
+            // The rename must be durable before the data goes, or a power cut could leave a damaged volume to undelete.
+            sync_parent(&store.trash_dir(id)).at(discarded.path())?;
+            discarded.free_image();
+            drop(discarded);
+            info!(id, "erased a deleted volume");
+            self.notify();
+        }
+        Ok(())
+    }
+
+    /// Lists the trash of a disk, oldest first.
+    fn trash_on(&self, store: &Store) -> Vec<Deleted> {
+        let state = self.state.lock();
+        let mut trash: Vec<Deleted> =
+            state.trash.values().filter(|deleted| deleted.record.layout.disk == store.name).cloned().collect();
+        trash.sort_by_key(|deleted| deleted.time);
+        trash
+    }
+
+    /// Returns the space that emptying the trash of a disk would free.
+    pub(super) fn trash_bytes(&self, store: &Store) -> u64 {
+        self.trash_on(store).iter().filter_map(|deleted| deleted.allocated_bytes).sum()
+    }
+
+    /// Erases the oldest volume in the trash of a disk. Returns false if there is none.
+    pub(super) fn purge_oldest(&self, store: &Store) -> Result<bool, Error> {
+        let Some(oldest) = self.trash_on(store).into_iter().next() else { return Ok(false) };
+        self.purge(&oldest.record.id)?;
+        Ok(true)
+    }
+
+    /// Erases deleted volumes when they expire or when their disk runs short of space, until the future is dropped.
+    pub async fn run_trash(self: Arc<Self>) {
+        let mut changes = self.changes();
+        let mut last_error = String::new();
+        loop {
+            while self.state.lock().trash.is_empty() {
+                // The driver owns the sender, so this cannot fail.
+                let _ = changes.changed().await;
+            }
+            if let Err(error) = self.sweep(SystemTime::now()).await
+                && error.to_string() != last_error
+            {
+                last_error = error.to_string();
+                warn!("cannot empty the trash: {error}");
+            }
+            tokio::time::sleep(SWEEP_INTERVAL).await;
+        }
+    }
+
+    /// Makes one pass over the trash of all mounted disks.
+    pub async fn sweep(self: &Arc<Self>, now: SystemTime) -> Result<(), Error> {
+        self.blocking(move |driver| {
+            let mounted = driver.stores.iter().filter(|store| driver.refresh(store).is_ok());
+            // A failure on one disk must not keep the trash of the others from giving way.
+            let outcomes: Vec<_> = mounted.map(|store| driver.sweep_disk(store, now)).collect();
+            outcomes.into_iter().collect()
+        })
+        .await
+    }
+
+    fn sweep_disk(&self, store: &Store, now: SystemTime) -> Result<(), Error> {
+        let trash = self.trash_on(store);
+        let excess = trash.len().saturating_sub(MAX_RECORDS);
+        for (index, Deleted { record, time, allocated_bytes: measured }) in trash.iter().enumerate() {
+            let age = now.duration_since(*time).unwrap_or_default();
+            // Only the oldest volume is checked against the free space. Erasing it may be enough.
+            let must_give_way = index < excess || (index == 0 && self.is_short_of_space(store)?);
+            if age >= self.settings.deleted_volume_retention || must_give_way {
+                self.purge(&record.id)?;
+                while must_give_way && self.is_short_of_space(store)? && self.purge_oldest(store)? {}
+            } else if measured.is_none() {
+                let bytes = allocated_bytes(&store.trash_dir(&record.id));
+                if let Some(deleted) = self.state.lock().trash.get_mut(&record.id) {
+                    deleted.allocated_bytes = Some(bytes);
+                }
+                self.notify();
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Adds up the blocks of all files below a directory. Files that cannot be reached are left out.
+fn allocated_bytes(top: &Path) -> u64 {
+    let mut blocks = 0;
+    let mut directories: Vec<PathBuf> = vec![top.to_owned()];
+    while let Some(directory) = directories.pop() {
+        for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+            let Ok(metadata) = entry.metadata() else { continue };
+            blocks += metadata.blocks();
+            if metadata.is_dir() {
+                directories.push(entry.path());
+            }
+        }
+    }
+    blocks * STAT_BLOCK_BYTES
+}
