@@ -29,6 +29,16 @@ use crate::NAME;
 
 const WORKERS: usize = 8;
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(30));
+/// The delay before a patch that had no effect is tried again.
+const PRUNED_RETRY: Duration = Duration::from_secs(10);
+
+/// What the API server has made of a write.
+enum Effect {
+    Complete,
+    /// A patch has changed nothing, so no event will follow. This happens during an upgrade, while a
+    /// CustomResourceDefinition still lacks the fields of the patch.
+    Pruned,
+}
 
 /// Reads the object with this key from its cache, and decides about it if it exists.
 type Decide = Box<dyn Fn(&mut Plan<'_>, &ObjectKey) + Send + Sync>;
@@ -137,7 +147,11 @@ impl Reconciler {
             Some(Incomplete::Unreadable(message)) => return Err(Error::Object(message)),
             None => {}
         }
-        if let Err(error) = self.apply(&plan).await {
+        let outcome = self.apply(&plan).await;
+        if matches!(outcome, Ok(Effect::Pruned)) {
+            plan.requeue_after(PRUNED_RETRY);
+        }
+        if let Err(error) = outcome {
             // A conflict only means that the cache was out of date, so it is retried without an Event.
             if let Some(event) = &plan.failure_event
                 && !error.is_conflict()
@@ -153,9 +167,10 @@ impl Reconciler {
     }
 
     /// Confirms the reads of a plan, and then makes its writes.
-    async fn apply(&self, plan: &Plan<'_>) -> Result<(), Error> {
+    async fn apply(&self, plan: &Plan<'_>) -> Result<Effect, Error> {
+        let mut effect = Effect::Complete;
         if plan.writes.is_empty() {
-            return Ok(());
+            return Ok(effect);
         }
         for holds in join_all(plan.preconditions.iter().map(|precondition| self.holds(precondition))).await {
             if !holds? {
@@ -165,10 +180,12 @@ impl Reconciler {
         for write in &plan.writes {
             match self.write(write).await {
                 Err(Error::Client(error)) if error.is_not_found() => return Err(Error::StaleCache),
-                result => result?,
+                Err(error) => return Err(error),
+                Ok(Effect::Pruned) => effect = Effect::Pruned,
+                Ok(Effect::Complete) => {}
             }
         }
-        Ok(())
+        Ok(effect)
     }
 
     /// Asks the API server whether what the decision has read from a cache is still true.
@@ -202,14 +219,20 @@ impl Reconciler {
         Ok(uids)
     }
 
-    async fn write(&self, write: &Write) -> Result<(), Error> {
+    async fn write(&self, write: &Write) -> Result<Effect, Error> {
         match write {
             Write::Create(resource, object) => {
                 self.client.create(*resource, Some(meta::namespace(object)), object).await?;
             }
-            Write::Patch { object, subresource, patch } => self.patch(object, *subresource, patch.clone()).await?,
-            Write::Delete { object, uid } => {
-                let params = DeleteParams { uid: Some(uid.clone()), ..DeleteParams::default() };
+            Write::Patch { object, subresource, patch } => {
+                return Ok(self.patch(object, *subresource, patch.clone()).await?);
+            }
+            Write::Delete { object, uid, version } => {
+                let params = DeleteParams {
+                    uid: Some(uid.clone()),
+                    resource_version: Some(version.clone()),
+                    ..DeleteParams::default()
+                };
                 self.client.delete(object.resource, Some(&object.namespace), &object.name, &params).await?;
             }
             Write::SaveSuccessor(successor) => {
@@ -222,16 +245,20 @@ impl Reconciler {
             Write::CreateNfsDirectory(directory) => directory.create().await?,
             Write::RemoveNfsDirectory(directory) => directory.remove().await?,
         }
-        Ok(())
+        Ok(Effect::Complete)
     }
 
     async fn fetch(&self, key: &ObjectKey) -> Result<Option<Value>, client::Error> {
         ignore_not_found(self.client.get(key.resource, Some(&key.namespace), &key.name).await)
     }
 
-    async fn patch(&self, key: &ObjectKey, subresource: Option<&str>, patch: Value) -> Result<(), client::Error> {
-        self.client.patch(key.resource, Some(&key.namespace), &key.name, subresource, &Patch::Merge(patch)).await?;
-        Ok(())
+    async fn patch(&self, key: &ObjectKey, subresource: Option<&str>, patch: Value) -> Result<Effect, client::Error> {
+        let version = meta::resource_version(&patch).to_owned();
+        let patched =
+            self.client.patch(key.resource, Some(&key.namespace), &key.name, subresource, &Patch::Merge(patch)).await?;
+        // An object that loses its last finalizer is removed without getting a new version.
+        let is_unchanged = meta::resource_version(&patched) == version && meta::deletion_timestamp(&patched).is_none();
+        Ok(if is_unchanged { Effect::Pruned } else { Effect::Complete })
     }
 
     fn record(&self, event: &Event, message: String) {

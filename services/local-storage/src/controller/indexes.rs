@@ -4,7 +4,7 @@
 //! under which an object is indexed.
 
 use api_types::{Meta as _, Object as _};
-use storage_api::{BackupId, Kind, LocalData, RESTORE_ANNOTATION, Source};
+use storage_api::{BackupId, Kind, LocalData, LocalVolume, RESTORE_ANNOTATION, Source};
 
 use super::kinds::{Claim, UnscheduledPod, VolumeSnapshot};
 
@@ -12,6 +12,16 @@ use super::kinds::{Claim, UnscheduledPod, VolumeSnapshot};
 /// *budget*.
 pub fn budget(node: &str, namespace: &str) -> String {
     format!("budget/{node}/{namespace}")
+}
+
+/// Finds the LocalVolumes or LocalSnapshots on a node.
+pub fn on_node(node: &str) -> String {
+    format!("node/{node}")
+}
+
+/// Finds the recovered LocalVolumes that hold the data of a claim of this name, and are not bound.
+pub fn awaiting_claim(namespace: &str, claim: &str) -> String {
+    format!("awaiting/{namespace}/{claim}")
 }
 
 /// Finds the LocalVolumes or LocalSnapshots that are still being copied from this source.
@@ -77,7 +87,7 @@ pub fn backup_awaited_by_data(local: &impl LocalData) -> Option<&BackupId> {
 
 pub fn keys_of_local_data(local: &impl LocalData) -> Vec<String> {
     let spec = local.spec();
-    let mut keys = vec![budget(&spec.node_name, &spec.claim_ref.namespace)];
+    let mut keys = vec![on_node(&spec.node_name), budget(&spec.node_name, &spec.claim_ref.namespace)];
     if local.status().created.is_none() && !local.metadata().is_terminating() {
         match &spec.source {
             Some(Source::Volume(name)) => keys.push(unfinished_copies_of(Kind::Volume, name)),
@@ -90,6 +100,14 @@ pub fn keys_of_local_data(local: &impl LocalData) -> Vec<String> {
     }
     if let Some(replaced) = &spec.replaces {
         keys.push(successors_of(replaced));
+    }
+    keys
+}
+
+pub fn keys_of_local_volume(local: &LocalVolume) -> Vec<String> {
+    let mut keys = keys_of_local_data(local);
+    if local.awaits_claim() {
+        keys.push(awaiting_claim(&local.spec.claim_ref.namespace, &local.spec.claim_ref.name));
     }
     keys
 }

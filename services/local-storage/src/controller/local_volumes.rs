@@ -8,19 +8,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_types::{Meta as _, Object as _};
-use serde_json::json;
+use serde_json::{Value, json};
 use storage_api::{FINALIZER, Format, LocalData, LocalSnapshot, LocalVolume, Reason};
 
 use super::kinds::{Claim, Node, PersistentVolume};
 use super::plan::Plan;
-use super::{backups, indexes, persistent_volumes, provision, replace};
+use super::{backups, indexes, persistent_volumes, provision, recovery, replace};
 
 /// How long a deleted object is kept after its Node has gone. If the node returns within this time, it still erases the
 /// data.
 const ERASE_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 
 pub fn reconcile_volume(plan: &mut Plan<'_>, local: &LocalVolume) {
-    if plan.add_finalizers(local, &[FINALIZER]) {
+    if plan.add_finalizers(local, &[FINALIZER]) || recovery::cancel_deletion(plan, local) {
         return;
     }
     if let Some(old_name) = &local.spec.replaces {
@@ -42,29 +42,48 @@ fn reconcile_provisioned_volume(plan: &mut Plan<'_>, local: &LocalVolume) {
     let volume = plan.get::<PersistentVolume>("", &volume_name).filter(|volume| volume.is_backed_by(local.name()));
     let is_claimed = volume.as_ref().is_some_and(|volume| !volume.is_unclaimed());
     let claim = plan.get::<Claim>(&spec.claim_ref.namespace, &spec.claim_ref.name);
-    let bound_claim = claim.filter(|claim| is_claimed && claim.spec.volume_name == volume_name);
+    let bound_claim = claim.as_ref().filter(|claim| is_claimed && claim.spec.volume_name == volume_name);
     if local.metadata.is_terminating() {
         // The data is erased only if no claim uses it and no reclaim policy retains it.
-        if !is_claimed && volume.is_none_or(|volume| volume.has_delete_policy()) {
+        if !is_claimed && volume.as_ref().is_none_or(|volume| volume.has_delete_policy()) {
             erase(plan, local);
             return;
         }
         let message = format!("is erased only together with PersistentVolume {volume_name}");
         plan.warn(local.identity(), "VolumeInUse", message);
     }
-    let mut spec_patch = backups::spec_patch(plan, local, bound_claim.as_deref());
-    // While another LocalVolume (a successor) is replacing this volume, this volume is sealed: no new pod may use it.
-    // If there is no successor, the replacement has been aborted, and the seal is removed.
-    let stays_sealed = spec.sealed && !replace::successors(plan, local.name()).is_empty();
-    spec_patch["sealed"] = stays_sealed.into();
-    plan.patch(local, json!({"spec": spec_patch}));
+    let mut changes = backups::spec_patch(plan, local, bound_claim.map(Arc::as_ref));
+    let is_being_replaced = is_being_replaced(plan, local);
+    if spec.recovered || local.newer_ownership().is_some() {
+        // Until the cluster and the disk agree, the volume stays on the schedule that it had.
+        changes["scheduledBackups"] = spec.scheduled_backups.into();
+        if !plan.patch(local, json!({"spec": changes})) && !is_being_replaced {
+            recovery::reconcile_volume(plan, local, claim.as_deref(), is_claimed);
+        }
+    } else {
+        changes["released"] = json!(!is_claimed);
+        // A volume is sealed against new pods while it is being replaced, and for good once it has been replaced. Any
+        // other seal is that of an aborted replacement. The new generation keeps that from being replayed.
+        let is_replaced = spec.replaced_by.is_some() && volume.is_none();
+        if spec.sealed && !is_being_replaced && !is_replaced {
+            changes["sealed"] = false.into();
+            changes["replacedBy"] = Value::Null;
+            changes["generation"] = spec.generation.saturating_add(1).into();
+        }
+        plan.patch(local, json!({"spec": changes}));
+    }
     if let Some(claim) = bound_claim {
-        warn_if_unusable(plan, local, &claim);
+        warn_if_unusable(plan, local, claim);
     }
 }
 
+fn is_being_replaced(plan: &mut Plan<'_>, local: &LocalVolume) -> bool {
+    // The lookup is skipped where it cannot matter, because one unreadable LocalVolume would make it fail.
+    (local.spec.sealed || local.newer_ownership().is_some()) && !replace::successors(plan, local.name()).is_empty()
+}
+
 pub fn reconcile_snapshot(plan: &mut Plan<'_>, local: &LocalSnapshot) {
-    if local.metadata.is_terminating() {
+    if local.metadata.is_terminating() && !recovery::cancel_deletion(plan, local) {
         erase(plan, local);
     }
 }
@@ -102,6 +121,13 @@ fn describe_first_copy(copies: &[Arc<impl LocalData>]) -> Option<String> {
 
 /// Warns the claim if no pod can use its volume.
 fn warn_if_unusable(plan: &mut Plan<'_>, local: &LocalVolume, claim: &Claim) {
+    // A volume that is merely lost gets the advice below.
+    let is_replaced = local.spec.recovered && local.spec.replaced_by.is_some();
+    if (is_replaced || local.newer_ownership().is_some())
+        && let Some(disagreement) = local.disagreement()
+    {
+        return plan.warn(claim.identity(), "VolumeOutdated", disagreement);
+    }
     let name = &local.spec.node_name;
     let node = plan.get::<Node>("", name);
     let unreachable = |detail: &str| ("VolumeUnreachable", format!("The volume is on node {name}, {detail}"));

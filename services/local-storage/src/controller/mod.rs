@@ -20,6 +20,7 @@ mod persistent_volumes;
 mod placement;
 mod plan;
 mod provision;
+mod recovery;
 mod replace;
 mod request;
 mod resize;
@@ -28,11 +29,12 @@ mod snapshots;
 mod tests;
 
 use api_types::Object;
+use api_types::custom_resource::definition_name;
 use client::Client;
 use controller::crd::{CustomResourceDefinition, MANAGED_BY};
 use controller::{Informer, InformerBuilder, LeaderElector};
 use daemon::Shutdown;
-use storage_api::DRIVER;
+use storage_api::{DRIVER, Kind, StorageNode};
 
 use self::executor::Executor;
 pub use self::install::clean_up;
@@ -67,7 +69,7 @@ async fn run(client: Client, snapshot_controller: SnapshotController) {
         .reconciles(Informer::builder(client), snapshots::reconcile)
         .reconciles(Informer::builder(client), snapshots::content::reconcile)
         .reconciles(Informer::builder(client), capacity::reconcile_node)
-        .reconciles(Informer::builder(client), capacity::reconcile_storage_node)
+        .reconciles(Informer::builder(client), reconcile_storage_node)
         .reconciles(own_capacities, capacity::reconcile_capacity)
         .reconciles(Informer::builder(client), install::reconcile_namespace)
         .reconciles(Informer::builder(client).fields(UnscheduledPod::SELECTOR), colocation::reconcile_pod)
@@ -75,6 +77,9 @@ async fn run(client: Client, snapshot_controller: SnapshotController) {
         .reads(Informer::<VolumeSnapshotClass>::builder(client))
         .reads(named::<CsiDriver>(client, DRIVER))
         .reads(named::<Lease>(client, snapshots::UPSTREAM_LEASE).namespace(NAMESPACE));
+    for kind in Kind::ALL {
+        executor = executor.reads(named::<CustomResourceDefinition>(client, &definition_name(kind.resource())));
+    }
     for name in install::snapshot_definition_names() {
         let installer = install::crd_installer(client);
         executor = executor.reconciles(named::<CustomResourceDefinition>(client, &name), move |plan, definition| {
@@ -89,6 +94,12 @@ async fn run(client: Client, snapshot_controller: SnapshotController) {
 /// Describes an informer for the single object with this name.
 fn named<T: Object>(client: &Client, name: &str) -> InformerBuilder<T> {
     Informer::builder(client).fields(format!("metadata.name={name}"))
+}
+
+fn reconcile_storage_node(plan: &mut Plan<'_>, storage_node: &StorageNode) {
+    // The capacities come first, because writes stop at the first failure, and a node can report an invalid orphan.
+    capacity::reconcile_storage_node(plan, storage_node);
+    recovery::recover_orphans(plan, storage_node);
 }
 
 fn reconcile_claim(plan: &mut Plan<'_>, claim: &Claim) {

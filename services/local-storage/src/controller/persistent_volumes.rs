@@ -4,12 +4,13 @@
 use api_types::{Meta as _, Object as _};
 use apimachinery::meta;
 use serde_json::{Value, json};
-use storage_api::{DRIVER, LocalVolume, TOPOLOGY_KEY};
+use storage_api::{DRIVER, LocalVolume, Spec, TOPOLOGY_KEY};
 
 use super::kinds::{Claim, Node, PROVISIONED_BY, PersistentVolume, StorageClass, format_bytes, object_reference};
 use super::nfs::NfsDirectory;
 use super::plan::{Plan, Write};
 use super::provision::PROVISIONING_FAILED;
+use super::recovery;
 
 /// The finalizer that makes the reclaim policy apply even if a volume is deleted before its claim (KEP-2644).
 const FINALIZER: &str = "external-provisioner.volume.kubernetes.io/finalizer";
@@ -62,6 +63,9 @@ pub fn reconcile(plan: &mut Plan<'_>, volume: &PersistentVolume) {
     if !volume.is_provisioned_on_nfs() {
         let Some(name) = volume.local_volume_name() else { return };
         local = plan.get::<LocalVolume>("", name);
+        if local.is_none() && volume.status.phase == "Bound" {
+            recovery::recover_from_persistent_volume(plan, volume, name);
+        }
     }
     if let Some(local) = &local
         && record_binding(plan, volume, local)
@@ -86,6 +90,8 @@ pub fn reconcile(plan: &mut Plan<'_>, volume: &PersistentVolume) {
 fn delete_with_data(plan: &mut Plan<'_>, volume: &PersistentVolume, local: Option<&LocalVolume>) {
     if let Some(local) = local
         && local.spec.persistent_volume_name.as_deref() == Some(volume.name())
+        // This PersistentVolume may be from an older state of the store, in which the data was no longer wanted.
+        && !local.spec.recovered
     {
         // The PersistentVolume stays until the data is erased, unless the Node is gone. In that case the deleted
         // LocalVolume alone remains, so that the node erases the data if it returns.
@@ -110,7 +116,8 @@ fn delete_with_data(plan: &mut Plan<'_>, volume: &PersistentVolume, local: Optio
 /// the data to another volume or claim later. Returns true if a write is planned.
 fn record_binding(plan: &mut Plan<'_>, volume: &PersistentVolume, local: &LocalVolume) -> bool {
     let is_bound = |volume: &PersistentVolume| volume.status.phase == "Bound" && volume.is_backed_by(local.name());
-    let mut spec = json!({"persistentVolumeName": volume.name()});
+    let Spec { generation, recovered, .. } = local.spec;
+    let mut spec = json!({"persistentVolumeName": volume.name(), "generation": generation.max(1)});
     // The first PersistentVolume is recorded at once. After that, only a bound one may change the record.
     if let Some(recorded) = &local.spec.persistent_volume_name {
         if !is_bound(volume) {
@@ -121,7 +128,22 @@ fn record_binding(plan: &mut Plan<'_>, volume: &PersistentVolume, local: &LocalV
         {
             return false;
         }
-        spec["claimRef"] = json!(volume.spec.claim_ref.clone().unwrap_or_default());
+        let claim = volume.spec.claim_ref.clone().unwrap_or_default();
+        let is_new_owner = claim.uid != local.spec.claim_ref.uid;
+        // A replaced volume does not return to its claim, and a recovered one must first be confirmed by its node.
+        let is_set_aside = !is_new_owner && local.spec.replaced_by.is_some();
+        let is_unconfirmed = recovered && (!local.is_available() || local.spec.replaces.is_some());
+        if is_set_aside || is_unconfirmed || local.newer_ownership().is_some() {
+            return false;
+        }
+        spec["generation"] = generation.into();
+        if is_new_owner {
+            spec["generation"] = generation.saturating_add(1).into();
+            spec["replacedBy"] = Value::Null;
+        }
+        spec["claimRef"] = json!(claim);
+        spec["recovered"] = false.into();
+        spec["bindRequested"] = false.into();
     }
     plan.patch(local, json!({"spec": spec}))
 }

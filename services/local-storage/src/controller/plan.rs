@@ -47,9 +47,11 @@ pub enum Write {
         subresource: Option<&'static str>,
         patch: Value,
     },
+    /// Deletes an object, which must still have this UID and resource version.
     Delete {
         object: ObjectKey,
         uid: String,
+        version: String,
     },
     /// Saves the PersistentVolume that will replace the current one when a volume is moved or restored.
     SaveSuccessor(Successor),
@@ -257,7 +259,11 @@ impl Plan<'_> {
         if object.metadata().is_terminating() {
             return false;
         }
-        self.writes.push(Write::Delete { object: ObjectKey::of(object), uid: object.uid().to_owned() });
+        self.writes.push(Write::Delete {
+            object: ObjectKey::of(object),
+            uid: object.uid().to_owned(),
+            version: object.resource_version().to_owned(),
+        });
         true
     }
 }

@@ -15,7 +15,7 @@ use storage_api::{
 use super::kinds::{Claim, Node, PersistentVolume, StorageClass};
 use super::plan::Plan;
 use super::request::{self, ProvisionError};
-use super::{capacity, colocation, nfs, persistent_volumes, placement};
+use super::{capacity, colocation, nfs, persistent_volumes, placement, recovery};
 
 /// The reason of Events about a claim that gets no volume.
 pub const PROVISIONING_FAILED: &str = "ProvisioningFailed";
@@ -58,6 +58,9 @@ fn provision_local_volume(plan: &mut Plan<'_>, claim: &Claim, class: &StorageCla
     }
     let waits_for_scheduler = selected.is_empty() && class.volume_binding_mode == "WaitForFirstConsumer";
     let mut spec = request::volume_spec(plan, claim, class)?;
+    if spec.source.is_none() {
+        recovery::check_no_data_is_waiting(plan, claim)?;
+    }
     if !spec.node_name.is_empty() {
         // A copy must be made on the node of its source.
         if plan.get::<Node>("", &spec.node_name).is_none() {

@@ -1,15 +1,20 @@
-//! Replaces the LocalVolume behind a bound claim, to move the data to another node or to restore a backup.
+//! Replaces the LocalVolume behind a bound claim: to move the data to another node, to restore a backup, or to bind a
+//! recovered volume.
 //!
-//! `cortenctl volumes` starts this by creating a new LocalVolume whose `spec.replaces` names the old one. The steps
-//! are:
+//! `cortenctl volumes` starts this by setting `spec.replaces` of the new LocalVolume to the old one. The steps are:
 //!
 //! 1. The old volume is sealed, so that no further pod can use it.
 //! 2. For a move, the old volume's node takes a final backup, which becomes the source of the new volume.
-//! 3. Once the new volume has its data, the future PersistentVolume is saved in an annotation of the new volume.
-//! 4. The PersistentVolume is deleted, and created again from that annotation under the same name. This is necessary
+//! 3. Once the new volume has its data, the old volume's node records on its disk that the volume is replaced, and
+//!    the new volume's node records that its volume is the claim's.
+//! 4. The future PersistentVolume is saved in an annotation of the new volume.
+//! 5. The PersistentVolume is deleted, and created again from that annotation under the same name. This is necessary
 //!    because neither a claim's volume name nor a PersistentVolume's source can change. The claim is Lost for a moment.
 //!
-//! The replacement can be aborted before step 3. After that step, any leader can finish it from the annotation.
+//! The replacement can be aborted before step 4. After that step, any leader can finish it from the annotation.
+//!
+//! A restore of the store can bring back a replacement that was aborted. Aborting raises the old volume's generation,
+//! so its node refuses step 3, and the replacement is aborted again.
 //!
 //! All functions are pure: they record writes in a [`Plan`], whose methods return true if they have added a write.
 //! They add no write if the object already has the wanted state.
@@ -23,7 +28,7 @@ use storage_api::{LocalVolume, Source};
 
 use super::dependencies::ObjectKey;
 use super::indexes;
-use super::kinds::{Claim, PersistentVolume, format_bytes};
+use super::kinds::{Claim, Node, PersistentVolume, format_bytes};
 use super::persistent_volumes::set_local_source;
 use super::plan::{Plan, Write};
 use super::provision::PROVISIONING_FAILED;
@@ -38,21 +43,35 @@ pub fn reconcile(plan: &mut Plan<'_>, new: &LocalVolume, old_name: &str) {
     if let Some(successor) = new.metadata.annotation(SUCCESSOR).and_then(|text| serde_json::from_str(text).ok()) {
         return recreate_persistent_volume(plan, new, old.as_deref(), successor);
     }
-    let Some(old) = old else { return abort(plan, new) };
+    let Some(old) = old else { return abort(plan, new, None) };
     let volume = plan.get::<PersistentVolume>("", old.spec.persistent_volume_name.as_deref().unwrap_or_default());
     let Some(volume) = volume.filter(|volume| volume.is_backed_by(old_name) && !volume.is_unclaimed()) else {
-        return abort(plan, new);
+        return abort(plan, new, Some(&old));
     };
-    // A restore has its source from the start. A move gets its source in step 2.
-    let has_source = new.spec.source.is_some();
+    // A volume replaces itself if its disk is now on another node. Only the PersistentVolume has to change.
+    if old_name == new.name() {
+        if new.is_available() {
+            plan.writes.push(Write::SaveSuccessor(Successor::new(&volume, new)));
+        }
+        return;
+    }
+    // A restore has its source from the start, and a recovered volume has its data. A move gets its source in step 2.
+    let has_source = new.spec.source.is_some() || new.spec.recovered;
     // If the old volume was unsealed after its final backup, pods may have written data that the backup lacks.
     let is_backup_outdated = has_source && is_move(&old, new) && !old.spec.sealed;
+    // A lost volume can make no final backup, and its node cannot tell whether an earlier one has all the data.
+    let cannot_move = old.is_lost() && (!has_source || is_move(&old, new));
     // A move cannot start while another replacement of the same volume has already sealed it. The seal is another's if
     // `new` is not the only successor, and the old volume's backup request does not name `new`.
     let is_preceded_by_another =
         successors(plan, old_name).len() > 1 && !has_source && old.spec.sealed && !is_move(&old, new);
-    if new.metadata.is_terminating() || is_backup_outdated || is_preceded_by_another {
-        return abort(plan, new);
+    if new.metadata.is_terminating()
+        || is_backup_outdated
+        || cannot_move
+        || is_preceded_by_another
+        || is_outdated(&old, new)
+    {
+        return abort(plan, new, Some(&old));
     }
     if !has_source {
         return take_final_backup(plan, &old, new);
@@ -61,9 +80,52 @@ pub fn reconcile(plan: &mut Plan<'_>, new: &LocalVolume, old_name: &str) {
     if plan.patch(&*old, json!({"spec": {"sealed": true}})) {
         return;
     }
-    if new.status.created.is_some() && new.status.problem.is_none() {
+    let has_data = new.status.created.is_some() && new.status.problem.is_none() && new.has_current_status();
+    // The first generation marks the new volume on its disk as the claim's, before any pod can write to it.
+    let first_generation = json!({"spec": {"generation": new.spec.generation.max(1)}});
+    if has_data && hand_over(plan, &old, new) && !plan.patch(new, first_generation) {
         plan.writes.push(Write::SaveSuccessor(Successor::new(&volume, new)));
     }
+}
+
+/// Returns the generation of the old volume for which the replacement was requested. A request from an earlier release
+/// names none, and counts as one for the generation before step 3.
+fn requested_generation(old: &LocalVolume, new: &LocalVolume) -> u64 {
+    let is_handed_over = old.spec.replaced_by.as_deref() == Some(new.name());
+    let before = if is_handed_over { old.spec.generation.saturating_sub(1) } else { old.spec.generation };
+    new.spec.replaces_generation.unwrap_or(before)
+}
+
+/// Returns true if the old volume has reached a later generation than the requested one, other than by step 3.
+fn is_outdated(old: &LocalVolume, new: &LocalVolume) -> bool {
+    let requested = requested_generation(old, new);
+    let is_later = |generation: u64, replaced_by: &Option<String>| {
+        generation > requested && replaced_by.as_deref() != Some(new.name())
+    };
+    is_later(old.spec.generation, &old.spec.replaced_by)
+        || old.status.ownership.as_ref().is_some_and(|on_disk| is_later(on_disk.generation, &on_disk.replaced_by))
+}
+
+/// Takes step 3. Returns true once the claim may switch to the new volume.
+fn hand_over(plan: &mut Plan<'_>, old: &LocalVolume, new: &LocalVolume) -> bool {
+    let generation = requested_generation(old, new).saturating_add(1);
+    // If the disk has given the old volume to another claim, the volume stays with that claim, and only this one
+    // leaves.
+    if old.newer_ownership().is_some_and(|on_disk| on_disk.claim_ref.uid != old.spec.claim_ref.uid) {
+        return true;
+    }
+    if plan.patch(old, json!({"spec": {"replacedBy": new.name(), "generation": generation}})) {
+        return false;
+    }
+    if is_move(old, new) {
+        // A move erases the old volume, so it always needs the node's consent. A node of an earlier release reports no
+        // ownership, and consents by reporting no problem.
+        let is_recorded = old.status.ownership.as_ref().is_some_and(|on_disk| on_disk.generation == generation);
+        return old.has_current_status() && (is_recorded || old.status.problem.is_none());
+    }
+    // A restore is often needed because the old node is dead. It keeps the old volume, and need not wait for that node.
+    let node = plan.get::<Node>("", &old.spec.node_name);
+    old.has_current_status() || node.is_none_or(|node| node.ready_status() != Some("True"))
 }
 
 /// Lists the LocalVolumes that are about to replace the one with this name.
@@ -74,7 +136,7 @@ pub fn successors(plan: &mut Plan<'_>, name: &str) -> Vec<Arc<LocalVolume>> {
 /// Returns true if a final backup of `old` has been requested for `new`. It is false for a restore of an earlier
 /// backup, and also for a move that has not made that request yet.
 fn is_move(old: &LocalVolume, new: &LocalVolume) -> bool {
-    old.spec.backup_request.as_deref() == Some(new.name())
+    old.spec.backup_request.as_deref() == Some(new.name()) && !new.spec.recovered
 }
 
 /// Seals the old volume and requests a backup of it. Once that is complete, makes it the source of the new volume.
@@ -88,14 +150,28 @@ fn take_final_backup(plan: &mut Plan<'_>, old: &LocalVolume, new: &LocalVolume) 
     }
 }
 
-/// Deletes the new volume, and then clears `spec.replaces` so that it is erased like any other deleted volume.
-fn abort(plan: &mut Plan<'_>, new: &LocalVolume) {
-    if !plan.delete(new) {
+/// Deletes the new volume, and then clears `spec.replaces` so that it is erased like any other deleted volume. A
+/// recovered volume existed before the replacement, and is kept. So is one that has passed step 3, because the
+/// replacement may have finished in a later state of the store than the present one.
+fn abort(plan: &mut Plan<'_>, new: &LocalVolume, old: Option<&LocalVolume>) {
+    // Removing a seal raises the generation, so the old volume is sealed even if the replacement has not got that far.
+    if let Some(old) = old
+        && old.name() != new.name()
+        && !is_outdated(old, new)
+        && plan.patch(old, json!({"spec": {"sealed": true}}))
+    {
+        return;
+    }
+    let may_have_been_used = new.spec.generation > 0 && !new.metadata.is_terminating();
+    if new.spec.recovered || may_have_been_used {
+        let spec = json!({"replaces": null, "replacesGeneration": null, "bindRequested": false, "recovered": true});
+        plan.patch(new, json!({"spec": spec}));
+    } else if !plan.delete(new) {
         plan.patch(new, json!({"spec": {"replaces": null, "erase": true}}));
     }
 }
 
-/// The write of step 3. The future PersistentVolume must keep all fields of the present one, but the cache has only a
+/// The write of step 4. The future PersistentVolume must keep all fields of the present one, but the cache has only a
 /// few. The executor therefore fetches the whole object, and passes it to [`Successor::patch`].
 #[derive(Debug)]
 pub struct Successor {
@@ -126,7 +202,8 @@ impl Successor {
             return None;
         }
         let mut successor = json!({"spec": volume["spec"]});
-        for field in ["name", "labels", "annotations", "finalizers"] {
+        // The UID tells the old PersistentVolume from its successor. The API server assigns a new one on creation.
+        for field in ["name", "uid", "labels", "annotations", "finalizers"] {
             successor["metadata"][field] = volume["metadata"][field].clone();
         }
         successor["spec"]["capacity"]["storage"] = format_bytes(self.bytes).into();
@@ -136,7 +213,7 @@ impl Successor {
     }
 }
 
-/// Takes the next part of step 4. `successor` is the saved PersistentVolume.
+/// Takes the next part of step 5. `successor` is the saved PersistentVolume.
 ///
 /// Successive calls delete the old PersistentVolume, create `successor`, and finally clear the annotation and
 /// `spec.replaces` of the new volume.
@@ -146,7 +223,9 @@ fn recreate_persistent_volume(plan: &mut Plan<'_>, new: &LocalVolume, old: Optio
         plan.create::<PersistentVolume>(successor);
         return;
     };
-    if volume.local_volume_name() == new.spec.replaces.as_deref() {
+    let old = old.filter(|old| old.name() != new.name());
+    let has_old_source = !volume.is_backed_by(new.name()) && volume.local_volume_name() == new.spec.replaces.as_deref();
+    if has_old_source || volume.uid() == meta::uid(&successor) {
         // This is still the old PersistentVolume. Delete it before removing its finalizers, because the protection
         // controller would otherwise put its finalizer back.
         if !plan.delete(&*volume) {
@@ -156,13 +235,22 @@ fn recreate_persistent_volume(plan: &mut Plan<'_>, new: &LocalVolume, old: Optio
     }
     let is_replaced = volume.is_backed_by(new.name());
     // After a restore, the old volume is kept unless it is lost, because it may hold newer data than the backup.
-    if is_replaced
-        && let Some(old) = old
-        && (is_move(old, new) || old.is_lost())
-    {
-        plan.delete(old);
+    if is_replaced && let Some(old) = old {
+        if is_move(old, new) || old.is_lost() {
+            plan.delete(old);
+        } else {
+            plan.patch(old, json!({"spec": {"released": true}}));
+        }
     }
-    let spec = json!({"replaces": null, "persistentVolumeName": volume.name()});
+    let spec = json!({
+        "replaces": null,
+        "replacesGeneration": null,
+        "persistentVolumeName": volume.name(),
+        // An order to abort that a restore of the store brings back must not erase the volume.
+        "generation": new.spec.generation.saturating_add(1),
+        // If another volume has taken the PersistentVolume's name, the claim's owner must hear of this one.
+        "recovered": new.spec.recovered || !is_replaced,
+    });
     plan.patch(new, json!({"metadata": {"annotations": {SUCCESSOR: null}}, "spec": spec}));
     if is_replaced && let Some(Source::Backup(backup)) = &new.spec.source {
         let message = format!("The volume is now on node {}, with the data of {}", new.spec.node_name, backup.time);

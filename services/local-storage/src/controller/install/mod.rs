@@ -103,6 +103,9 @@ fn missing_class(plan: &mut Plan<'_>, name: &str, parameters: Value) -> Option<V
 /// If the snapshot controller is disabled, an unused CRD that this controller installed is deleted, so that the
 /// administrator can install another. Otherwise the local driver gets a VolumeSnapshotClass, whoever installed the CRD.
 pub fn reconcile_snapshot_definition(plan: &mut Plan<'_>, crd: &CustomResourceDefinition, installer: &CrdInstaller) {
+    if !snapshot_definition_names().iter().any(|name| name == crd.name()) {
+        return;
+    }
     if plan.snapshot_controller == SnapshotController::Disabled
         && installer.manages(&crd.metadata)
         && is_unused::<VolumeSnapshot>(plan)

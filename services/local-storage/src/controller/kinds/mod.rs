@@ -41,7 +41,7 @@ pub trait Cached: Object {
 
 impl Cached for LocalVolume {
     fn index_keys(&self) -> Vec<String> {
-        indexes::keys_of_local_data(self)
+        indexes::keys_of_local_volume(self)
     }
 }
 

@@ -8,7 +8,9 @@ use client::resource::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES};
 use component_helpers::storage::CLASS_ANNOTATION;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use storage_api::{BACKUP_LABEL, ClaimRef, ClaimTemplate, DRIVER, NFS_PROVISIONER, RESTORE_ANNOTATION, SELECTED_NODE};
+use storage_api::{
+    BACKUP_LABEL, ClaimRef, ClaimTemplate, DRIVER, NFS_PROVISIONER, RESTORE_ANNOTATION, SELECTED_NODE, TOPOLOGY_KEY,
+};
 
 use super::{Cached, SNAPSHOT_GROUP, VolumeSnapshot, keep_only};
 use crate::controller::indexes;
@@ -181,6 +183,12 @@ pub struct VolumeSpec {
     pub mount_options: Vec<String>,
     pub csi: Option<CsiSource>,
     pub nfs: Option<NfsSource>,
+    pub storage_class_name: String,
+    /// The cache drops this once it has filled in `node`.
+    node_affinity: Option<Value>,
+    /// The node to which the affinity pins a volume of the local driver.
+    #[serde(skip)]
+    pub node: String,
 }
 
 #[derive(Debug, Default, Deserialize, Serialize)]
@@ -235,6 +243,11 @@ impl PersistentVolume {
 
 impl Cached for PersistentVolume {
     fn trim(&mut self) {
+        let affinity = self.spec.node_affinity.take().unwrap_or_default();
+        let requirement = &affinity["required"]["nodeSelectorTerms"][0]["matchExpressions"][0];
+        if requirement["key"] == TOPOLOGY_KEY && requirement["operator"] == "In" {
+            requirement["values"][0].as_str().unwrap_or_default().clone_into(&mut self.spec.node);
+        }
         self.metadata.labels.clear();
         keep_only(&mut self.metadata.annotations, &[PROVISIONED_BY]);
     }

@@ -92,9 +92,10 @@ fn an_upgrade_keeps_all_objects_and_stores_the_fields_that_the_previous_release_
         assert!(!stores_field());
         run_until_quiet(cluster, SnapshotController::Enabled).await;
         let after = cluster.read(|objects| objects.get_json(LocalVolume::RESOURCE, "", "kept")).unwrap();
-        // The controller only tells the volume which cluster it is in.
+        // The controller only tells the volume which cluster it is in, and that it has no claim.
         let mut expected = before["spec"].clone();
         expected["clusterUid"] = cluster.get::<Namespace>("", "kube-system").unwrap().uid().into();
+        expected["released"] = true.into();
         assert_eq!((after.uid(), &after["spec"]), (before.uid(), &expected));
         assert!(stores_field());
     });

@@ -6,6 +6,8 @@
 mod backups;
 mod colocation;
 mod installation;
+mod nodes;
+mod recovery;
 mod scale;
 mod schemas;
 mod snapshots;

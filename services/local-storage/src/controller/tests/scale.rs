@@ -10,7 +10,8 @@ use controller_testing::{Cluster, Faults, simulate};
 use serde_json::json;
 use storage_api::{DRIVER, FINALIZER, LocalVolume};
 
-use super::world::{CLAIM, QUIET, SHOP, World, bind_or_release, create_basic_objects, run_node};
+use super::nodes::run_node;
+use super::world::{CLAIM, QUIET, SHOP, World, bind_or_release, create_basic_objects};
 use crate::controller::kinds::{Claim, Node, PersistentVolume};
 use crate::controller::{SnapshotController, install, persistent_volumes, run};
 

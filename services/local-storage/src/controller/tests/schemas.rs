@@ -55,27 +55,39 @@ fn snapshot_kinds_have_all_fields_that_the_controller_reads() {
 }
 
 #[test]
-fn the_derived_definitions_are_valid_and_equivalent_to_those_of_the_previous_release() {
-    // Apart from new fields, the schema now only declares that a generation is a 64-bit integer, which is harmless.
-    let added_format =
-        r#"schema.openAPIV3Schema.properties.status.properties.observedGeneration.format: null -> "int64""#;
+fn the_derived_definitions_are_valid_and_only_add_to_those_of_the_previous_release() {
     let [volume, snapshot, storage_node] = previous_definitions();
-    for (previous, mut derived, expected_differences) in [
-        (volume, LocalVolume::definition(), vec![added_format]),
-        (snapshot, LocalSnapshot::definition(), vec![added_format]),
-        (storage_node, StorageNode::definition(), vec![]),
+    for (previous, mut derived) in [
+        (volume, LocalVolume::definition()),
+        (snapshot, LocalSnapshot::definition()),
+        (storage_node, StorageNode::definition()),
     ] {
         assert_valid_definition(&derived);
         // The fixtures have no descriptions. `differences` ignores descriptions in the schema, but not in columns.
         for column in derived["spec"]["versions"][0]["additionalPrinterColumns"].as_array_mut().unwrap() {
             column.as_object_mut().unwrap().remove("description");
         }
-        // These optional fields are new.
-        let spec = &mut derived["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"];
-        for field in ["backupsInUse", "claimTemplate", "clusterUid"] {
-            spec["properties"].as_object_mut().unwrap().remove(field);
-        }
-        assert_eq!(differences(&previous, &derived), expected_differences);
+        // Each entry is the end of a difference's path. All these additions are optional fields or harmless limits.
+        let additions = [
+            "backupsInUse",
+            "bindRequested",
+            "claimTemplate",
+            "clusterUid",
+            "generation",
+            "recovered",
+            "released",
+            "replacedBy",
+            "replacesGeneration",
+            "ownership",
+            "orphans",
+            "observedGeneration.format",
+            "claimRef.properties.namespace.maxLength",
+            "claimRef.properties.name.maxLength",
+            "claimRef.properties.uid.maxLength",
+        ];
+        let mut found = differences(&previous, &derived);
+        found.retain(|difference| !additions.iter().any(|path| difference.contains(&format!(".{path}: null -> "))));
+        assert_eq!(found, [""; 0]);
     }
 }
 
@@ -87,7 +99,7 @@ fn no_status_that_a_node_can_write_makes_an_object_unreadable() {
     let volume: LocalVolume = client::nulls::from_value(&volume).unwrap();
     // The float is read as an integer, and the invalid backup ID is dropped.
     assert_eq!((volume.status.bytes, volume.status.backup.last), (2, None));
-    let status = json!({"disks": [{"totalBytes": 1e30, "availableBytes": 1.0}]});
+    let status = json!({"disks": [{"totalBytes": 1e30, "availableBytes": 1.0}], "orphans": [{"bytes": 1e30, "ownership": {"generation": 2.0}}]});
     let node = json!({"metadata": {}, "spec": {"nodeName": "a"}, "status": status});
     let node: StorageNode = client::nulls::from_value(&node).unwrap();
     // A number that is too large saturates.

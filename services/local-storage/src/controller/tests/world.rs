@@ -1,7 +1,6 @@
 //! Simulates everything around the controller under test: two nodes with their disks, the volume binder and the
 //! kubelet.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,8 +9,9 @@ use api_types::{Meta as _, Object};
 use controller_testing::{Cluster, Faults, Objects, simulate};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use storage_api::{DRIVER, FINALIZER, LocalData, LocalSnapshot, LocalVolume, SELECTED_NODE, StorageNode};
+use storage_api::{DRIVER, FINALIZER, LocalVolume, SELECTED_NODE, StorageNode};
 
+use super::nodes::{Disks, run_nodes};
 use crate::controller::kinds::{
     Claim, Namespace, Node, PersistentVolume, STORAGE_PROVISIONER, StorageClass, VolumeSnapshotClass,
 };
@@ -32,14 +32,6 @@ pub const CLASS: &str = "test";
 pub const BACKUP: &str = "a/shop/data/v/20260101T000000Z";
 /// The longest time that the simulated nodes, binder and kubelet take to react to a change.
 const ACTOR_DELAY: Duration = Duration::from_secs(2);
-
-#[derive(Default)]
-pub struct Disks {
-    /// The IDs of the volumes and snapshots that the nodes hold, each with the namespace that it serves.
-    data: BTreeMap<String, String>,
-    /// The name of a node that has no free space, or empty if all nodes have space.
-    pub full_node: &'static str,
-}
 
 pub struct World {
     pub cluster: Cluster,
@@ -114,6 +106,14 @@ impl World {
         self.bound_volume(namespace).unwrap()
     }
 
+    /// Stops the agent of one node, and starts that of the other. An empty name starts both.
+    pub fn set_stopped_node(&self, name: &'static str) {
+        self.disks.lock().stopped_node = name;
+        // The simulated nodes act only after a change of an object.
+        let label = self.cluster.random(usize::MAX).to_string();
+        self.cluster.patch(Namespace::RESOURCE, "", OTHER, &json!({"metadata": {"labels": {"changed": label}}}));
+    }
+
     pub fn delete_claim(&self) {
         assert!(self.cluster.delete(Claim::RESOURCE, SHOP, CLAIM));
     }
@@ -132,13 +132,16 @@ impl World {
         spec["replaces"] = old_name.into();
         spec["source"] = source;
         spec["persistentVolumeName"] = Value::Null;
+        spec["replacesGeneration"] = spec["generation"].take();
         let metadata = json!({"name": "new", "finalizers": [FINALIZER]});
         self.cluster.create(LocalVolume::RESOURCE, json!({"metadata": metadata, "spec": spec}));
     }
 
-    /// Returns the IDs of all data that the nodes hold for a namespace.
+    /// Returns the IDs of all data that the nodes hold for a namespace, outside the trash.
     pub fn data_of(&self, namespace: &str) -> Vec<String> {
-        self.disks.lock().data.iter().filter(|(_, owner)| *owner == namespace).map(|(id, _)| id.clone()).collect()
+        let disks = self.disks.lock();
+        let kept = disks.data.values().filter(|data| !data.is_in_trash && data.record.claim_ref.namespace == namespace);
+        kept.map(|data| data.record.id.clone()).collect()
     }
 
     pub fn names<T: Object>(&self) -> Vec<String> {
@@ -168,54 +171,11 @@ fn local_volume_of(objects: &Objects, claim: &Claim) -> Option<String> {
 
 fn assert_bound_claims_have_data(objects: &Objects, disks: &Disks) {
     for claim in objects.list::<Claim>() {
-        if let Some(id) = local_volume_of(objects, &claim) {
-            assert!(disks.data.contains_key(&id), "the claim in {} has lost its data:\n{objects}", claim.namespace());
+        if let Some(id) = local_volume_of(objects, &claim).filter(|_| !disks.is_store_restored) {
+            let has_data = disks.data.get(&id).is_some_and(|data| !data.is_in_trash);
+            assert!(has_data, "the claim in {} has lost its data:\n{objects}", claim.namespace());
         }
     }
-}
-
-/// Simulates one pass of each node's storage agent over its LocalVolumes and LocalSnapshots.
-fn run_nodes(cluster: &Cluster, disks: &Mutex<Disks>) {
-    for volume in list_readable::<LocalVolume>(cluster) {
-        run_node(cluster, disks, &volume);
-    }
-    for snapshot in list_readable::<LocalSnapshot>(cluster) {
-        run_node(cluster, disks, &snapshot);
-    }
-}
-
-/// Lists the objects of a kind. Skips those that cannot be deserialized, as the informers of a real agent do.
-fn list_readable<T: Object>(cluster: &Cluster) -> Vec<T> {
-    let objects = cluster.read(|objects| objects.list_json(T::RESOURCE));
-    objects.iter().filter_map(|object| client::nulls::from_value(object).ok()).collect()
-}
-
-/// Acts once on a LocalVolume or LocalSnapshot as the agent of its node would, and writes the object's status.
-pub fn run_node<T: LocalData>(cluster: &Cluster, disks: &Mutex<Disks>, local: &T) {
-    let spec = local.spec();
-    // The target of a move gets its source only after the old volume has been backed up for the last time.
-    let waits_for_final_backup = spec.replaces.is_some() && spec.source.is_none();
-    if cluster.get::<Node>("", &spec.node_name).is_none() || waits_for_final_backup {
-        return;
-    }
-    let mut disks = disks.lock();
-    let status = if spec.erase {
-        disks.data.remove(local.name());
-        json!({"erased": true})
-    } else if spec.node_name == disks.full_node && local.status().created.is_none() {
-        json!({"problem": {"reason": "NoRoom", "message": "full"}})
-    } else {
-        disks.data.insert(local.name().to_owned(), spec.claim_ref.namespace.clone());
-        json!({
-            "created": "2026-01-02T00:00:00Z",
-            "format": spec.layout.format,
-            "bytes": spec.bytes.max(local.status().bytes),
-            "backup": {"last": BACKUP, "request": spec.backup_request},
-        })
-    };
-    // The write below runs `assert_bound_claims_have_data`, which needs this lock.
-    drop(disks);
-    cluster.patch(T::RESOURCE, "", local.name(), &json!({"status": status}));
 }
 
 fn run_binder(cluster: &Cluster) {
@@ -228,6 +188,7 @@ fn run_binder(cluster: &Cluster) {
 pub fn bind_or_release(cluster: &Cluster, volume: &PersistentVolume) {
     let reference = volume.spec.claim_ref.as_ref().unwrap();
     let claim = cluster.get::<Claim>(&reference.namespace, &reference.name);
+    let claim = claim.filter(|claim| reference.uid.is_empty() || claim.uid() == reference.uid);
     let phase = if claim.is_some() { "Bound" } else { "Released" };
     if claim.is_some_and(|claim| claim.spec.volume_name.is_empty()) {
         let status = json!({"phase": "Bound", "capacity": volume.spec.capacity});

@@ -1,0 +1,160 @@
+//! Brings the cluster's objects in line with the nodes' disks after the two have come to disagree, which happens when a
+//! snapshot of the store is restored or a CustomResourceDefinition is deleted.
+//!
+//! The disks win. Data without an object gets its object back, marked as *recovered*. An object that is older than the
+//! record on the disk follows that record, unless this would take a volume away from a claim. Such a conflict is left
+//! to `cortenctl volumes bind`. All functions are pure.
+
+use api_types::custom_resource::definition_name;
+use api_types::{Meta as _, Object as _};
+use controller::crd::CustomResourceDefinition;
+use serde_json::json;
+use storage_api::{
+    FINALIZER, Kind, Layout, LocalData, LocalSnapshot, LocalVolume, Orphan, Ownership, Spec, StorageNode,
+};
+
+use super::kinds::{Cached, Claim, PersistentVolume, StorageClass};
+use super::plan::Plan;
+use super::request::ProvisionError;
+use super::{indexes, persistent_volumes};
+use crate::driver::MAX_RECORDS;
+
+/// Creates the objects of the volumes and snapshots that a node has found on its disks.
+pub fn recover_orphans(plan: &mut Plan<'_>, storage_node: &StorageNode) {
+    let node = storage_node.name();
+    if storage_node.status.orphans.is_empty() {
+        return;
+    }
+    // An honest node holds no more than this. The limit keeps a compromised node from filling the store.
+    let key = indexes::on_node(node);
+    if plan.count_by_index::<LocalVolume>(&key) + plan.count_by_index::<LocalSnapshot>(&key) >= 2 * MAX_RECORDS {
+        return;
+    }
+    plan.warn_on_failure(storage_node.identity(), "RecoveryFailed");
+    for orphan in &storage_node.status.orphans {
+        match orphan.kind {
+            Kind::Volume => recover::<LocalVolume>(plan, node, orphan),
+            Kind::Snapshot => recover::<LocalSnapshot>(plan, node, orphan),
+        }
+    }
+}
+
+/// Leaves an existing object alone, even if it is on another node. A node must not be able to take over a volume.
+fn recover<T: LocalData + Cached>(plan: &mut Plan<'_>, node: &str, orphan: &Orphan) {
+    if plan.get::<T>("", &orphan.name).is_none() && !is_definition_deleted::<T>(plan) {
+        let metadata = json!({"name": orphan.name, "finalizers": [FINALIZER]});
+        plan.create::<T>(json!({"metadata": metadata, "spec": orphan.spec(node)}));
+    }
+}
+
+/// Creates the missing LocalVolume `name` of a bound PersistentVolume. The node then reports what has become of the
+/// data. Without an object, nothing would tell the claim's owner if the data is in the trash or gone.
+pub fn recover_from_persistent_volume(plan: &mut Plan<'_>, volume: &PersistentVolume, name: &str) {
+    let node = &volume.spec.node;
+    // The node's own description of the volume is more accurate.
+    let storage_node = plan.get::<StorageNode>("", node);
+    let is_reported = storage_node.is_some_and(|found| found.status.orphans.iter().any(|orphan| orphan.name == name));
+    if node.is_empty() || is_reported || is_definition_deleted::<LocalVolume>(plan) {
+        return;
+    }
+    let is_block = volume.spec.volume_mode.as_deref() == Some("Block");
+    let class = plan.get::<StorageClass>("", &volume.spec.storage_class_name);
+    let layout = class.and_then(|class| Layout::parse(class.parameter_pairs(), is_block).ok());
+    let spec = Spec {
+        node_name: node.clone(),
+        claim_ref: volume.spec.claim_ref.clone().unwrap_or_default(),
+        layout: layout.unwrap_or_default(),
+        bytes: volume.spec.capacity.bytes(),
+        persistent_volume_name: Some(volume.name().to_owned()),
+        recovered: true,
+        ..Spec::default()
+    };
+    plan.create::<LocalVolume>(json!({"metadata": {"name": name, "finalizers": [FINALIZER]}, "spec": spec}));
+}
+
+/// Returns true if the CustomResourceDefinition of a kind is missing or is being deleted.
+fn is_definition_deleted<T: LocalData>(plan: &mut Plan<'_>) -> bool {
+    let definition = plan.get::<CustomResourceDefinition>("", &definition_name(T::RESOURCE));
+    definition.is_none_or(|definition| definition.metadata.is_terminating())
+}
+
+/// Lets a deleted object go without erasing its data, if the deletion is no current and explicit order to erase. The
+/// node then reports the data, which gets a new object. Returns true in that case.
+pub fn cancel_deletion<T: LocalData>(plan: &mut Plan<'_>, local: &T) -> bool {
+    if !local.metadata().is_terminating() {
+        return false;
+    }
+    let is_outdated = local.status().ownership.as_ref().is_some_and(|ownership| ownership.outranks(local.spec()));
+    // Deleting a definition deletes all its objects, whatever their reclaim policies say.
+    let is_cancelled = is_outdated || is_definition_deleted::<T>(plan);
+    if is_cancelled {
+        plan.remove_finalizers(local, &[FINALIZER]);
+    }
+    is_cancelled
+}
+
+/// Decides about a LocalVolume that is recovered or outdated. `claim` is the claim of the name that its spec has, and
+/// `is_claimed` says whether its PersistentVolume is bound.
+pub fn reconcile_volume(plan: &mut Plan<'_>, local: &LocalVolume, claim: Option<&Claim>, is_claimed: bool) {
+    if let Some(on_disk) = local.newer_ownership() {
+        follow_disk(plan, local, on_disk, is_claimed);
+    } else if is_claimed {
+        // A PersistentVolume from an older state of the store can bind a volume that has been replaced since.
+        plan.patch(local, json!({"spec": {"released": false}}));
+    } else if let Some(claim) = claim.filter(|claim| claim.uid() == local.spec.claim_ref.uid) {
+        bind(plan, local, claim);
+    }
+}
+
+/// Updates an outdated LocalVolume from `on_disk`, unless a claim has it that the disk no longer names as its user.
+fn follow_disk(plan: &mut Plan<'_>, local: &LocalVolume, on_disk: &Ownership, is_claimed: bool) {
+    let is_replaced = on_disk.replaced_by.is_some();
+    let has_same_user = on_disk.claim_ref.uid == local.spec.claim_ref.uid && !is_replaced;
+    if is_claimed && !has_same_user {
+        return;
+    }
+    let mut spec = json!(on_disk);
+    spec["sealed"] = is_replaced.into();
+    spec["bindRequested"] = false.into();
+    if !is_claimed {
+        // The claim that the disk names may be missing from the store, so the volume waits for it.
+        spec["recovered"] = true.into();
+        spec["released"] = false.into();
+    }
+    plan.patch(local, json!({"spec": spec}));
+}
+
+/// Creates the PersistentVolume of a recovered volume, if its claim has none. This takes a request, because several
+/// recovered volumes can name the same claim, and only an administrator can tell which has the data to go on with.
+fn bind(plan: &mut Plan<'_>, local: &LocalVolume, claim: &Claim) {
+    if !local.spec.bind_requested || !local.awaits_claim() || !local.is_available() || claim.metadata.is_terminating() {
+        return;
+    }
+    let name = match claim.spec.volume_name.as_str() {
+        "" => persistent_volumes::name_for(claim.uid()),
+        name => name.to_owned(),
+    };
+    if plan.get::<PersistentVolume>("", &name).is_some() {
+        return;
+    }
+    let Some(class) = plan.get::<StorageClass>("", claim.class_name()) else {
+        let message = format!("spec.storageClassName: there is no StorageClass {:?}", claim.class_name());
+        return plan.warn(claim.identity(), super::provision::PROVISIONING_FAILED, message);
+    };
+    let mut volume = persistent_volumes::build(claim, &class, local.spec.bytes);
+    volume["metadata"]["name"] = name.into();
+    persistent_volumes::set_local_source(&mut volume, local.name(), &local.spec.node_name);
+    persistent_volumes::create(plan, claim, volume);
+}
+
+/// Keeps a claim from getting an empty volume while a recovered volume holds the data of a claim of the same name.
+pub fn check_no_data_is_waiting(plan: &mut Plan<'_>, claim: &Claim) -> Result<(), ProvisionError> {
+    let key = indexes::awaiting_claim(claim.namespace(), claim.name());
+    // Counting makes the claim depend on the index. Unlike a tracked read, it tolerates unreadable LocalVolumes.
+    if plan.count_by_index::<LocalVolume>(&key) == 0 {
+        return Ok(());
+    }
+    let mut waiting = plan.untracked::<LocalVolume>().iter().flat_map(|informer| informer.by_index(&key));
+    let message = waiting.find_map(|volume| volume.disagreement()).unwrap_or_default();
+    Err(ProvisionError::Invalid(format!("metadata.name: {message}")))
+}

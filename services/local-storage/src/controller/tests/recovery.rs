@@ -1,0 +1,347 @@
+//! Checks that the disks outrank the store: a restored snapshot of the store, or a deleted CustomResourceDefinition,
+//! neither erases data nor silently puts a pod on older data.
+//!
+//! An [`App`] stands for the pod of the claim. Its writes are numbered, and a volume holds the number of its last one.
+
+use std::ops::Range;
+
+use api_types::custom_resource::definition_name;
+use api_types::{Meta as _, Object as _};
+use client::resource::CUSTOMRESOURCEDEFINITIONS;
+use controller_testing::{Faults, Snapshot, simulate};
+use serde_json::{Value, json};
+use storage_api::{FINALIZER, LocalVolume, Orphan, Spec};
+
+use super::nodes::Data;
+use super::world::{CLAIM, QUIET, SHOP, World, run_scenario};
+use crate::controller::kinds::{Claim, PersistentVolume};
+use crate::resources::claim_ref;
+
+/// The application that uses the claim, and its administrator.
+struct App<'a> {
+    world: &'a World,
+    /// The number of the last acknowledged write.
+    latest: u64,
+    moves: usize,
+}
+
+impl App<'_> {
+    async fn start(world: &World) -> App<'_> {
+        world.create_bound_claim(SHOP).await;
+        world.cluster.settle(QUIET).await;
+        let mut app = App { world, latest: 0, moves: 0 };
+        assert!(app.write());
+        app
+    }
+
+    /// Returns the data that a pod would get if it started now.
+    fn mountable(&self) -> Option<Data> {
+        let name = self.world.bound_volume(SHOP)?;
+        let disks = self.world.disks.lock();
+        let data = disks.data.get(&name)?;
+        (!data.is_in_trash && !data.record.sealed && data.node != disks.stopped_node).then(|| data.clone())
+    }
+
+    /// Writes once, if a pod can start and finds its last write.
+    fn write(&mut self) -> bool {
+        let Some(data) = self.mountable().filter(|data| data.content == self.latest) else { return false };
+        self.latest += 1;
+        self.world.disks.lock().data.get_mut(&data.record.id).unwrap().content = self.latest;
+        true
+    }
+
+    /// Returns the volumes outside the trash that have the last write.
+    fn newest(&self) -> Vec<Data> {
+        let disks = self.world.disks.lock();
+        disks.data.values().filter(|data| data.content == self.latest && !data.is_in_trash).cloned().collect()
+    }
+
+    /// Returns what `cortenctl health` would warn of.
+    fn warnings(&self) -> Vec<String> {
+        self.world.cluster.list::<LocalVolume>().iter().filter_map(LocalVolume::disagreement).collect()
+    }
+
+    fn bound(&self) -> Option<LocalVolume> {
+        self.world.cluster.get("", &self.world.bound_volume(SHOP)?)
+    }
+
+    fn restore_store(&self, snapshot: &Snapshot) {
+        self.world.disks.lock().is_store_restored = true;
+        self.world.cluster.restore(snapshot);
+    }
+
+    /// Starts to move the volume to the other node, under the conditions of `cortenctl volumes move`.
+    fn start_move(&mut self) -> Option<String> {
+        let old = self.bound().filter(|old| !old.is_lost() && old.newer_ownership().is_none())?;
+        if self.world.cluster.list::<LocalVolume>().iter().any(|volume| volume.spec.replaces.is_some()) {
+            return None;
+        }
+        self.moves += 1;
+        let name = format!("moved-{}", self.moves);
+        let spec = Spec {
+            node_name: if old.spec.node_name == "a" { "b" } else { "a" }.to_owned(),
+            claim_ref: old.spec.claim_ref.clone(),
+            bytes: old.spec.bytes,
+            replaces: Some(old.name().to_owned()),
+            replaces_generation: Some(old.latest_generation()),
+            ..Spec::default()
+        };
+        let metadata = json!({"name": name, "finalizers": [FINALIZER]});
+        self.world.cluster.create(LocalVolume::RESOURCE, json!({"metadata": metadata, "spec": spec}));
+        Some(name)
+    }
+
+    /// Writes the order of `cortenctl volumes bind`, and waits for its effect.
+    async fn bind(&self, data: &Data) {
+        let cluster = &self.world.cluster;
+        let name = &data.record.id;
+        let claim = claim_ref(&cluster.get::<Claim>(SHOP, CLAIM).unwrap());
+        let existing = cluster.get::<LocalVolume>("", name);
+        let spec = Orphan::of(&data.record).binding(&data.node, claim, existing.as_ref(), self.bound().as_ref());
+        if !cluster.patch(LocalVolume::RESOURCE, "", name, &json!({"spec": spec.as_binding_patch()})) {
+            let metadata = json!({"name": name, "finalizers": [FINALIZER]});
+            cluster.create(LocalVolume::RESOURCE, json!({"metadata": metadata, "spec": spec}));
+        }
+        self.world.settle().await;
+    }
+
+    /// Deletes the CRD of LocalVolumes as the API server does: it stays until all its objects are gone.
+    async fn delete_definition(&self) {
+        let cluster = &self.world.cluster;
+        let name = definition_name(LocalVolume::RESOURCE);
+        let set_finalizers = |finalizers: Value| {
+            cluster.patch(CUSTOMRESOURCEDEFINITIONS, "", &name, &json!({"metadata": {"finalizers": finalizers}}));
+        };
+        set_finalizers(json!(["customresourcecleanup.apiextensions.k8s.io"]));
+        cluster.delete(CUSTOMRESOURCEDEFINITIONS, "", &name);
+        let is_empty = || {
+            let names = self.world.names::<LocalVolume>();
+            for name in &names {
+                cluster.delete(LocalVolume::RESOURCE, "", name);
+            }
+            names.is_empty()
+        };
+        cluster.wait_until("the LocalVolumes are gone", is_empty).await;
+        set_finalizers(json!([]));
+        cluster.wait_until("the definition is back", || cluster.serves(LocalVolume::RESOURCE)).await;
+    }
+
+    /// Describes the disks and the LocalVolumes, for the message of a failure.
+    fn describe(&self) -> String {
+        let mut lines =
+            vec![format!("the last write is {}, and the claim has {:?}", self.latest, self.world.bound_volume(SHOP))];
+        for Data { node, record, content, is_in_trash } in self.world.disks.lock().data.values() {
+            let state = json!({"trash": is_in_trash, "sealed": record.sealed, "released": record.released});
+            lines.push(format!("{} on {node} has {content}: {state} {}", record.id, json!(record.ownership())));
+        }
+        for volume in self.world.cluster.list::<LocalVolume>() {
+            lines.push(json!(volume).to_string());
+        }
+        lines.join("\n")
+    }
+
+    #[track_caller]
+    fn assert_is_healthy(&mut self) {
+        assert_eq!(self.warnings(), [""; 0], "{}", self.describe());
+        assert!(self.write(), "{}", self.describe());
+    }
+}
+
+#[test]
+fn an_aborted_move_does_not_run_again() {
+    run_scenario("Delete", async |world| {
+        let mut app = App::start(world).await;
+        // The move waits for its target, with the final backup as its source.
+        world.set_stopped_node("b");
+        let target = app.start_move().unwrap();
+        world.settle().await;
+        let snapshot = world.cluster.snapshot();
+        world.cluster.delete(LocalVolume::RESOURCE, "", &target);
+        world.settle().await;
+        assert!(app.write());
+
+        // The volume's own node reports last, so the target is filled before anyone knows that the move is outdated.
+        world.set_stopped_node("a");
+        app.restore_store(&snapshot);
+        world.settle().await;
+        world.set_stopped_node("");
+        world.settle().await;
+        app.assert_is_healthy();
+        assert_eq!(world.names::<LocalVolume>().len(), 1, "{}", app.describe());
+    });
+}
+
+#[test]
+fn a_moved_claim_is_pointed_to_its_new_volume() {
+    run_scenario("Delete", async |world| {
+        let mut app = App::start(world).await;
+        let snapshot = world.cluster.snapshot();
+        let target = app.start_move().unwrap();
+        world.settle().await;
+        assert!(app.write());
+        app.restore_store(&snapshot);
+        world.settle().await;
+        assert!(app.mountable().is_none());
+        let warnings = app.warnings();
+        assert!(!warnings.is_empty() && warnings.iter().all(|text| text.contains(&format!("--volume {target}"))));
+        app.bind(&app.newest()[0]).await;
+        app.assert_is_healthy();
+    });
+}
+
+#[test]
+fn a_claim_gets_no_empty_volume_beside_its_data() {
+    run_scenario("Delete", async |world| {
+        let snapshot = world.cluster.snapshot();
+        let mut app = App::start(world).await;
+        app.restore_store(&snapshot);
+        world.settle().await;
+        world.create_claim(SHOP);
+        world.settle().await;
+        assert_eq!((world.bound_volume(SHOP), app.warnings().len()), (None, 1));
+        app.bind(&app.newest()[0]).await;
+        app.assert_is_healthy();
+    });
+}
+
+#[test]
+fn a_deletion_that_was_undone_does_not_run_again() {
+    run_scenario("Delete", async |world| {
+        let mut app = App::start(world).await;
+        let id = app.newest()[0].record.id.clone();
+        world.delete_claim();
+        world.run_for_a_while().await;
+        let snapshot = world.cluster.snapshot();
+        world.settle().await;
+        let deleted = world.disks.lock().data[&id].clone();
+        assert!(deleted.is_in_trash);
+        // The claim names no node, so that no volume is provisioned for it in the meantime.
+        let mut claim = super::world::claim(SHOP, CLAIM);
+        claim["metadata"]["annotations"] = json!({});
+        world.cluster.create(Claim::RESOURCE, claim);
+        app.bind(&deleted).await;
+        app.assert_is_healthy();
+
+        app.restore_store(&snapshot);
+        world.settle().await;
+        assert_eq!((app.newest().len(), app.warnings().len()), (1, 1), "{}", app.describe());
+    });
+}
+
+#[test]
+fn deleting_the_definition_erases_nothing() {
+    run_scenario("Retain", async |world| {
+        let mut app = App::start(world).await;
+        app.delete_definition().await;
+        world.settle().await;
+        app.assert_is_healthy();
+
+        // A retained volume without a PersistentVolume comes back too, and causes no warning.
+        world.delete_claim();
+        world.cluster.delete(PersistentVolume::RESOURCE, "", &world.names::<PersistentVolume>()[0]);
+        world.settle().await;
+        app.delete_definition().await;
+        world.settle().await;
+        assert_eq!((app.newest().len(), world.names::<LocalVolume>().len()), (1, 1));
+        assert_eq!(app.warnings(), [""; 0]);
+    });
+}
+
+#[test]
+fn a_volume_follows_its_disk_to_another_node() {
+    run_scenario("Delete", async |world| {
+        let mut app = App::start(world).await;
+        for data in world.disks.lock().data.values_mut() {
+            "b".clone_into(&mut data.node);
+        }
+        world.set_stopped_node("a");
+        world.settle().await;
+        app.bind(&app.newest()[0]).await;
+        app.assert_is_healthy();
+        let volume = world.cluster.read(|objects| objects.list_json(PersistentVolume::RESOURCE)).remove(0);
+        assert!(volume["spec"]["nodeAffinity"].to_string().contains(r#"["b"]"#), "{volume}");
+    });
+}
+
+#[test]
+fn random_operations_and_restores_lose_no_write() {
+    run_random_operations(0..8);
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn soak_random_operations_and_restores() {
+    run_random_operations(8..500);
+}
+
+fn run_random_operations(seeds: Range<u64>) {
+    const OPERATIONS: usize = 30;
+    simulate(seeds, async |cluster| {
+        let world = World::start(cluster, "Delete").await;
+        let mut snapshots = vec![cluster.snapshot()];
+        let mut app = App::start(&world).await;
+        for _ in 0..OPERATIONS {
+            match cluster.random(16) {
+                0..=3 => drop(app.start_move()),
+                4 | 5 => abort_replacements(&world),
+                6..=9 => snapshots.push(cluster.snapshot()),
+                10 | 11 => app.restore_store(&snapshots[cluster.random(snapshots.len())]),
+                12 | 13 => world.set_stopped_node(["", "", "a", "b"][cluster.random(4)]),
+                14 => app.delete_definition().await,
+                _ => recover(&mut app).await,
+            }
+            world.run_for_a_while().await;
+            // A deployment tool applies the claim again if a restore has removed it.
+            if cluster.get::<Claim>(SHOP, CLAIM).is_none() {
+                world.create_claim(SHOP);
+            }
+            app.write();
+            assert!(!app.newest().is_empty(), "a write is gone: {}", app.describe());
+        }
+        recover(&mut app).await;
+    });
+}
+
+fn abort_replacements(world: &World) {
+    for volume in world.cluster.list::<LocalVolume>() {
+        if volume.spec.replaces.is_some() && !volume.spec.recovered {
+            world.cluster.delete(LocalVolume::RESOURCE, "", volume.name());
+        }
+    }
+}
+
+/// Ends the faults. Unless the claim then has its last write, a warning must name a volume that has it. After the
+/// remedies that the warnings name, none may be left.
+async fn recover(app: &mut App<'_>) {
+    let world = app.world;
+    world.set_stopped_node("");
+    world.settle().await;
+    if !app.write() {
+        let warnings = app.warnings().join("\n");
+        let on_disks = world.disks.lock().data.clone();
+        let mut named: Vec<&String> =
+            on_disks.keys().filter(|id| warnings.contains(&format!("--volume {id}`"))).collect();
+        // Before it asks, `cortenctl volumes bind` says which volume has replaced the named one.
+        for _ in 0..on_disks.len() {
+            let successors: Vec<_> =
+                named.iter().filter_map(|id| on_disks.get(*id)?.record.replaced_by.as_ref()).collect();
+            named.extend(successors);
+            named.sort();
+            named.dedup();
+        }
+        let newest = app.newest();
+        let named = newest.iter().filter(|data| named.contains(&&data.record.id));
+        let named = named.min_by_key(|data| data.record.replaced_by.is_some());
+        app.bind(named.unwrap_or_else(|| panic!("no warning names the data:\n{warnings}\n{}", app.describe()))).await;
+    }
+    for volume in world.cluster.list::<LocalVolume>() {
+        if volume.is_lost() {
+            world.cluster.delete(LocalVolume::RESOURCE, "", volume.name());
+        } else if volume.awaits_claim() {
+            world.cluster.patch(LocalVolume::RESOURCE, "", volume.name(), &json!({"spec": {"released": true}}));
+        }
+    }
+    world.settle().await;
+    app.assert_is_healthy();
+    world.cluster.set_faults(Faults::ALL);
+}
