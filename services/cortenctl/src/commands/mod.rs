@@ -47,6 +47,7 @@ pub(crate) mod upgrade;
 pub(crate) mod validate;
 pub(crate) mod version;
 mod volume_backups;
+mod volume_binding;
 pub(crate) mod volumes;
 
 use std::fs::{File, OpenOptions};

@@ -12,6 +12,7 @@ use storage_api::{BackupId, DATA};
 use tonic::{Code, Streaming};
 
 use super::volume_backups;
+use super::volume_binding::{self, Among};
 use crate::connect::{self, Client};
 use crate::machines::Machines;
 use crate::output::{self, Output, Rows, one_line, printable};
@@ -64,6 +65,28 @@ pub(crate) enum Volumes {
         /// Name of the Node
         #[arg(long, value_name = "NODE")]
         to: String,
+    },
+    /// Give a claim a volume that is on a disk already, creating the claim if it does not exist
+    Bind {
+        #[arg(value_name = CLAIM, value_parser = claim)]
+        claim: VolumeClaim,
+        /// Name of the volume, which `volumes list` shows
+        #[arg(long, value_name = "NAME")]
+        volume: String,
+        /// Class of a claim that is created [default: that of the volume's last claim]
+        #[arg(long, value_name = "CLASS")]
+        storage_class: Option<String>,
+    },
+    /// Bring back the deleted volume of a claim, creating the claim if it does not exist
+    Undelete {
+        #[arg(value_name = CLAIM, value_parser = claim)]
+        claim: VolumeClaim,
+        /// Name of the volume, which `volumes list -n NODE` shows [default: the claim's only deleted volume]
+        #[arg(long, value_name = "NAME")]
+        volume: Option<String>,
+        /// Class of a claim that is created [default: that of the volume's last claim]
+        #[arg(long, value_name = "CLASS")]
+        storage_class: Option<String>,
     },
 }
 
@@ -125,6 +148,12 @@ pub(crate) async fn run(args: Volumes, global: &Global) -> anyhow::Result<()> {
             let request = VolumeMoveRequest { claim: Some(claim.clone()), node: to };
             print_progress(&claim, connect().await?.volume_move(request).await?.into_inner()).await
         }
+        Volumes::Bind { claim, volume, storage_class } => {
+            volume_binding::bind(claim, Some(volume), storage_class, Among::All, global).await
+        }
+        Volumes::Undelete { claim, volume, storage_class } => {
+            volume_binding::bind(claim, volume, storage_class, Among::Deleted, global).await
+        }
     }
 }
 
@@ -163,13 +192,14 @@ async fn on_disks(mut client: Client) -> Result<Vec<Volume>, tonic::Status> {
     for failure in &found.failures {
         eprintln!("cortenctl: the list of volumes may be incomplete: {}", printable(failure));
     }
-    Ok(found.volumes)
+    let in_trash = |volume: Volume| Volume { state: format!("deleted {}", volume.deletion_time), ..volume };
+    Ok(found.volumes.into_iter().chain(found.deleted.into_iter().map(in_trash)).collect())
 }
 
 /// Adds the state that the cluster reports for a volume on a disk. `cluster_volumes` is `None` if no control plane has
 /// answered.
 fn with_state(volume: Volume, cluster_volumes: Option<&[Volume]>) -> Volume {
-    let Some(cluster_volumes) = cluster_volumes else { return volume };
+    let Some(cluster_volumes) = cluster_volumes.filter(|_| volume.deletion_time.is_empty()) else { return volume };
     match cluster_volumes.iter().find(|known| known.name == volume.name) {
         Some(known) => Volume { state: known.state.clone(), problem: known.problem.clone(), ..volume },
         None => Volume { state: "not in the cluster".to_owned(), ..volume },
@@ -211,7 +241,7 @@ async fn restore(args: Restore, mut client: Client, global: &Global) -> anyhow::
 }
 
 /// Prints the progress messages of an operation until it ends.
-async fn print_progress(claim: &VolumeClaim, mut progress: Streaming<VolumeProgress>) -> anyhow::Result<()> {
+pub(super) async fn print_progress(claim: &VolumeClaim, mut progress: Streaming<VolumeProgress>) -> anyhow::Result<()> {
     let claim = path(Some(claim));
     while let Some(line) = progress.message().await.with_context(|| claim.clone())? {
         output::text(&format!("{claim}: {}\n", printable(&line.message)))?;
@@ -245,7 +275,8 @@ fn erasure_warning(node: &str, volumes: &[Volume]) -> String {
         };
         format!("  {}: {}, {backup}\n", path(volume.claim.as_ref()), format_size(volume.size_bytes))
     };
-    let lines: String = volumes.iter().filter(|volume| volume.disk == DATA).map(line).collect();
+    let lines: String =
+        volumes.iter().filter(|volume| volume.disk == DATA && volume.deletion_time.is_empty()).map(line).collect();
     if lines.is_empty() { lines } else { format!("A reset of {node} erases the volumes of these claims:\n{lines}") }
 }
 

@@ -214,6 +214,7 @@ impl MachineService for Api {
     type VolumeBackUpStream = volumes::Progress;
     type VolumeRestoreStream = volumes::Progress;
     type VolumeMoveStream = volumes::Progress;
+    type VolumeBindStream = volumes::Progress;
     type StoreSnapshotStream = store::SnapshotStream;
     type StoreFetchStream = store::SnapshotStream;
 
@@ -522,8 +523,9 @@ impl MachineService for Api {
         Ok(Response::new(time::call(&self.machine)))
     }
 
-    async fn volume_records(&self, _: Request<VolumesRequest>) -> Result<Response<VolumesResponse>, Status> {
-        Ok(Response::new(crate::storage::records::read(&self.machine.paths).await))
+    async fn volume_records(&self, request: Request<VolumesRequest>) -> Result<Response<VolumesResponse>, Status> {
+        let running = self.member().ok();
+        Ok(Response::new(volumes::records(&self.machine, running.as_deref(), access::is_admin(&request)).await))
     }
 
     async fn volumes(&self, _: Request<VolumesRequest>) -> Result<Response<VolumesResponse>, Status> {
@@ -550,6 +552,10 @@ impl MachineService for Api {
         request: Request<VolumeRestoreRequest>,
     ) -> Result<Response<volumes::Progress>, Status> {
         volumes::restore(&self.machine, &*self.member()?, request.into_inner()).map(Response::new)
+    }
+
+    async fn volume_bind(&self, request: Request<VolumeBindRequest>) -> Result<Response<volumes::Progress>, Status> {
+        volumes::bind(&self.machine, &*self.member()?, request.into_inner()).map(Response::new)
     }
 
     async fn volume_move(&self, request: Request<VolumeMoveRequest>) -> Result<Response<volumes::Progress>, Status> {

@@ -2,6 +2,7 @@
 //! `crate::storage` does the work, and this module streams the progress to the client.
 
 use apimachinery::names;
+use client::Client;
 use daemon::task;
 use machine_api::v1::*;
 use storage_api::BackupId;
@@ -18,7 +19,20 @@ pub(super) type Progress = UnboundedReceiverStream<Result<VolumeProgress, Status
 
 pub(super) async fn list(machine: &Machine, running: &Running) -> Result<VolumesResponse, Status> {
     let volumes = storage::list(&api_client(machine, running)?).await?;
-    Ok(VolumesResponse { volumes, failures: Vec::new() })
+    Ok(VolumesResponse { volumes, ..VolumesResponse::default() })
+}
+
+/// Lists the volumes on this machine's disks. `running` is `None` while the machine has not joined a cluster.
+pub(super) async fn records(machine: &Machine, running: Option<&Running>, is_admin: bool) -> VolumesResponse {
+    let mut found = storage::records::read(&machine.paths).await;
+    for volume in found.volumes.iter_mut().chain(&mut found.deleted) {
+        volume.node = running.map(|running| running.node.hostname.clone()).unwrap_or_default();
+        // A record has the labels and annotations of its claim.
+        if !is_admin {
+            volume.record.clear();
+        }
+    }
+    found
 }
 
 /// Lists the backups in the bucket. An empty namespace or claim in the request matches all.
@@ -83,14 +97,27 @@ pub(super) fn restore(machine: &Machine, running: &Running, request: VolumeResto
     })
 }
 
-/// Starts an operation on a claim, and returns the stream of its progress. The operation runs to its end even if the
-/// client disconnects, so that it always cleans up after itself.
+pub(super) fn bind(machine: &Machine, running: &Running, request: VolumeBindRequest) -> Result<Progress, Status> {
+    let (api, claim) = prepare(machine, running, request.claim.clone())?;
+    Ok(spawn(api, claim, |operation| async move { operation.bind(&request).await }))
+}
+
+/// Starts an operation that needs the bucket for backups.
 fn start<F: Future<Output = Result<String, Error>> + Send + 'static>(
     machine: &Machine,
     running: &Running,
     claim: Option<VolumeClaim>,
     work: impl FnOnce(Operation) -> F,
 ) -> Result<Progress, Status> {
+    let (api, claim) = prepare(machine, running, claim)?;
+    if running.config.cluster.storage.backups.is_none() {
+        return Err(Error::NoBackups.into());
+    }
+    Ok(spawn(api, claim, work))
+}
+
+/// Checks that this machine can operate on the claim.
+fn prepare(machine: &Machine, running: &Running, claim: Option<VolumeClaim>) -> Result<(Client, Claim), Status> {
     let api = api_client(machine, running)?;
     let VolumeClaim { namespace, name } = claim.unwrap_or_default();
     let claim = Claim { namespace, name };
@@ -99,13 +126,19 @@ fn start<F: Future<Output = Result<String, Error>> + Send + 'static>(
     if !names::dns1123_label(&claim.namespace).is_empty() || !names::dns1123_subdomain(&claim.name).is_empty() {
         return Err(Status::invalid_argument(format!("{claim} is not the name of a claim")));
     }
-    let settings = &running.config.cluster.storage;
-    if !settings.enabled {
+    if !running.config.cluster.storage.enabled {
         return Err(Error::Disabled.into());
     }
-    if settings.backups.is_none() {
-        return Err(Error::NoBackups.into());
-    }
+    Ok((api, claim))
+}
+
+/// Starts an operation on a claim, and returns the stream of its progress. The operation runs to its end even if the
+/// client disconnects, so that it always cleans up after itself.
+fn spawn<F: Future<Output = Result<String, Error>> + Send + 'static>(
+    api: Client,
+    claim: Claim,
+    work: impl FnOnce(Operation) -> F,
+) -> Progress {
     let (sender, receiver) = mpsc::unbounded_channel();
     let progress_sender = sender.clone();
     let report_progress = Box::new(move |message| drop(progress_sender.send(Ok(VolumeProgress { message }))));
@@ -113,7 +146,7 @@ fn start<F: Future<Output = Result<String, Error>> + Send + 'static>(
     tokio::spawn(task::isolated(async move {
         let _ = sender.send(work.await.map(|message| VolumeProgress { message }).map_err(Status::from));
     }));
-    Ok(UnboundedReceiverStream::new(receiver))
+    UnboundedReceiverStream::new(receiver)
 }
 
 impl From<Error> for Status {

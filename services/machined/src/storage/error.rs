@@ -58,6 +58,22 @@ pub(crate) enum Error {
     NoRoom(String),
     #[error("the node cannot provision the volume; the claim is kept, and `kubectl describe pvc` shows the reason")]
     NodeRefused,
+    #[error("no machine that has answered has such a volume; `cortenctl volumes list -n NODE` shows what a node has")]
+    NoSuchVolume,
+    #[error("there are several such volumes; choose one with --volume, or its machine with -n: {0}")]
+    SeveralVolumes(String),
+    #[error("the volume is bound to the claim {0}; delete that claim first")]
+    BoundToAnother(String),
+    #[error("LocalVolume {0} is being deleted; run the command again once it is gone")]
+    VolumeBeingDeleted(String),
+    #[error("the volume needs a claim with volumeMode: {0}")]
+    VolumeOfOtherMode(&'static str),
+    #[error("there is no StorageClass {0:?} of local.corten.dev; a new claim takes another with --storage-class")]
+    NotOwnClass(String),
+    #[error("the volume cannot be bound: {0}")]
+    CannotBind(String),
+    #[error("the claim's volume is out of date: {0}")]
+    Outdated(String),
     #[error("aborted, because LocalVolume {0} was deleted")]
     Aborted(String),
 }

@@ -4,6 +4,7 @@
 //! node's disk), and follows the progress. `local-storage` does the work. An operation therefore continues if the
 //! caller or machined exits, and repeating a call resumes waiting for the operation in progress.
 
+mod bind;
 mod error;
 mod new_claim;
 mod objects;
@@ -23,7 +24,7 @@ pub(crate) use objects::Claim;
 pub(crate) use operations::Operation;
 pub(crate) use origin::Cluster;
 pub(crate) use plan::Restore;
-pub(crate) use report::list;
+pub(crate) use report::{disagreements, list};
 
 /// Opens the bucket that the configuration names.
 pub(crate) fn repository(config: &Config) -> Result<Repository, Error> {

@@ -129,7 +129,7 @@ impl Operation {
     }
 
     /// Deletes the pods that use the claim on other nodes, now that the volume is on `node`.
-    async fn delete_stranded_pods(&self, node: &str) -> Result<(), Error> {
+    pub(super) async fn delete_stranded_pods(&self, node: &str) -> Result<(), Error> {
         let state = self.observe().await?;
         for plan::StrandedPod { pod, is_node_gone } in plan::stranded(&state, node) {
             let name = str_at(pod, &["metadata", "name"]);
@@ -149,7 +149,7 @@ impl Operation {
         Ok(())
     }
 
-    async fn observe(&self) -> Result<ClaimState, Error> {
+    pub(super) async fn observe(&self) -> Result<ClaimState, Error> {
         with_timeout(ClaimState::observe(&self.api, &self.claim)).await
     }
 
@@ -159,7 +159,10 @@ impl Operation {
 
     /// Polls `stage` and reports each new message, until the operation is done. An API server that is temporarily
     /// unreachable does not end the wait.
-    async fn wait<F: Future<Output = Result<Stage, Error>>>(&self, stage: impl Fn() -> F) -> Result<String, Error> {
+    pub(super) async fn wait<F: Future<Output = Result<Stage, Error>>>(
+        &self,
+        stage: impl Fn() -> F,
+    ) -> Result<String, Error> {
         let deadline = Instant::now() + WORK_TIMEOUT;
         let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
         let mut last_reported = String::new();

@@ -62,6 +62,9 @@ pub(super) fn back_up(state: &ClaimState) -> Result<&LocalVolume, Error> {
     if volume.format() == Format::Directory {
         return Err(Error::Directory);
     }
+    if volume.newer_ownership().is_some() {
+        return Err(Error::Outdated(volume.disagreement().unwrap_or_default()));
+    }
     if volume.is_lost() || !state.is_ready(&volume.spec.node_name) {
         return Err(Error::Unreachable(volume.spec.node_name.clone()));
     }
@@ -119,19 +122,28 @@ pub(super) fn restore(state: &ClaimState, name: &Claim, request: &Restore, about
 }
 
 /// Returns the claim, unless it is missing or being deleted.
-fn claim(state: &ClaimState) -> Result<&Value, Error> {
+pub(super) fn claim(state: &ClaimState) -> Result<&Value, Error> {
     let claim = state.claim.as_ref().ok_or(Error::NoClaim)?;
     if claim["metadata"]["deletionTimestamp"].is_null() { Ok(claim) } else { Err(Error::ClaimDeleted) }
 }
 
 /// Finds the new volume of a restore or move in progress. Such a volume either replaces the claim's current volume or
 /// refers to the claim's UID. The UID is needed because the claim briefly has no PersistentVolume during the switch.
-fn replacement<'a>(state: &'a ClaimState, claim: &Value) -> Option<&'a LocalVolume> {
+pub(super) fn replacement<'a>(state: &'a ClaimState, claim: &Value) -> Option<&'a LocalVolume> {
     let bound = state.bound().map(|volume| &volume.metadata.name);
     state.volumes.iter().filter(|volume| !volume.metadata.is_terminating()).find(|volume| {
         let is_for_claim = claim["metadata"]["uid"] == volume.spec.claim_ref.uid.as_str();
         volume.spec.replaces.as_ref().is_some_and(|old| is_for_claim || Some(old) == bound)
     })
+}
+
+/// Fails if a running pod prevents the replacement of `old`. It does not if the data is lost anyway or the pod's node
+/// is down.
+pub(super) fn check_is_unused(state: &ClaimState, old: &LocalVolume) -> Result<(), Error> {
+    if let Some(pod) = state.pods.iter().find(|pod| !old.is_lost() && is_running(pod) && state.is_ready(node_of(pod))) {
+        return Err(Error::InUse { pod: str_at(pod, &["metadata", "name"]).to_owned(), node: node_of(pod).to_owned() });
+    }
+    Ok(())
 }
 
 /// Builds the LocalVolume that replaces `old` on `node`. Without a `source`, the new volume is filled from a final
@@ -146,10 +158,7 @@ fn replace(
     if !state.is_ready(node) {
         return Err(Error::NodeNotReady(node.to_owned()));
     }
-    // A running pod prevents the replacement, unless the data is lost anyway or the pod's node is down.
-    if let Some(pod) = state.pods.iter().find(|pod| !old.is_lost() && is_running(pod) && state.is_ready(node_of(pod))) {
-        return Err(Error::InUse { pod: str_at(pod, &["metadata", "name"]).to_owned(), node: node_of(pod).to_owned() });
-    }
+    check_is_unused(state, old)?;
     let spec = Spec {
         node_name: node.to_owned(),
         claim_ref: old.spec.claim_ref.clone(),
@@ -159,6 +168,7 @@ fn replace(
         bytes: old.spec.bytes.max(old.status.bytes).max(min_bytes),
         source,
         replaces: Some(old.metadata.name.clone()),
+        replaces_generation: Some(old.latest_generation()),
         ..Spec::default()
     };
     let prefix = str_at(claim(state)?, &["spec", "volumeName"]);

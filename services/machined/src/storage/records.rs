@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use daemon::task::BlockingQueue;
 use machine_api::v1::{Volume, VolumesResponse};
-use storage_api::{DATA, Kind, RECORD_FILE, Record};
+use storage_api::{DATA, Kind, RECORD_FILE, Record, TRASH};
 
 use super::report;
 use crate::machine::Paths;
@@ -21,8 +21,8 @@ pub(crate) async fn read(paths: &Paths) -> VolumesResponse {
     static SCANS: BlockingQueue = BlockingQueue::new();
     let scanned = tokio::time::timeout(TIMEOUT, SCANS.run_with(paths, scan)).await;
     scanned.unwrap_or_else(|_| VolumesResponse {
-        volumes: Vec::new(),
         failures: vec!["a disk does not answer".to_owned()],
+        ..VolumesResponse::default()
     })
 }
 
@@ -30,18 +30,31 @@ fn scan(paths: &Paths) -> VolumesResponse {
     let mut found = VolumesResponse::default();
     let user_volumes = names(&paths.at("/var/mnt"), &mut found.failures);
     for disk in std::iter::once(DATA.to_owned()).chain(user_volumes) {
-        let directory = paths.at(storage_api::directory(&disk)).join(Kind::Volume.plural());
-        for name in names(&directory, &mut found.failures) {
-            let file = directory.join(&name).join(RECORD_FILE);
-            match std::fs::read(&file).and_then(|bytes| Ok(serde_json::from_slice::<Record>(&bytes)?)) {
-                Ok(record) if record.id == name => found.volumes.push(row(record, &disk)),
-                Err(error) if !is_absent(&error) => found.failures.push(format!("{}: {error}", file.display())),
-                // The volume is being created or removed.
-                Ok(_) | Err(_) => {}
-            }
+        let store = paths.at(storage_api::directory(&disk));
+        found.volumes.extend(read_all(&store.join(Kind::Volume.plural()), &disk, &mut found.failures));
+        // A damaged record in the trash puts no data at risk that anybody still wants.
+        for volume in read_all(&store.join(TRASH), &disk, &mut Vec::new()) {
+            let modified = std::fs::metadata(store.join(TRASH).join(&volume.name)).and_then(|found| found.modified());
+            let Some(time) = modified.ok().and_then(|time| jiff::Timestamp::try_from(time).ok()) else { continue };
+            found.deleted.push(Volume { deletion_time: time.strftime("%FT%TZ").to_string(), ..volume });
         }
     }
     found
+}
+
+/// Reads the records of the volumes in a directory. Errors are added to `failures`.
+fn read_all(directory: &Path, disk: &str, failures: &mut Vec<String>) -> Vec<Volume> {
+    let mut volumes = Vec::new();
+    for name in names(directory, failures) {
+        let file = directory.join(&name).join(RECORD_FILE);
+        match std::fs::read(&file).and_then(|bytes| Ok(serde_json::from_slice::<Record>(&bytes)?)) {
+            Ok(record) if record.id == name => volumes.push(row(record, disk)),
+            Err(error) if !is_absent(&error) => failures.push(format!("{}: {error}", file.display())),
+            // The volume is being created or removed.
+            Ok(_) | Err(_) => {}
+        }
+    }
+    volumes
 }
 
 /// Lists a directory, sorted by name. A missing directory counts as empty, and any other error is added to `failures`.
@@ -62,8 +75,11 @@ fn is_absent(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
 }
 
-fn row(record: Record, disk: &str) -> Volume {
+fn row(mut record: Record, disk: &str) -> Volume {
+    // The disk may have had another name when the record was written.
+    disk.clone_into(&mut record.layout.disk);
     Volume {
+        record: serde_json::json!(record).to_string(),
         name: record.id,
         disk: disk.to_owned(),
         format: record.layout.format.to_string(),

@@ -1,5 +1,6 @@
 //! Builds the rows that `cortenctl volumes` shows, one for each LocalVolume of the cluster.
 
+use apimachinery::meta;
 use client::resource::{NODES, PERSISTENTVOLUMES};
 use client::{Client, ListParams};
 use machine_api::v1::{Volume, VolumeClaim};
@@ -7,7 +8,7 @@ use serde_json::Value;
 use storage_api::{BackupStatus, ClaimRef, LocalVolume};
 
 use super::Error;
-use super::objects::{handle, is_ready, list_volumes};
+use super::objects::{LOCAL_VOLUMES, handle, is_ready, list_volumes};
 use super::operations::with_timeout;
 
 pub(crate) async fn list(api: &Client) -> Result<Vec<Volume>, Error> {
@@ -23,10 +24,50 @@ pub(crate) async fn list(api: &Client) -> Result<Vec<Volume>, Error> {
         // The status has no size until the node has created the volume.
         size_bytes: if volume.status.bytes > 0 { volume.status.bytes } else { volume.spec.bytes },
         state: state(volume, &volumes, &nodes, &persistent_volumes).to_owned(),
-        problem: volume.status.problem.as_ref().map(|problem| problem.message.clone()).unwrap_or_default(),
+        problem: problem(volume).unwrap_or_default(),
         ..base(&volume.spec.claim_ref, &volume.status.backup)
     };
     Ok(volumes.iter().map(row).collect())
+}
+
+fn problem(volume: &LocalVolume) -> Option<String> {
+    volume.disagreement().or_else(|| volume.status.problem.as_ref().map(|problem| problem.message.clone()))
+}
+
+/// Describes how the cluster's objects disagree with the volumes `on_disks` of the node `node`.
+pub(crate) async fn disagreements(api: &Client, node: &str, on_disks: &[Volume]) -> Result<Vec<String>, Error> {
+    let params = ListParams { field_selector: format!("spec.nodeName={node}"), ..ListParams::default() };
+    let items = match api.list(LOCAL_VOLUMES, None, &params).await {
+        Err(error) if error.is_not_found() => Vec::new(),
+        list => list?.items,
+    };
+    Ok(compare(&items, on_disks))
+}
+
+/// The pure part of [`disagreements`]. `objects` are the LocalVolumes of the node.
+pub(super) fn compare(objects: &[Value], on_disks: &[Volume]) -> Vec<String> {
+    let mut found = Vec::new();
+    for object in objects {
+        match client::nulls::from_value::<LocalVolume>(object) {
+            Ok(volume) => found.extend(volume.disagreement()),
+            Err(error) => found.push(format!(
+                "LocalVolume {} cannot be read, and no volume is erased until you correct it: {error}",
+                meta::name(object)
+            )),
+        }
+    }
+    for Volume { name, claim, .. } in on_disks {
+        let Some(VolumeClaim { namespace, name: claim }) = claim.as_ref().filter(|claim| !claim.name.is_empty()) else {
+            continue;
+        };
+        if objects.iter().all(|object| meta::name(object) != name) {
+            found.push(format!(
+                "the volume {name} has no LocalVolume on this node; if its disk has moved here, run `cortenctl volumes \
+                 bind {namespace}/{claim} --volume {name}`"
+            ));
+        }
+    }
+    found
 }
 
 /// Fills in the fields of a row that are the same for a LocalVolume and for a volume's record on the disk.
@@ -54,6 +95,8 @@ pub(super) fn state(volume: &LocalVolume, all: &[LocalVolume], nodes: &[Value], 
         _ if volume.is_lost() => "lost",
         _ if volume.spec.replaces.is_some() => "replacing",
         _ if all.iter().any(|other| other.spec.replaces.as_deref() == Some(name)) => "being replaced",
+        _ if volume.newer_ownership().is_some() => "outdated",
+        _ if volume.awaits_claim() => "recovered",
         _ if phase == Some("Bound") => "bound",
         _ if phase == Some("Pending") || volume.spec.persistent_volume_name.is_none() => "creating",
         _ => "released",

@@ -1,13 +1,14 @@
 //! Table tests of the decisions about volumes. Each row changes one initial state, in which the claim `shop/data` is
 //! bound to the volume `old` on the node `n1`.
 
+use machine_api::v1::{Volume, VolumeBindRequest, VolumeClaim};
 use serde_json::{Value, json};
 use storage_api::{BackupId, DRIVER, Format, LocalVolume, Problem, Reason, SELECTED_NODE, Source};
 use volume_backup::About;
 
 use super::objects::{self, ClaimState};
 use super::plan::{self, Stage, Start};
-use super::{Claim, Error, Restore, records, report};
+use super::{Claim, Error, Restore, bind, records, report};
 use crate::machine::Machine;
 
 const BACKUP: &str = "n1/shop/data/old/20260102T030405Z";
@@ -320,6 +321,54 @@ fn each_volume_is_listed_with_its_state() {
         let states = volumes.iter().map(|volume| report::state(volume, &volumes, &nodes, persistent_volume.as_slice()));
         assert_eq!(states.collect::<Vec<_>>().join(", "), *expected);
     }
+}
+
+/// Builds what a machine reports of a volume that has served the claim `shop/data`.
+fn on_disk(name: &str, node: &str) -> Volume {
+    let claim = Some(VolumeClaim { namespace: "shop".to_owned(), name: "data".to_owned() });
+    let record = json!({"id": name, "generation": 4, "bytes": 1 << 30}).to_string();
+    Volume { name: name.to_owned(), node: node.to_owned(), claim, record, ..Volume::default() }
+}
+
+#[test]
+fn a_volume_is_bound_only_if_the_choice_is_clear() {
+    let claim = Claim { namespace: "shop".to_owned(), name: "data".to_owned() };
+    for (wanted, on_disks, expected) in [
+        ("", vec!["a"], "a"),
+        ("b", vec!["a", "b"], "b"),
+        ("", vec!["a", "b"], "there are several"),
+        ("c", vec!["a", "b"], "no machine"),
+    ] {
+        let candidates = on_disks.iter().map(|name| on_disk(name, "n1")).collect();
+        let request = VolumeBindRequest { volume: wanted.to_owned(), candidates, ..VolumeBindRequest::default() };
+        let found = bind::choose(&request, &claim).map_or_else(|error| error.to_string(), |found| found.record.id);
+        assert!(found.starts_with(expected), "{found}");
+    }
+}
+
+#[test]
+fn binding_outranks_the_disk_and_replaces_the_present_volume() {
+    let order = |change: Change, node: &str| {
+        let record = serde_json::from_str(&on_disk("found", node).record).unwrap();
+        bind::order(&claim_state(change), &bind::Found { node: node.to_owned(), record }, None)
+    };
+    let spec = &order(|_| {}, "n2").unwrap().unwrap()["spec"];
+    assert_eq!((&spec["generation"], &spec["replaces"], &spec["recovered"]), (&json!(5), &json!("old"), &json!(true)));
+    // The claim requests 2Gi, so the volume has to grow.
+    assert_eq!((&spec["claimRef"]["uid"], &spec["bytes"]), (&json!("u"), &json!(2_u64 << 30)));
+    assert!(matches!(order(|_| {}, "down"), Err(Error::Unreachable(_))));
+    assert!(matches!(order(|state| state.pods.push(pod("n1", "Running")), "n2"), Err(Error::InUse { .. })));
+    let block_mode: Change = |state| claim(state)["spec"]["volumeMode"] = "Block".into();
+    assert!(matches!(order(block_mode, "n2"), Err(Error::VolumeOfOtherMode(_))));
+}
+
+#[test]
+fn health_names_data_without_an_object_and_objects_that_cannot_be_read() {
+    let unreadable = json!({"metadata": {"name": "bad"}, "spec": {"source": {"backup": "invalid"}}});
+    let found =
+        report::compare(&[json!(volume("old", "n1")), unreadable], &["old", "other"].map(|id| on_disk(id, "n1")));
+    let [bad, other] = &found[..] else { panic!("{found:?}") };
+    assert!(bad.contains("bad cannot be read") && other.contains("volumes bind shop/data --volume other"), "{found:?}");
 }
 
 #[tokio::test]

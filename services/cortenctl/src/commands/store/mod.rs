@@ -1,6 +1,7 @@
 //! `cortenctl store` manages the store, which is Corten's implementation of etcd: its members, status, alarms and
 //! snapshots. The subcommands correspond to those of etcdctl.
 
+mod changed_volumes;
 mod restore;
 mod snapshots;
 

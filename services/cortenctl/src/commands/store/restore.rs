@@ -13,6 +13,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
+use super::changed_volumes;
 use crate::connect::Client;
 use crate::machines::Machines;
 use crate::progress::Progress;
@@ -44,9 +45,13 @@ pub(super) async fn from_snapshot(file: &Path, force: bool, global: &Global) -> 
     let config = Document::read("config", &client.get_config(GetConfigRequest {}).await?.into_inner().running)?;
     ensure!(config.tree()["machine"]["type"] != "worker", "{machine} has no store: name a control-plane machine");
     let cluster = config.cluster_identity().context("the machine's configuration names no cluster")?;
-    if let Some(mismatch) = label.and_then(|label| mismatch(&label.cluster, &cluster)) {
+    if let Some(mismatch) = label.as_ref().and_then(|label| mismatch(&label.cluster, &cluster)) {
         ensure!(force, "{}: {mismatch} (--force restores it anyway)", name());
         eprintln!("cortenctl: {}: {mismatch}", name());
+    }
+    match &label {
+        Some(label) => changed_volumes::print(&label.created, global).await,
+        None => eprintln!("cortenctl: the snapshot has no time, so changes of volumes since then cannot be shown"),
     }
     confirm::ask_in_cluster(global, &action(&machine, &format!("those in {}", name())))?;
     println!("{}", send(client, head.as_slice().chain(source), size).await?);
@@ -57,6 +62,7 @@ pub(super) async fn undo(name: Option<&str>, global: &Global) -> anyhow::Result<
     let (machine, mut client) = Machines::of_control_plane(global)?.identify_single().await?;
     let set_aside = client.store_backups(StoreBackupsRequest { set_aside_only: true }).await?.into_inner().set_aside;
     let backup = choose(&set_aside, name).with_context(|| machine.clone())?;
+    changed_volumes::print(&backup.time, global).await;
     confirm::ask_in_cluster(global, &action(&machine, &format!("those of {}", labels::with_age(&backup.time))))?;
     println!("{}", client.store_undo_restore(backup.clone()).await?.into_inner().message);
     Ok(())

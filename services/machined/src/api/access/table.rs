@@ -141,6 +141,7 @@ pub(super) const RULES: &[Rule] = &[
     logged("VolumeBackUp", ADMINS, RUNNING),
     logged("VolumeRestore", ADMINS, RUNNING),
     logged("VolumeMove", ADMINS, RUNNING),
+    logged("VolumeBind", ADMINS, RUNNING),
     // The store (Corten's etcd).
     quiet("StoreMembers", EVERY_ROLE, RUNNING),
     quiet("StoreStatus", EVERY_ROLE, RUNNING),

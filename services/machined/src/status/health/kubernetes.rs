@@ -9,7 +9,7 @@ use crate::config::Running;
 use crate::identity::kubeconfig::OWN_SERVER;
 use crate::machine::Machine;
 
-const KUBELET: &str = "/etc/kubernetes/kubelet.conf";
+pub(super) const KUBELET: &str = "/etc/kubernetes/kubelet.conf";
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 pub(super) async fn api_server(machine: &Machine, running: &Running) -> Option<Verdict> {

@@ -1,19 +1,42 @@
-//! The health check `volumes`, which reports on the backups of this machine's local volumes. A failure is only a
-//! warning, since an unreachable bucket must not roll back an upgrade.
+//! The health check `volumes`, which reports on the backups of this machine's local volumes, and on where its disks
+//! disagree with the cluster's objects. Every finding is only a warning, because neither an unreachable bucket nor an
+//! earlier restore of the store must roll back an upgrade.
 
+use std::time::Duration;
+
+use client::Client;
 use machine_api::v1::{Volume, VolumesResponse};
 
+use super::kubernetes::KUBELET;
 use super::{Status, Verdict, worst};
 use crate::config::Running;
 use crate::machine::Machine;
-use crate::storage::records;
+use crate::storage::{self, records};
+
+/// Together with the timeout for reading the records, this is shorter than that of a check, which would be a failure.
+const API_TIMEOUT: Duration = Duration::from_millis(1500);
 
 pub(super) async fn check(machine: &Machine, running: &Running) -> Option<Verdict> {
-    if running.config.cluster.storage.enabled { evaluate(records::read(&machine.paths).await) } else { None }
+    if !running.config.cluster.storage.enabled {
+        return None;
+    }
+    let mut found = records::read(&machine.paths).await;
+    let compare = async {
+        let api = Client::from_kubeconfig(&machine.paths.at(KUBELET))?;
+        storage::disagreements(&api, &running.node.hostname, &found.volumes).await
+    };
+    let outcome = tokio::time::timeout(API_TIMEOUT, compare).await;
+    match outcome.unwrap_or(Err(storage::Error::Timeout("the API server"))) {
+        Ok(disagreements) => found.failures.extend(disagreements),
+        // The check `node` reports that the API server cannot be reached.
+        Err(_) if found.volumes.is_empty() => {}
+        Err(error) => found.failures.push(format!("cannot compare the volumes with the cluster's objects: {error}")),
+    }
+    evaluate(found)
 }
 
-/// Returns `None` if there is nothing to report. `failures` are the errors in reading the volumes' records.
-fn evaluate(VolumesResponse { volumes, failures }: VolumesResponse) -> Option<Verdict> {
+/// Returns `None` if there is nothing to report. `failures` are the problems other than failed backups.
+fn evaluate(VolumesResponse { volumes, failures, .. }: VolumesResponse) -> Option<Verdict> {
     let failed = |volume: &Volume| {
         if volume.backup_failure.is_empty() {
             return None;
@@ -49,7 +72,7 @@ mod tests {
             (vec![], vec!["no answer".to_owned()], Some((Status::Warning, "no answer"))),
         ] {
             let expected = expected.map(|(status, reason)| (status, reason.to_owned()));
-            assert_eq!(evaluate(VolumesResponse { volumes, failures }), expected);
+            assert_eq!(evaluate(VolumesResponse { volumes, failures, deleted: Vec::new() }), expected);
         }
     }
 }

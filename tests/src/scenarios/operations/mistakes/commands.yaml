@@ -162,6 +162,20 @@ mutating:
     mistakes: [[-n $WORKER default/data --to $FIRST, control-plane]]
     again: needs cluster.storage.backups
 
+  - command: volumes bind
+    meant: -n $FIRST default/data --volume pvc-1
+    call: VolumeBind
+    misspelt: [default/data pvc-1, unexpected argument]
+    asks: give default/data the volume pvc-1
+    again: has such a volume
+
+  - command: volumes undelete
+    meant: -n $FIRST default/data
+    call: VolumeBind
+    misspelt: [--yes data, name the claim with its namespace]
+    asks: give default/data its deleted volume
+    again: has such a volume
+
   - command: token create
     meant: --ttl 1h
     call: TokenCreate

@@ -1,0 +1,93 @@
+//! Shows, before a restore of the store, which volumes will disagree with the restored objects.
+//!
+//! The records on the machines' disks say when each volume was created, deleted, or got its present owner. The preview
+//! compares these times with that of the snapshot, so it relies on the machines' clocks. The protection of the volumes
+//! does not.
+
+use std::time::Duration;
+
+use jiff::Timestamp;
+use machine_api::v1::{Volume, VolumesRequest};
+use storage_api::Record;
+
+use crate::Global;
+use crate::connect::Client;
+use crate::machines::Machines;
+use crate::output::{one_line, printable};
+
+/// A restore is often needed because machines are down, and must not wait long for them.
+const TIMEOUT: Duration = Duration::from_secs(8);
+
+/// Prints the volumes that have changed since `time`, which is in RFC 3339. Errors only cause a warning.
+pub(super) async fn print(time: &str, global: &Global) {
+    let outcome = tokio::time::timeout(TIMEOUT, print_each(time, global)).await;
+    if let Err(error) = outcome.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+        eprintln!("cortenctl: not all volumes could be checked for changes since then: {}", one_line(&error));
+    }
+}
+
+async fn print_each(time: &str, global: &Global) -> anyhow::Result<()> {
+    let since: Timestamp = time.parse()?;
+    let machines = Machines::find(&global.without_nodes()).await?;
+    let complete = machines.require_complete();
+    // Each machine's lines are printed as they arrive, so that a slow machine does not hide those of the others.
+    let ask = async |node: &str, mut client: Client| {
+        let found = client.volume_records(VolumesRequest {}).await?.into_inner();
+        for change in found.volumes.iter().chain(&found.deleted).filter_map(|volume| describe(volume, since)) {
+            eprintln!("{node}: {}", printable(&change));
+        }
+        Ok(())
+    };
+    machines.run_concurrently(ask).await.outcome().and(complete)
+}
+
+/// Says what has happened to a volume since the snapshot, and what that means after the restore.
+fn describe(volume: &Volume, since: Timestamp) -> Option<String> {
+    let record: Record = serde_json::from_str(&volume.record).ok()?;
+    let is_later = |time: &str| time.parse::<Timestamp>().is_ok_and(|time| time >= since);
+    let is_new = is_later(&record.created);
+    let has_new_owner = is_later(&record.generation_time);
+    let is_deleted = !volume.deletion_time.is_empty();
+    let change = match &record.replaced_by {
+        // The snapshot knows nothing of this volume, and nobody needs it.
+        _ if is_new && (is_deleted || record.released) => return None,
+        _ if is_new => "was created since, and will have to be bound to its claim".to_owned(),
+        Some(successor) if has_new_owner => format!("was replaced since by {successor}, and no pod will get it"),
+        _ if is_later(&volume.deletion_time) => "was deleted since, and will stay in the trash".to_owned(),
+        _ if has_new_owner && !is_deleted => "was bound or kept since, and will refuse older orders".to_owned(),
+        _ => return None,
+    };
+    Some(format!("the volume {} of {} {change}", record.id, record.claim_ref))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_changes_since_the_snapshot_are_shown() {
+        let [before, snapshot, after] = ["2026-01-01T00:00:00Z", "2026-01-02T00:00:00Z", "2026-01-03T00:00:00Z"];
+        for (record, deletion_time, expected) in [
+            (json!({"created": before, "generationTime": before}), "", None),
+            (json!({"created": before}), before, None),
+            (json!({"created": after}), after, None),
+            (json!({"created": after}), "", Some("was created since")),
+            (json!({"created": before}), after, Some("was deleted since")),
+            (
+                json!({"created": before, "generationTime": after, "replacedBy": "b"}),
+                after,
+                Some("replaced since by b"),
+            ),
+            (json!({"created": before, "generationTime": after}), "", Some("will refuse older orders")),
+        ] {
+            let volume =
+                Volume { record: record.to_string(), deletion_time: deletion_time.into(), ..Volume::default() };
+            match (describe(&volume, snapshot.parse().unwrap()), expected) {
+                (Some(found), Some(expected)) => assert!(found.contains(expected), "{found}"),
+                (found, expected) => assert_eq!(found.as_deref(), expected, "{record}"),
+            }
+        }
+    }
+}

@@ -1,0 +1,204 @@
+//! Gives a claim a volume that is already on a disk, on behalf of `cortenctl volumes bind` and `undelete`.
+//!
+//! The order is a LocalVolume that names the claim, with a higher generation than the one on the disk. `local-storage`
+//! then takes the volume out of the trash if it is there, and creates or replaces the claim's PersistentVolume. The
+//! functions outside [`Operation`] are pure.
+
+use apimachinery::quantity::Quantity;
+use apimachinery::tree::str_at;
+use client::Patch;
+use client::resource::{PERSISTENTVOLUMECLAIMS, PERSISTENTVOLUMES};
+use machine_api::v1::{Volume, VolumeBindRequest};
+use serde_json::{Value, json};
+use storage_api::{ClaimRef, DRIVER, FINALIZER, LocalVolume, Orphan, Reason, Record};
+
+use super::objects::{self, Claim, ClaimState, LOCAL_VOLUMES};
+use super::operations::with_timeout;
+use super::plan::{self, Stage};
+use super::{Error, Operation};
+
+/// The volume that is to be bound, as the record on its node's disk describes it.
+#[derive(Debug)]
+pub(super) struct Found {
+    pub(super) node: String,
+    pub(super) record: Record,
+}
+
+impl Operation {
+    pub(crate) async fn bind(&self, request: &VolumeBindRequest) -> Result<String, Error> {
+        let Self { api, claim, .. } = self;
+        let found = choose(request, claim)?;
+        let name = found.record.id.as_str();
+        let mut state = self.observe().await?;
+        let existing = state.volumes.iter().find(|volume| volume.metadata.name == name).cloned();
+        if let Some(holder) = existing.as_ref().and_then(|volume| volume.spec.persistent_volume_name.as_deref()) {
+            let holder = with_timeout(objects::find(api, PERSISTENTVOLUMES, None, holder)).await?;
+            check_is_free(holder.as_ref(), name, claim)?;
+        }
+        if state.claim.is_none() {
+            let new = new_claim(&state, claim, &found, &request.storage_class)?;
+            state.claim = Some(with_timeout(api.create(PERSISTENTVOLUMECLAIMS, Some(&claim.namespace), &new)).await?);
+            (self.report_progress)("created the claim".to_owned());
+        }
+        let replaced = state.bound().map(|volume| volume.metadata.name.clone()).filter(|current| current != name);
+        match (order(&state, &found, existing.as_ref())?, &existing) {
+            (None, _) => {}
+            (Some(order), None) => drop(with_timeout(api.create(LOCAL_VOLUMES, None, &order)).await?),
+            (Some(order), Some(_)) => {
+                with_timeout(api.patch(LOCAL_VOLUMES, None, name, None, &Patch::Merge(order))).await?;
+            }
+        }
+        let outcome = self.wait(|| async { stage(&ClaimState::observe(api, claim).await?, name) }).await?;
+        self.delete_stranded_pods(&found.node).await?;
+        Ok(match replaced {
+            Some(old) => format!("{outcome}; unless it is lost, {old} stays until you delete its LocalVolume"),
+            None => outcome,
+        })
+    }
+}
+
+/// Picks the volume from those that the client has found on the machines. Without a name, the claim must have had
+/// exactly one of them.
+pub(super) fn choose(request: &VolumeBindRequest, claim: &Claim) -> Result<Found, Error> {
+    let is_wanted = |volume: &&Volume| {
+        if request.volume.is_empty() {
+            volume.claim.as_ref().is_some_and(|owner| owner.namespace == claim.namespace && owner.name == claim.name)
+        } else {
+            volume.name == request.volume
+        }
+    };
+    let candidates: Vec<&Volume> = request.candidates.iter().filter(is_wanted).collect();
+    match candidates[..] {
+        [] => Err(Error::NoSuchVolume),
+        [volume] => Ok(Found { node: volume.node.clone(), record: serde_json::from_str(&volume.record)? }),
+        _ => {
+            let describe = |volume: &&Volume| format!("{} on {} {}", volume.name, volume.node, volume.deletion_time);
+            Err(Error::SeveralVolumes(candidates.iter().map(describe).collect::<Vec<_>>().join(", ")))
+        }
+    }
+}
+
+/// Fails if `holder`, the PersistentVolume that last had the volume, still binds it to another claim.
+fn check_is_free(holder: Option<&Value>, volume: &str, claim: &Claim) -> Result<(), Error> {
+    let Some(holder) = holder else { return Ok(()) };
+    let owner = &holder["spec"]["claimRef"];
+    let owner = format!("{}/{}", str_at(owner, &["namespace"]), str_at(owner, &["name"]));
+    let is_bound = objects::handle(holder) == Some(volume) && holder["status"]["phase"] == "Bound";
+    if is_bound && owner != claim.to_string() { Err(Error::BoundToAnother(owner)) } else { Ok(()) }
+}
+
+/// Builds the claim. It names a PersistentVolume from the start, so that no provisioner gives it an empty volume.
+fn new_claim(state: &ClaimState, name: &Claim, found: &Found, class: &str) -> Result<Value, Error> {
+    let Record { id, claim_ref, layout, bytes, generation, .. } = &found.record;
+    let mut template = found.record.claim_template.clone().unwrap_or_default();
+    // A node has written the template, and must not be able to steer the provisioning through it.
+    template.sanitize();
+    if claim_ref.to_string() != name.to_string() {
+        // Operators and deployment tools must not take a claim of another name for theirs.
+        template.labels.clear();
+        template.annotations.clear();
+    }
+    if template.access_modes.is_empty() {
+        template.access_modes.push("ReadWriteOnce".to_owned());
+    }
+    let size = if requested_bytes(&template.storage) == 0 { plan::quantity(*bytes) } else { template.storage };
+    let class = if class.is_empty() { template.storage_class_name.as_str() } else { class };
+    let class = if class.is_empty() { plan::own_class(state, None)? } else { class };
+    check_class(state, class)?;
+    Ok(json!({
+        "apiVersion": "v1",
+        "kind": "PersistentVolumeClaim",
+        "metadata": {
+            "namespace": name.namespace,
+            "name": name.name,
+            "labels": template.labels,
+            "annotations": template.annotations,
+        },
+        "spec": {
+            "accessModes": template.access_modes,
+            "storageClassName": class,
+            "volumeMode": layout.format.volume_mode(),
+            // A PersistentVolume of an earlier binding may still exist.
+            "volumeName": format!("{id}-{generation}-{:04x}", rand::random::<u16>()),
+            "resources": {"requests": {"storage": size}},
+        },
+    }))
+}
+
+fn check_class(state: &ClaimState, name: &str) -> Result<(), Error> {
+    let is_own = |class: &Value| class["metadata"]["name"] == name && class["provisioner"] == DRIVER;
+    if state.classes.iter().any(is_own) { Ok(()) } else { Err(Error::NotOwnClass(name.to_owned())) }
+}
+
+fn requested_bytes(quantity: &str) -> u64 {
+    let Ok(quantity) = Quantity::parse(quantity) else { return 0 };
+    u64::try_from(quantity.value()).unwrap_or_default()
+}
+
+/// Builds the LocalVolume to create, or the merge patch for `existing`. Returns `None` if an earlier call has done so.
+pub(super) fn order(state: &ClaimState, found: &Found, existing: Option<&LocalVolume>) -> Result<Option<Value>, Error> {
+    let Found { node, record } = found;
+    let claim = plan::claim(state)?;
+    if let Some(other) = plan::replacement(state, claim) {
+        let name = other.metadata.name.clone();
+        return if name == record.id { Ok(None) } else { Err(Error::UnderWay(name)) };
+    }
+    if existing.is_some_and(|volume| volume.spec.erase || volume.metadata.is_terminating()) {
+        return Err(Error::VolumeBeingDeleted(record.id.clone()));
+    }
+    if !state.is_ready(node) {
+        return Err(Error::Unreachable(node.clone()));
+    }
+    if claim["spec"]["volumeMode"].as_str().unwrap_or("Filesystem") != record.layout.format.volume_mode() {
+        return Err(Error::VolumeOfOtherMode(record.layout.format.volume_mode()));
+    }
+    let current = state.bound();
+    match (current, &state.persistent_volume) {
+        (Some(current), _) if current.metadata.name != record.id => plan::check_is_unused(state, current)?,
+        (Some(current), _) if current.spec.node_name == *node && current.is_available() && !current.spec.sealed => {
+            return Ok(None);
+        }
+        (Some(_), _) => {}
+        (None, Some(volume)) if objects::handle(volume) != Some(&record.id) => return Err(Error::NotLocal),
+        (None, Some(_)) => {}
+        (None, None) => check_class(state, str_at(claim, &["spec", "storageClassName"]))?,
+    }
+    let reference: ClaimRef = serde_json::from_value(claim["metadata"].clone())?;
+    let mut spec = Orphan::of(record).binding(node, reference, existing, current);
+    // A PersistentVolume that is smaller than the request would never be bound.
+    spec.bytes = spec.bytes.max(requested_bytes(str_at(claim, &["spec", "resources", "requests", "storage"])));
+    Ok(Some(match existing {
+        Some(existing) => json!({
+            "metadata": {"resourceVersion": existing.metadata.resource_version},
+            "spec": spec.as_binding_patch(),
+        }),
+        None => json!({
+            "apiVersion": LOCAL_VOLUMES.api_version(),
+            "kind": LOCAL_VOLUMES.kind,
+            "metadata": {"name": record.id, "finalizers": [FINALIZER]},
+            "spec": spec,
+        }),
+    }))
+}
+
+/// Returns the progress of binding the volume `name`.
+pub(super) fn stage(state: &ClaimState, name: &str) -> Result<Stage, Error> {
+    let claim = plan::claim(state)?;
+    let volume = state.volumes.iter().find(|volume| volume.metadata.name == name);
+    let volume = volume.ok_or_else(|| Error::Aborted(name.to_owned()))?;
+    let node = &volume.spec.node_name;
+    let bound = state.bound().map(|bound| bound.metadata.name.as_str());
+    let is_switching = volume.spec.replaces.is_some();
+    match &volume.status.problem {
+        _ if !volume.has_current_status() => Ok(Stage::Waiting(format!("waiting for {node}"))),
+        Some(problem) if problem.reason == Reason::Failed => Ok(Stage::Waiting(format!("{node}: {}", problem.message))),
+        Some(problem) => Err(Error::CannotBind(format!("{node}: {}", problem.message))),
+        None if !is_switching && bound.is_some_and(|bound| bound != name) => {
+            Err(Error::CannotBind("the claim's volume has changed meanwhile; run the command again".to_owned()))
+        }
+        None if !is_switching && !volume.spec.recovered && claim["status"]["phase"] == "Bound" => {
+            Ok(Stage::Done(format!("the claim has LocalVolume {name} on {node}")))
+        }
+        None => Ok(Stage::Waiting("binding the volume; if this takes long, see the claim's events".to_owned())),
+    }
+}
