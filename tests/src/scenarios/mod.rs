@@ -203,6 +203,7 @@ pub const SCENARIOS: &[Scenario] = &[
         ..namespace_only("local_storage", "scenario postgres does its part there", pods::local_storage::run)
     },
     Scenario { needs_cluster: false, ..everywhere("postgres", pods::postgres::run) },
+    Scenario { needs_cluster: false, ..everywhere("volume_recovery", pods::volume_recovery::run) },
     namespace_only("devices", "its device plugin is a process of this host", devices::device_plugins::run),
     Scenario {
         needs_cluster: false,

@@ -22,4 +22,5 @@ pub mod runtime_features;
 mod single_pod_access;
 pub mod storage;
 pub mod streams;
+pub mod volume_recovery;
 pub mod workload;

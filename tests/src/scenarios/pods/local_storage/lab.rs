@@ -113,7 +113,8 @@ impl Lab<'_> {
         })
     }
 
-    /// Deletes the pods, claims and snapshots, and waits until neither the cluster nor a disk has a trace of them.
+    /// Deletes the pods, claims and snapshots, and waits until neither the cluster nor a disk has a trace of them
+    /// outside the trash.
     pub fn clear(&self) -> Result<()> {
         self.0.kubectl("delete pods,pvc,volumesnapshots --all --timeout=120s")?;
         self.until("no volumes", || {
@@ -122,7 +123,8 @@ impl Lab<'_> {
             self.0.cluster.nodes.iter().try_for_each(|node| {
                 let mounts = self.0.cortenctl_on(node, &["mounts"])?;
                 let listed = self.0.cortenctl_on(node, &["volumes", "list"])?;
-                ensure!(!mounts.contains("csi") && !listed.contains("DATA"), "{}: {mounts}{listed}", node.name);
+                let has_volume = listed.lines().any(|line| line.contains("DATA") && !line.contains("deleted"));
+                ensure!(!mounts.contains("csi") && !has_volume, "{}: {mounts}{listed}", node.name);
                 Ok(())
             })
         })

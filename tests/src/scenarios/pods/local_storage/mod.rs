@@ -1,7 +1,7 @@
 //! The classes that every cluster has: what a pod gets, copies, refusals, faults, and switching them off.
 
 mod faults;
-mod lab;
+pub(super) mod lab;
 mod refusals;
 
 use std::time::Instant;
