@@ -88,6 +88,8 @@ pub fn run(runtime: &Runtime, options: &Options) -> Result<()> {
 
 /// Boots the cluster and cordons the control plane node, so that all pods run on the worker.
 fn boot(context: &Context, s3: Option<&SeaweedFs>) -> Result<()> {
+    // Volumes in the trash would be erased during the measurement of a later part.
+    context.patch_configs(&json!({"cluster": {"storage": {"deletedVolumeRetention": "0s"}}}))?;
     if let Some(s3) = s3 {
         // The yearly schedule keeps automatic backups out of the measurement.
         context.patch_configs(&json!({"cluster": {"storage": {"backups": s3.settings("@yearly", 2)}}}))?;

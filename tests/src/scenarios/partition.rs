@@ -91,6 +91,7 @@ const ALSO_IN_QEMU: &[&str] = &[
     "restore",
     "up",
     "up_from_release",
+    "volume_recovery",
 ];
 
 /// Only a person can accept the licence of NVIDIA's driver.

@@ -82,7 +82,7 @@ impl Orphan {
         }
     }
 
-    /// Builds the spec of the object that the data gets back on `node`. The spec asks for no change on the disk.
+    /// Builds the spec of the object that the data gets back on `node`. The spec asks for no change of the data.
     pub fn spec(&self, node: &str) -> Spec {
         let Ownership { generation, claim_ref, replaced_by } = self.ownership.clone();
         Spec {
@@ -91,7 +91,9 @@ impl Orphan {
             bytes: self.bytes,
             // Without this field, earlier releases would take the volume for a failed attempt, and erase it.
             persistent_volume_name: (self.kind == Kind::Volume).then(|| format!("pvc-{}", claim_ref.uid)),
-            sealed: replaced_by.is_some(),
+            // No pod may get the data before its claim is confirmed. Generation 0 is exempt, because earlier releases
+            // let a hand-written PersistentVolume use data without an object.
+            sealed: replaced_by.is_some() || (generation > 0 && self.kind == Kind::Volume),
             scheduled_backups: self.scheduled_backups,
             released: self.released,
             recovered: true,
@@ -195,7 +197,10 @@ impl LocalVolume {
             Some(format!("{claim} has the volume {name}, which has since been given to the claim {owner}; {remedy}"))
         } else if self.awaits_claim() {
             let remedy = format!("to use it, run {}; to set it aside, run {set_aside}", bind(claim, name));
-            Some(format!("the volume {name} holds data of {claim}, but no claim uses it; {remedy}"))
+            Some(format!(
+                "the volume {name} on {} holds data of {claim}, but no claim uses it; {remedy}",
+                self.spec.node_name
+            ))
         } else {
             None
         }

@@ -91,6 +91,8 @@ pub struct NodeStatus {
     /// the node then lists the next ones.
     #[schemars(length(max = 50))]
     pub orphans: Vec<Orphan>,
+    /// True if the node reports orphans and follows spec.recovered, which earlier releases do not.
+    pub supports_recovery: bool,
 }
 
 impl NodeStatus {

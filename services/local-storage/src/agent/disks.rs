@@ -87,7 +87,7 @@ impl Reporter<'_> {
             self.enqueue_matching(|_| true);
         }
         let storage_node = agent.storage_node.get("", &agent.node);
-        let NodeStatus { disks: published, orphans: published_orphans } =
+        let NodeStatus { disks: published, orphans: published_orphans, supports_recovery } =
             storage_node.map(|object| object.status.clone()).unwrap_or_default();
         let has_more_space = published.iter().zip(&disks).any(|(old, new)| new.available_bytes > old.available_bytes);
         if must_be_exact && has_more_space {
@@ -95,7 +95,7 @@ impl Reporter<'_> {
             self.enqueue_matching(|status| status.has_problem(Reason::NoRoom));
         }
         let is_outdated = if must_be_exact { published != disks } else { plan::has_drifted(&published, &disks) };
-        let has_other_orphans = published_orphans != orphans(agent);
+        let has_other_orphans = published_orphans != orphans(agent) || !supports_recovery;
         if (is_outdated || has_other_orphans)
             && let Err(error) = publish(agent, disks).await
         {
@@ -115,5 +115,10 @@ impl Reporter<'_> {
 /// Writes the status of the StorageNode. Does nothing until the control plane has created that object.
 pub(super) async fn publish(agent: &Agent, disks: Vec<Disk>) -> Result<(), client::Error> {
     let Some(storage_node) = agent.storage_node.get("", &agent.node) else { return Ok(()) };
-    agent.write_status(storage_node.as_ref(), json!(NodeStatus { disks, orphans: orphans(agent) })).await
+    agent
+        .write_status(
+            storage_node.as_ref(),
+            json!(NodeStatus { disks, orphans: orphans(agent), supports_recovery: true }),
+        )
+        .await
 }

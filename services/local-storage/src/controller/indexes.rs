@@ -24,6 +24,11 @@ pub fn awaiting_claim(namespace: &str, claim: &str) -> String {
     format!("awaiting/{namespace}/{claim}")
 }
 
+/// Finds those of [`awaiting_claim`] that pods of the claim with this UID may have written to last.
+pub fn rivals_for(claim_uid: &str) -> String {
+    format!("rivals/{claim_uid}")
+}
+
 /// Finds the LocalVolumes or LocalSnapshots that are still being copied from this source.
 pub fn unfinished_copies_of(kind: Kind, source: &str) -> String {
     format!("copies/{}/{source}", kind.plural())
@@ -108,6 +113,9 @@ pub fn keys_of_local_volume(local: &LocalVolume) -> Vec<String> {
     let mut keys = keys_of_local_data(local);
     if local.awaits_claim() {
         keys.push(awaiting_claim(&local.spec.claim_ref.namespace, &local.spec.claim_ref.name));
+        if local.spec.generation > 0 && local.spec.replaced_by.is_none() {
+            keys.push(rivals_for(&local.spec.claim_ref.uid));
+        }
     }
     keys
 }

@@ -65,7 +65,9 @@ fn reconcile_provisioned_volume(plan: &mut Plan<'_>, local: &LocalVolume) {
         // A volume is sealed against new pods while it is being replaced, and for good once it has been replaced. Any
         // other seal is that of an aborted replacement. The new generation keeps that from being replayed.
         let is_replaced = spec.replaced_by.is_some() && volume.is_none();
-        if spec.sealed && !is_being_replaced && !is_replaced {
+        if !is_being_replaced && bound_claim.is_some_and(|claim| recovery::has_rival(plan, claim)) {
+            changes["sealed"] = true.into();
+        } else if spec.sealed && !is_being_replaced && !is_replaced {
             changes["sealed"] = false.into();
             changes["replacedBy"] = Value::Null;
             changes["generation"] = spec.generation.saturating_add(1).into();

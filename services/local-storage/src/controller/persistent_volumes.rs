@@ -133,7 +133,9 @@ fn record_binding(plan: &mut Plan<'_>, volume: &PersistentVolume, local: &LocalV
         // A replaced volume does not return to its claim, and a recovered one must first be confirmed by its node.
         let is_set_aside = !is_new_owner && local.spec.replaced_by.is_some();
         let is_unconfirmed = recovered && (!local.is_available() || local.spec.replaces.is_some());
-        if is_set_aside || is_unconfirmed || local.newer_ownership().is_some() {
+        // A PersistentVolume from an older state of the store must not hand the data of a later claim to another one.
+        let belongs_to_another = is_new_owner && local.awaits_claim() && generation > 0;
+        if is_set_aside || belongs_to_another || is_unconfirmed || local.newer_ownership().is_some() {
             return false;
         }
         spec["generation"] = generation.into();

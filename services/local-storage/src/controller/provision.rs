@@ -58,7 +58,8 @@ fn provision_local_volume(plan: &mut Plan<'_>, claim: &Claim, class: &StorageCla
     }
     let waits_for_scheduler = selected.is_empty() && class.volume_binding_mode == "WaitForFirstConsumer";
     let mut spec = request::volume_spec(plan, claim, class)?;
-    if spec.source.is_none() {
+    // A restore is an explicit choice. A clone is not, since a claim that is applied again has its data source again.
+    if !matches!(spec.source, Some(Source::Backup(_))) {
         recovery::check_no_data_is_waiting(plan, claim)?;
     }
     if !spec.node_name.is_empty() {

@@ -51,10 +51,14 @@ fn recover<T: LocalData + Cached>(plan: &mut Plan<'_>, node: &str, orphan: &Orph
 /// data. Without an object, nothing would tell the claim's owner if the data is in the trash or gone.
 pub fn recover_from_persistent_volume(plan: &mut Plan<'_>, volume: &PersistentVolume, name: &str) {
     let node = &volume.spec.node;
-    // The node's own description of the volume is more accurate.
-    let storage_node = plan.get::<StorageNode>("", node);
-    let is_reported = storage_node.is_some_and(|found| found.status.orphans.iter().any(|orphan| orphan.name == name));
-    if node.is_empty() || is_reported || is_definition_deleted::<LocalVolume>(plan) {
+    if let Some(storage_node) = plan.get::<StorageNode>("", node) {
+        // A node of an earlier release would create an empty volume. A node's own description is more accurate.
+        let status = &storage_node.status;
+        if !status.supports_recovery || status.orphans.iter().any(|orphan| orphan.name == name) {
+            return;
+        }
+    }
+    if node.is_empty() || is_definition_deleted::<LocalVolume>(plan) {
         return;
     }
     let is_block = volume.spec.volume_mode.as_deref() == Some("Block");
@@ -114,7 +118,7 @@ fn follow_disk(plan: &mut Plan<'_>, local: &LocalVolume, on_disk: &Ownership, is
         return;
     }
     let mut spec = json!(on_disk);
-    spec["sealed"] = is_replaced.into();
+    spec["sealed"] = json!(!is_claimed);
     spec["bindRequested"] = false.into();
     if !is_claimed {
         // The claim that the disk names may be missing from the store, so the volume waits for it.
@@ -147,14 +151,28 @@ fn bind(plan: &mut Plan<'_>, local: &LocalVolume, claim: &Claim) {
     persistent_volumes::create(plan, claim, volume);
 }
 
+/// Returns true if a recovered volume has served this very claim too, and warns the claim. That happens if the claim's
+/// volume was replaced while its node was down. The other volume may then have newer data, so pods have to wait.
+pub fn has_rival(plan: &mut Plan<'_>, claim: &Claim) -> bool {
+    let Some(message) = describe_waiting_data(plan, &indexes::rivals_for(claim.uid())) else { return false };
+    plan.warn(claim.identity(), "VolumeOutdated", message);
+    true
+}
+
 /// Keeps a claim from getting an empty volume while a recovered volume holds the data of a claim of the same name.
 pub fn check_no_data_is_waiting(plan: &mut Plan<'_>, claim: &Claim) -> Result<(), ProvisionError> {
-    let key = indexes::awaiting_claim(claim.namespace(), claim.name());
-    // Counting makes the claim depend on the index. Unlike a tracked read, it tolerates unreadable LocalVolumes.
-    if plan.count_by_index::<LocalVolume>(&key) == 0 {
-        return Ok(());
+    match describe_waiting_data(plan, &indexes::awaiting_claim(claim.namespace(), claim.name())) {
+        Some(message) => Err(ProvisionError::Invalid(format!("metadata.name: {message}"))),
+        None => Ok(()),
     }
-    let mut waiting = plan.untracked::<LocalVolume>().iter().flat_map(|informer| informer.by_index(&key));
-    let message = waiting.find_map(|volume| volume.disagreement()).unwrap_or_default();
-    Err(ProvisionError::Invalid(format!("metadata.name: {message}")))
+}
+
+/// Describes one of the LocalVolumes that have an index key, or returns `None` if there are none.
+fn describe_waiting_data(plan: &mut Plan<'_>, key: &str) -> Option<String> {
+    // Counting makes the decision depend on the index. Unlike a tracked read, it tolerates unreadable LocalVolumes.
+    if plan.count_by_index::<LocalVolume>(key) == 0 {
+        return None;
+    }
+    let mut waiting = plan.untracked::<LocalVolume>().iter().flat_map(|informer| informer.by_index(key));
+    Some(waiting.find_map(|volume| volume.disagreement()).unwrap_or_default())
 }

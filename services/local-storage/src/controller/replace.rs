@@ -20,6 +20,7 @@
 //! They add no write if the object already has the wanted state.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use api_types::{Meta as _, Object as _};
 use apimachinery::meta;
@@ -36,6 +37,8 @@ use crate::resources::event_subject;
 
 /// The annotation of the new LocalVolume that holds the future PersistentVolume, in JSON.
 const SUCCESSOR: &str = "storage.corten.dev/persistent-volume";
+/// How long a restore waits for a node that is Ready, but does not report on the old volume.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Takes the next step for the LocalVolume `new`, which is to replace the one called `old_name`.
 pub fn reconcile(plan: &mut Plan<'_>, new: &LocalVolume, old_name: &str) {
@@ -125,7 +128,12 @@ fn hand_over(plan: &mut Plan<'_>, old: &LocalVolume, new: &LocalVolume) -> bool 
     }
     // A restore is often needed because the old node is dead. It keeps the old volume, and need not wait for that node.
     let node = plan.get::<Node>("", &old.spec.node_name);
-    old.has_current_status() || node.is_none_or(|node| node.ready_status() != Some("True"))
+    if old.has_current_status() || node.is_none_or(|node| node.ready_status() != Some("True")) {
+        return true;
+    }
+    // A node can be Ready while its local-storage hangs. It has then missed the seal too, which came a change earlier.
+    let has_missed_seal = old.status.observed_generation < old.metadata.generation - 1;
+    has_missed_seal && plan.has_elapsed(ANSWER_TIMEOUT, new.metadata.creation_timestamp)
 }
 
 /// Lists the LocalVolumes that are about to replace the one with this name.

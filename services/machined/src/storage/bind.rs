@@ -31,6 +31,11 @@ impl Operation {
         let name = found.record.id.as_str();
         let mut state = self.observe().await?;
         let existing = state.volumes.iter().find(|volume| volume.metadata.name == name).cloned();
+        // A machine could name the volume of another claim as this one's. Only the user may choose such a volume.
+        let owner = existing.as_ref().map(|volume| volume.spec.claim_ref.to_string());
+        if request.volume.is_empty() && owner.is_some_and(|owner| owner != claim.to_string()) {
+            return Err(Error::NoSuchVolume);
+        }
         if let Some(holder) = existing.as_ref().and_then(|volume| volume.spec.persistent_volume_name.as_deref()) {
             let holder = with_timeout(objects::find(api, PERSISTENTVOLUMES, None, holder)).await?;
             check_is_free(holder.as_ref(), name, claim)?;
@@ -70,7 +75,10 @@ pub(super) fn choose(request: &VolumeBindRequest, claim: &Claim) -> Result<Found
     let candidates: Vec<&Volume> = request.candidates.iter().filter(is_wanted).collect();
     match candidates[..] {
         [] => Err(Error::NoSuchVolume),
-        [volume] => Ok(Found { node: volume.node.clone(), record: serde_json::from_str(&volume.record)? }),
+        [volume] => {
+            let record = Record { id: volume.name.clone(), ..serde_json::from_str(&volume.record)? };
+            Ok(Found { node: volume.node.clone(), record })
+        }
         _ => {
             let describe = |volume: &&Volume| format!("{} on {} {}", volume.name, volume.node, volume.deletion_time);
             Err(Error::SeveralVolumes(candidates.iter().map(describe).collect::<Vec<_>>().join(", ")))

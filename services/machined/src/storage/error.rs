@@ -74,6 +74,8 @@ pub(crate) enum Error {
     CannotBind(String),
     #[error("the claim's volume is out of date: {0}")]
     Outdated(String),
+    #[error("aborted, because the claim's volume has changed meanwhile; the copy stays as LocalVolume {0}")]
+    Superseded(String),
     #[error("aborted, because LocalVolume {0} was deleted")]
     Aborted(String),
 }

@@ -276,6 +276,7 @@ pub(super) fn replacement_stage(new: &LocalVolume, old: Option<&LocalVolume>) ->
     let failure = old.and_then(|old| old.status.backup.failure.as_ref());
     Ok(match (&status.problem, &spec.source, failure) {
         _ if new.metadata.is_terminating() => return Err(Error::Aborted(metadata.name.clone())),
+        _ if spec.replaces.is_none() && spec.recovered => return Err(Error::Superseded(metadata.name.clone())),
         _ if spec.replaces.is_none() => Stage::Done(format!("the claim has LocalVolume {} on {node}", metadata.name)),
         (Some(problem), ..) if problem.reason == Reason::NoRoom => {
             return Err(Error::NoRoom(format!("{node}: {}", problem.message)));

@@ -29,7 +29,7 @@ pub(super) async fn print(time: &str, global: &Global) {
 async fn print_each(time: &str, global: &Global) -> anyhow::Result<()> {
     let since: Timestamp = time.parse()?;
     let machines = Machines::find(&global.without_nodes()).await?;
-    let complete = machines.require_complete();
+    let is_complete = machines.require_complete().is_ok();
     // Each machine's lines are printed as they arrive, so that a slow machine does not hide those of the others.
     let ask = async |node: &str, mut client: Client| {
         let found = client.volume_records(VolumesRequest {}).await?.into_inner();
@@ -38,7 +38,9 @@ async fn print_each(time: &str, global: &Global) -> anyhow::Result<()> {
         }
         Ok(())
     };
-    machines.run_concurrently(ask).await.outcome().and(complete)
+    machines.run_concurrently(ask).await.outcome()?;
+    anyhow::ensure!(is_complete, "only one machine is known; run `cortenctl health` after the restore");
+    Ok(())
 }
 
 /// Says what has happened to a volume since the snapshot, and what that means after the restore.

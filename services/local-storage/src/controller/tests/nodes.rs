@@ -74,7 +74,7 @@ fn report_orphans(cluster: &Cluster, disks: &Mutex<Disks>, node: &str) {
             orphans.push(Orphan::of(record));
         }
     }
-    cluster.patch(StorageNode::RESOURCE, "", node, &json!({"status": {"orphans": orphans}}));
+    cluster.patch(StorageNode::RESOURCE, "", node, &json!({"status": {"orphans": orphans, "supportsRecovery": true}}));
 }
 
 /// Acts once on a LocalVolume or LocalSnapshot as the agent of its node would, and writes the object's status.

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use storage_api::{FINALIZER, LocalVolume, Orphan, Spec};
 
 use super::nodes::Data;
-use super::world::{CLAIM, QUIET, SHOP, World, run_scenario};
+use super::world::{BACKUP, CLAIM, QUIET, SHOP, World, run_scenario};
 use crate::controller::kinds::{Claim, PersistentVolume};
 use crate::resources::claim_ref;
 
@@ -190,6 +190,23 @@ fn a_moved_claim_is_pointed_to_its_new_volume() {
 }
 
 #[test]
+fn no_pod_gets_a_volume_that_was_replaced_while_its_node_did_not_answer() {
+    run_scenario("Delete", async |world| {
+        let app = App::start(world).await;
+        let snapshot = world.cluster.snapshot();
+        world.set_stopped_node("a");
+        world.start_replacement(json!({"backup": BACKUP}));
+        world.cluster.wait_until("the volume is replaced", || world.bound_volume(SHOP).as_deref() == Some("new")).await;
+        world.settle().await;
+        app.restore_store(&snapshot);
+        world.settle().await;
+        world.set_stopped_node("");
+        world.settle().await;
+        assert!(app.mountable().is_none() && app.warnings()[0].contains("--volume new"), "{}", app.describe());
+    });
+}
+
+#[test]
 fn a_claim_gets_no_empty_volume_beside_its_data() {
     run_scenario("Delete", async |world| {
         let snapshot = world.cluster.snapshot();
@@ -316,7 +333,11 @@ async fn recover(app: &mut App<'_>) {
     let world = app.world;
     world.set_stopped_node("");
     world.settle().await;
-    if !app.write() {
+    // A claim that has its last write may still wait until a volume with older data is set aside.
+    let is_on_newest = app.bound().is_some_and(|bound| {
+        bound.disagreement().is_none() && app.newest().iter().any(|data| data.record.id == bound.name())
+    });
+    if !is_on_newest {
         let warnings = app.warnings().join("\n");
         let on_disks = world.disks.lock().data.clone();
         let mut named: Vec<&String> =

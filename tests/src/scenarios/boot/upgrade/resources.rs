@@ -190,7 +190,8 @@ fn stored_objects(machine: &Context) -> Result<BTreeMap<String, Value>> {
         let mut lasting = json!({"uid": metadata["uid"], "labels": metadata["labels"], "spec": object["spec"]});
         // The later controller adds these fields to the volumes that it finds.
         if let Some(spec) = lasting["spec"].as_object_mut() {
-            spec.retain(|field, _| !["claimTemplate", "clusterUid"].contains(&field.as_str()));
+            let added = ["bindRequested", "claimTemplate", "clusterUid", "generation", "recovered", "released"];
+            spec.retain(|field, _| !added.contains(&field.as_str()));
         }
         // The other fields of a status follow the state of the machine, which reboots.
         for field in ["created", "format", "bytes", "capacity", "snapshotHandle", "provisioning", "inventory"] {
