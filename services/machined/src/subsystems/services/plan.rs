@@ -112,7 +112,8 @@ mod tests {
         // Each row has a patch and the services that it restarts. A service that is switched off is not restarted.
         let table: &[(&str, &[&str])] = &[
             ("{}", &[]),
-            ("cluster: {name: other}", &["dashboard"]),
+            // Backups of volumes name their cluster.
+            ("cluster: {name: other}", &["local-storage", "dashboard"]),
             ("cluster: {dashboard: {oidc: {clientID: a}}}", &["dashboard"]),
             (&accepting("machine: {acceptedCAs: LIST}"), &["dashboard"]),
             (&accepting("cluster: {etcd: {acceptedCAs: LIST}}"), &["store", "kube-apiserver"]),
