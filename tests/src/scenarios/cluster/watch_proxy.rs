@@ -11,8 +11,9 @@ use crate::scenarios::network::pod_network::pods::{self, DIRECT, Pods};
 
 const CLUSTER: &str = "e2ewatches";
 const NODES: usize = 2;
-/// The watches of the controller manager and the scheduler.
-const CONTROL_PLANE: [(&str, usize); 2] = [("endpointslices", 1), ("pods", 2)];
+/// The watches of the control plane. The controller manager watches both resources. The scheduler watches pods, and so
+/// does the elected local-storage, which looks at the unscheduled ones.
+const CONTROL_PLANE: [(&str, usize); 2] = [("endpointslices", 1), ("pods", 3)];
 /// A gateway watches the definition of each kind of Gateway API by itself, which shows that it has started.
 const DEFINITIONS: usize = 6;
 
