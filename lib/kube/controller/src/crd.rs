@@ -35,13 +35,22 @@ const DIGEST: &str = "digest";
 /// spec.
 const GENERATION: &str = "generation";
 
-/// The metadata of a CustomResourceDefinition, which is all that the installer reads.
+/// The metadata of a CustomResourceDefinition, which is all that the installer's informers cache.
 #[derive(Clone, Debug, Deserialize)]
 pub struct CustomResourceDefinition {
     pub metadata: ObjectMeta,
 }
 
 impl_object!(CustomResourceDefinition, CUSTOMRESOURCEDEFINITIONS);
+
+/// A CRD together with its spec, which is too large to cache.
+#[derive(Deserialize)]
+struct InstalledDefinition {
+    metadata: ObjectMeta,
+    spec: Value,
+}
+
+impl_object!(InstalledDefinition, CUSTOMRESOURCEDEFINITIONS);
 
 /// What the installer does with a CRD that exists.
 #[derive(Debug, PartialEq, Eq)]
@@ -115,7 +124,7 @@ impl CrdInstaller {
     async fn install(&self, definition: &Value) -> Result<(), Error> {
         let name = meta::name(definition);
         let digest = hex::encode(Sha256::digest(definition.to_string()));
-        let api = Api::<CustomResourceDefinition>::new(&self.client);
+        let api = Api::<InstalledDefinition>::new(&self.client);
         let Some(found) = api.get("", name).await? else {
             let first_generation = 1;
             self.client
@@ -124,7 +133,7 @@ impl CrdInstaller {
             info!(name, "created CustomResourceDefinition");
             return Ok(());
         };
-        match self.decide(&found.metadata, &digest) {
+        match self.decide(&found, definition, &digest) {
             Decision::UpToDate => {}
             Decision::Leave(reason) => info!(name, "not updating CustomResourceDefinition: {reason}"),
             Decision::Update => {
@@ -141,21 +150,26 @@ impl CrdInstaller {
         Ok(())
     }
 
-    /// Decides whether to update an installed CRD. `digest` is the SHA-256 of this release's definition.
-    fn decide(&self, crd: &ObjectMeta, digest: &str) -> Decision {
+    /// Decides whether to update an installed CRD. `digest` is the SHA-256 of `definition`, which is this build's.
+    fn decide(&self, installed: &InstalledDefinition, definition: &Value, digest: &str) -> Decision {
+        let crd = &installed.metadata;
         let written_by = self.annotation(crd, RELEASE).and_then(|release| Version::parse(release).ok());
         let this_release = Version::parse(self.release).ok();
+        let is_from_this_release = written_by == this_release
+            && self.annotation(crd, DIGEST).is_some()
+            && self.recorded_generation(crd) == crd.generation;
         if crd.is_terminating() {
             Decision::Leave("it is being deleted, and will be created again")
         } else if !self.manages(crd) {
             Decision::Leave("someone else has installed or changed it")
         } else if written_by > this_release {
             Decision::Leave("a later release has installed it")
-        } else if written_by == this_release
-            && self.annotation(crd, DIGEST) == Some(digest)
-            && self.recorded_generation(crd) == crd.generation
-        {
+        } else if is_from_this_release && self.annotation(crd, DIGEST) == Some(digest) {
             Decision::UpToDate
+        } else if is_from_this_release && has_additional_fields(&installed.spec, &definition["spec"]) {
+            // All builds between two releases have the same version. Fields are only ever added, so they tell which
+            // build is the later one.
+            Decision::Leave("a later build of this release has installed it")
         } else {
             Decision::Update
         }
@@ -183,5 +197,21 @@ impl CrdInstaller {
 
     fn key(&self, name: &str) -> String {
         format!("{}/{name}", self.group)
+    }
+}
+
+/// Returns true if a schema anywhere in `installed` lists a property that the same schema in `ours` lacks.
+fn has_additional_fields(installed: &Value, ours: &Value) -> bool {
+    match installed {
+        Value::Array(items) => items.iter().enumerate().any(|(index, item)| has_additional_fields(item, &ours[index])),
+        Value::Object(members) => {
+            if let Some(Value::Object(properties)) = members.get("properties")
+                && properties.keys().any(|name| ours["properties"].get(name).is_none())
+            {
+                return true;
+            }
+            members.iter().any(|(name, member)| has_additional_fields(member, &ours[name]))
+        }
+        _ => false,
     }
 }

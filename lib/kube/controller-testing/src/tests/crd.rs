@@ -64,6 +64,17 @@ fn an_upgrade_adds_fields_and_a_rollback_keeps_them() {
 }
 
 #[test]
+fn an_earlier_build_of_the_same_release_keeps_the_fields_of_a_later_one() {
+    simulate(0..3, async |cluster| {
+        install(cluster, GROUP, "1.0.0", Widget::definition()).await;
+        install(cluster, GROUP, "1.0.0", with_field("size")).await;
+        assert!(stores_field(cluster, "size"));
+        install(cluster, GROUP, "1.0.0", Widget::definition()).await;
+        assert!(stores_field(cluster, "size"));
+    });
+}
+
+#[test]
 fn definitions_from_before_the_installer_are_upgraded() {
     // Earlier builds marked a CRD with either the label or the release annotation.
     let legacy_marks =
