@@ -122,6 +122,9 @@ pub(crate) async fn run(machine: Arc<Machine>, name: String) {
 
 /// Lists all tenures, claims this machine's name, and then watches. Returns when the watch ends or the machine loses
 /// its name.
+///
+/// This uses a plain watch, because an informer would fill the console with warnings while the API server starts, and
+/// would wait longer before it reconnects, which would delay revocations.
 async fn follow(machine: &Machine, name: &str) -> Result<(), client::Error> {
     // This uses the machine's own API server on purpose. A machine that was removed from the control plane cannot write
     // through that server, and so cannot take its name back.

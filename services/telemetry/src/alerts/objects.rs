@@ -60,6 +60,13 @@ impl ConfigMap {
 #[serde(default)]
 struct PersistentVolumeClaim {
     metadata: ObjectMeta,
+    status: ClaimStatus,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ClaimStatus {
+    phase: String,
 }
 
 impl_object!(PersistentVolumeClaim, PERSISTENTVOLUMECLAIMS);
@@ -133,7 +140,9 @@ pub async fn list_labeled_claims(client: &Client) -> Result<Vec<LabeledClaim>, E
     let mut claims = Vec::new();
     loop {
         let page = with_timeout(client.list(PERSISTENTVOLUMECLAIMS, None, &params)).await?;
-        claims.extend(page.items.iter().filter_map(labeled_claim));
+        for object in &page.items {
+            claims.extend(labeled_claim(client::nulls::from_value(object)?));
+        }
         if page.continue_token.is_empty() {
             return Ok(claims);
         }
@@ -142,16 +151,13 @@ pub async fn list_labeled_claims(client: &Client) -> Result<Vec<LabeledClaim>, E
 }
 
 /// Returns `None` for a claim that has no data yet, or is being deleted.
-fn labeled_claim(object: &Value) -> Option<LabeledClaim> {
-    let metadata = &object["metadata"];
-    if object["status"]["phase"] == "Pending" || !metadata["deletionTimestamp"].is_null() {
+fn labeled_claim(claim: PersistentVolumeClaim) -> Option<LabeledClaim> {
+    let PersistentVolumeClaim { metadata, status } = claim;
+    if status.phase == "Pending" || metadata.is_terminating() {
         return None;
     }
-    Some(LabeledClaim {
-        namespace: metadata["namespace"].as_str()?.to_owned(),
-        name: metadata["name"].as_str()?.to_owned(),
-        value: metadata["labels"][BACKUP_LABEL].as_str()?.to_owned(),
-    })
+    let value = metadata.label(BACKUP_LABEL)?.to_owned();
+    Some(LabeledClaim { namespace: metadata.namespace, name: metadata.name, value })
 }
 
 /// Extracts the alert rules' input. Returns `None` for a volume that is still being created, or is being deleted.
@@ -216,7 +222,8 @@ mod tests {
     fn only_a_claim_with_data_needs_backups() {
         for (phase, expected) in [("Pending", false), ("Bound", true), ("Lost", true)] {
             let metadata = json!({"namespace": "shop", "name": "data", "labels": {BACKUP_LABEL: "true"}});
-            assert_eq!(labeled_claim(&json!({"metadata": metadata, "status": {"phase": phase}})).is_some(), expected);
+            let claim = json!({"metadata": metadata, "status": {"phase": phase}});
+            assert_eq!(labeled_claim(client::nulls::from_value(&claim).unwrap()).is_some(), expected);
         }
     }
 

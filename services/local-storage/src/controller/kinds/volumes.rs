@@ -185,10 +185,36 @@ pub struct VolumeSpec {
     pub nfs: Option<NfsSource>,
     pub storage_class_name: String,
     /// The cache drops this once it has filled in `node`.
-    node_affinity: Option<Value>,
+    node_affinity: VolumeNodeAffinity,
     /// The node to which the affinity pins a volume of the local driver.
     #[serde(skip)]
     pub node: String,
+}
+
+#[derive(Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+struct VolumeNodeAffinity {
+    required: NodeSelector,
+}
+
+#[derive(Debug, Default, Deserialize, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+struct NodeSelector {
+    node_selector_terms: Vec<NodeSelectorTerm>,
+}
+
+#[derive(Debug, Default, Deserialize, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+struct NodeSelectorTerm {
+    match_expressions: Vec<NodeSelectorRequirement>,
+}
+
+#[derive(Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+struct NodeSelectorRequirement {
+    key: String,
+    operator: String,
+    values: Vec<String>,
 }
 
 #[derive(Debug, Default, Deserialize, Serialize)]
@@ -243,10 +269,14 @@ impl PersistentVolume {
 
 impl Cached for PersistentVolume {
     fn trim(&mut self) {
-        let affinity = self.spec.node_affinity.take().unwrap_or_default();
-        let requirement = &affinity["required"]["nodeSelectorTerms"][0]["matchExpressions"][0];
-        if requirement["key"] == TOPOLOGY_KEY && requirement["operator"] == "In" {
-            requirement["values"][0].as_str().unwrap_or_default().clone_into(&mut self.spec.node);
+        let affinity = std::mem::take(&mut self.spec.node_affinity);
+        if let Some(term) = affinity.required.node_selector_terms.first()
+            && let Some(requirement) = term.match_expressions.first()
+            && requirement.key == TOPOLOGY_KEY
+            && requirement.operator == "In"
+            && let Some(node) = requirement.values.first()
+        {
+            self.spec.node.clone_from(node);
         }
         self.metadata.labels.clear();
         keep_only(&mut self.metadata.annotations, &[PROVISIONED_BY]);

@@ -39,7 +39,7 @@ use crate::identity::node_metadata::NodeMetadata;
 use crate::identity::tenure::{self, Record};
 use crate::identity::{proof, tokens};
 use crate::machine::Machine;
-use crate::subsystems::membership::roster::{self, CONTROL_PLANE};
+use crate::subsystems::membership::roster;
 pub(super) use leave::leave;
 use plan::{Certificate, Grant, Holder, InUse, Node, REGISTRATION_TIMEOUT, Requester, Token};
 
@@ -232,12 +232,11 @@ async fn token(api: &Client, token: &str) -> Result<Token, client::Error> {
 
 /// Finds the Nodes that have this name or one of these addresses.
 async fn nodes(api: &Client, name: &str, addresses: &[IpAddr]) -> Result<Vec<Node>, client::Error> {
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let node = |node: &Value| Node {
-        name: text(&node["metadata"]["name"]),
-        uid: text(&node["metadata"]["uid"]),
-        is_control_plane: node["metadata"]["labels"].get(CONTROL_PLANE).is_some(),
-        addresses: node["status"]["addresses"].as_array().into_iter().flatten().map(|a| text(&a["address"])).collect(),
+    let node = |node: &roster::Node| Node {
+        name: node.metadata.name.clone(),
+        uid: node.metadata.uid.clone(),
+        is_control_plane: node.is_control_plane(),
+        addresses: node.status.addresses.iter().map(|entry| entry.address.clone()).collect(),
     };
     let hosts: Vec<String> = addresses.iter().map(IpAddr::to_string).chain([name.to_owned()]).collect();
     Ok(roster::nodes(api, &hosts).await?.iter().map(node).collect())

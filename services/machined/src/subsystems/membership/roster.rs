@@ -4,9 +4,11 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use api_types::{ObjectMeta, impl_object};
 use client::resource::NODES;
 use client::{Client, query_string};
 use machine_api::v1::{ClusterMachine, StoreMember};
+use serde::Deserialize;
 use serde_json::Value;
 
 use super::peers;
@@ -17,12 +19,48 @@ const REVIEW_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Node {
+    pub(crate) metadata: ObjectMeta,
+    pub(crate) status: NodeStatus,
+}
+
+impl_object!(Node, NODES);
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct NodeStatus {
+    pub(crate) addresses: Vec<NodeAddress>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct NodeAddress {
+    #[serde(rename = "type")]
+    kind: String,
+    pub(crate) address: String,
+}
+
+impl Node {
+    pub(crate) fn is_control_plane(&self) -> bool {
+        self.metadata.label(CONTROL_PLANE).is_some()
+    }
+
+    /// Returns the Node's first internal address, or else its first external one.
+    fn preferred_address(&self) -> Option<&str> {
+        let of_kind = |kind: &str| self.status.addresses.iter().find(|address| address.kind == kind);
+        let preferred = of_kind("InternalIP").or_else(|| of_kind("ExternalIP"))?;
+        Some(&preferred.address)
+    }
+}
+
 /// Lists Nodes in the API server's node view, a reduced form with only a few fields. The result includes every Node
 /// whose name or address is in `hosts`, and may include others. If `hosts` is empty, all Nodes are listed.
-pub(crate) async fn nodes(api: &Client, hosts: &[String]) -> Result<Vec<Value>, client::Error> {
+pub(crate) async fn nodes(api: &Client, hosts: &[String]) -> Result<Vec<Node>, client::Error> {
     let path = NODES.path(None, None, None) + &query_string(&[("host", &hosts.join(","))]);
     let items = api.with_node_view().get_raw(&path).await?.get_mut("items").map(Value::take).unwrap_or_default();
-    serde_json::from_value(items).map_err(|error| client::Error::Response { request: path, reason: error.to_string() })
+    client::nulls::from_value(&items).map_err(|error| client::Error::Response { request: path, reason: error.to_string() })
 }
 
 /// Lists the machines, for validating a new configuration. If the API server or the store's member at `own_ip` does not
@@ -40,22 +78,19 @@ pub(crate) async fn known(machine: &Machine, own_ip: IpAddr) -> Vec<ClusterMachi
 
 /// Lists a machine for each Node that has an address, and for each member that has no such Node. The machine named
 /// `own_name` is marked as `answering`, which tells an API client that the list comes from that machine.
-pub(crate) fn machines(nodes: &[Value], members: &[StoreMember], own_name: &str) -> Vec<ClusterMachine> {
-    let machine = |node: &Value| {
-        let name = node["metadata"]["name"].as_str()?;
-        let addresses = node["status"]["addresses"].as_array()?;
-        let of_type = |wanted: &str| addresses.iter().find(|a| a["type"] == wanted)?["address"].as_str();
-        let address = of_type("InternalIP").or_else(|| of_type("ExternalIP"))?;
-        let labels = &node["metadata"]["labels"];
-        Some(ClusterMachine {
-            name: name.to_owned(),
+pub(crate) fn machines(nodes: &[Node], members: &[StoreMember], own_name: &str) -> Vec<ClusterMachine> {
+    let mut all = Vec::new();
+    for node in nodes {
+        let Some(address) = node.preferred_address() else { continue };
+        let name = &node.metadata.name;
+        all.push(ClusterMachine {
+            name: name.clone(),
             address: address.to_owned(),
             answering: name == own_name,
-            is_worker: labels.get(CONTROL_PLANE).is_none() && members.iter().all(|member| member.name != name),
-            zone: labels["topology.kubernetes.io/zone"].as_str().unwrap_or_default().to_owned(),
-        })
-    };
-    let mut all: Vec<ClusterMachine> = nodes.iter().filter_map(machine).collect();
+            is_worker: !node.is_control_plane() && members.iter().all(|member| member.name != *name),
+            zone: node.metadata.label("topology.kubernetes.io/zone").unwrap_or_default().to_owned(),
+        });
+    }
     for (name, address) in members.iter().filter_map(|member| Some((member.name.clone(), peers::host(member)?))) {
         // A member that has never started has no name.
         if !name.is_empty() && all.iter().all(|known| known.name != name && known.address != address) {
@@ -72,11 +107,17 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_fields_that_are_read_exist() {
+        controller_testing::schemas::assert_fields_exist::<Node>();
+    }
+
+    #[test]
     fn nodes_prefer_internal_addresses_and_members_without_a_node_are_added() {
         let node = |name: &str, addresses: &[(&str, &str)]| {
             let addresses: Vec<Value> =
                 addresses.iter().map(|(kind, at)| json!({"type": kind, "address": at})).collect();
-            json!({"metadata": {"name": name}, "status": {"addresses": addresses}})
+            let node = json!({"metadata": {"name": name}, "status": {"addresses": addresses}});
+            serde_json::from_value::<Node>(node).unwrap()
         };
         let nodes = [
             node("a", &[("Hostname", "a"), ("ExternalIP", "192.0.2.1"), ("InternalIP", "10.0.0.1")]),

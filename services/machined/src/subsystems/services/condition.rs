@@ -2,69 +2,103 @@
 //! to the machine API.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use api_types::{Condition, ObjectMeta, impl_object};
 use client::resource::NODES;
 use client::{Client, Patch};
-use daemon::backoff::Backoff;
+use controller::{Action, All, Api, Controller};
+use futures_util::{StreamExt as _, stream};
 use machine_api::v1::HealthStatus as Status;
+use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::watch;
+use tokio_stream::wrappers::WatchStream;
 
 use super::{CHECK_INTERVAL, FIRST_CHECK, Running};
 use crate::identity::certificates::{authorities, evaluate_authorities, evaluate_leaves};
 use crate::machine::Machine;
 
 const TYPE: &str = "CertificatesExpiring";
+const RETRY_INTERVAL: Duration = Duration::from_secs(15);
 /// The kubelet's kubeconfig. Every machine has one, and it permits writing the status of the machine's own Node.
 pub(super) const KUBECONFIG: &str = "/etc/kubernetes/kubelet.conf";
 
-/// Keeps the condition up to date, writing only when it changes.
-pub(crate) async fn run(machine: Arc<Machine>, mut running: watch::Receiver<Arc<Running>>) {
-    let mut backoff = Backoff::new(FIRST_CHECK, CHECK_INTERVAL);
-    let mut time = machine.time.subscribe();
-    tokio::time::sleep(FIRST_CHECK).await;
-    loop {
-        let current = running.borrow_and_update().clone();
-        // `steps` counts how often the clock has jumped. A jump can change whether a certificate is about to expire.
-        let steps = time.borrow().steps;
-        let reported = report(&machine, &current).await;
-        let is_reported = reported.inspect_err(|error| tracing::info!("cannot report {TYPE} yet: {error}")).is_ok();
-        tokio::select! {
-            changed = running.changed() => if changed.is_err() { return },
-            _ = async { time.wait_for(|time| time.steps != steps).await.map(drop) } => {}
-            () = backoff.wait_after(is_reported) => {}
-            () = tokio::time::sleep(CHECK_INTERVAL) => {}
-        }
-    }
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Node {
+    metadata: ObjectMeta,
+    status: NodeStatus,
 }
 
-async fn report(machine: &Machine, running: &Running) -> Result<(), client::Error> {
-    let api = Client::from_kubeconfig(&machine.paths.at(KUBECONFIG))?;
+impl_object!(Node, NODES);
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct NodeStatus {
+    conditions: Vec<Condition>,
+}
+
+/// Keeps the condition up to date, writing only when it changes.
+pub(crate) async fn run(machine: Arc<Machine>, running: watch::Receiver<Arc<Running>>) {
+    tokio::time::sleep(FIRST_CHECK).await;
+    // `steps` counts how often the clock has jumped. A jump can change whether a certificate is about to expire.
+    let clock_jumps = stream::unfold(machine.time.subscribe(), |mut time| async move {
+        let steps = time.borrow().steps;
+        time.wait_for(|time| time.steps != steps).await.ok()?;
+        Some((All, time))
+    });
+    let (machine, running) = (&machine, &running);
+    let reconcile = |All| async move {
+        let current = running.borrow().clone();
+        match report(machine, &current).await {
+            Ok(()) => Ok(Action::Requeue(CHECK_INTERVAL)),
+            // This is expected until the machine has joined a cluster, so it must not become a warning on the console.
+            Err(error) => {
+                tracing::debug!("cannot report {TYPE} yet: {error}");
+                Ok(Action::Requeue(RETRY_INTERVAL))
+            }
+        }
+    };
+    Controller::singleton("certificates-condition")
+        .reconcile_on(WatchStream::from_changes(running.clone()).map(|_| All))
+        .reconcile_on(clock_jumps)
+        .run(reconcile)
+        .await;
+}
+
+async fn report(machine: &Machine, running: &Running) -> Result<(), controller::Error> {
+    let client = Client::from_kubeconfig(&machine.paths.at(KUBECONFIG))?;
     let name = &running.node.hostname;
-    let node = api.get(NODES, None, name).await?;
+    let Some(node) = Api::<Node>::new(&client).get("", name).await? else {
+        return Err(controller::Error::Object(format!("the kubelet has not registered the Node {name}")));
+    };
     let now = pki::now();
     let verdicts = [evaluate_leaves(&running.leaves(), now), evaluate_authorities(&authorities(&running.config), now)];
     if let Some(condition) = plan(&node, verdicts, &apimachinery::time::now_rfc3339()) {
         let patch = Patch::Strategic(json!({"status": {"conditions": [condition]}}));
-        api.patch(NODES, None, name, Some("status"), &patch).await?;
+        client.patch(NODES, None, name, Some("status"), &patch).await?;
     }
     Ok(())
 }
 
 /// Builds the condition, or returns `None` if the Node already has it. `verdicts` holds the status and message for the
 /// leaf certificates, followed by those for the CAs.
-fn plan(node: &Value, verdicts: [(Status, String); 2], now: &str) -> Option<Value> {
+fn plan(node: &Node, verdicts: [(Status, String); 2], now: &str) -> Option<Value> {
     let (status, reason, message) = match verdicts {
         [(Status::Ok, message), (Status::Ok, _)] => ("False", "CertificatesValid", message),
         [(Status::Ok, _), (_, message)] => ("True", "AuthorityExpiring", message),
         [(_, message), _] => ("True", "RenewalFailing", message),
     };
-    let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
-    let old = conditions.find(|old| old["type"] == TYPE && old["status"] == status);
-    if old.is_some_and(|old| old["message"] == message) {
-        return None;
+    let mut since = now;
+    if let Some(old) = Condition::find(&node.status.conditions, TYPE)
+        && old.status == status
+    {
+        if old.message == message {
+            return None;
+        }
+        since = &old.last_transition_time;
     }
-    let since = old.and_then(|old| old["lastTransitionTime"].as_str()).unwrap_or(now);
     Some(json!({
         "type": TYPE, "status": status, "reason": reason, "message": message,
         "lastHeartbeatTime": now, "lastTransitionTime": since,
@@ -76,9 +110,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_fields_that_are_read_exist() {
+        controller_testing::schemas::assert_fields_exist::<Node>();
+    }
+
+    #[test]
     fn only_changes_are_written() {
         let old = json!({"type": TYPE, "status": "False", "message": "a", "lastTransitionTime": "then"});
-        let node = json!({"status": {"conditions": [old]}});
+        let node: Node = serde_json::from_value(json!({"status": {"conditions": [old]}})).unwrap();
         // Columns: the status and the message for the leaf certificates, the status of the CAs, and `expected`.
         // `expected` has the new condition's status, reason, message and transition time, or is null for no write.
         for (leaves, message, authorities, expected) in [
