@@ -256,7 +256,7 @@ impl PodSync {
         attempt: u32,
     ) -> Result<cri_api::v1::PodSandboxConfig, SandboxError> {
         let config = &self.shared.config;
-        let text = std::fs::read_to_string(&config.resolv_conf).unwrap_or_default();
+        let text = tokio::fs::read_to_string(&config.resolv_conf).await.unwrap_or_default();
         let (name, full) = dns::host_name(pod, &self.shared.node_name, &config.cluster_domain);
         let host_name = dns::kernel_name(pod, name, full);
         if host_name.len() > dns::HOST_NAME_MAX {

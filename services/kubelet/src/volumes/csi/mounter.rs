@@ -3,6 +3,7 @@
 //! be reconstructed from disk.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::ffi::OsString;
 use std::fs;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
@@ -104,19 +105,17 @@ impl Mounter {
     pub async fn mount(&self, driver: &Driver, uid: &str, mount_args: MountArgs) -> Result<VolumePaths, CsiError> {
         let paths = self.paths(uid, &mount_args.record, mount_args.block);
         // The PersistentVolume was replaced after an earlier attempt, whose record is about to be overwritten.
-        if let Some(old) = read(&paths.record).ok().filter(|old| old.handle != mount_args.record.handle) {
+        if let Ok(old) = read(&paths.record).await
+            && old.handle != mount_args.record.handle
+        {
             self.unmount(uid, &old, mount_args.block).await?;
         }
         let _guard = self.lock(&mount_args.record).await;
         let io = |e: io::Error| PathError::new(&paths.record, e);
         // Persist first, or a crash could leak the mount.
         write(&paths.record, &mount_args.record).await.map_err(io)?;
-        make_parent(&paths.target).map_err(io)?;
-        if let Some(link) = &paths.link {
-            make_parent(link).map_err(io)?;
-            let _ = fs::remove_file(link);
-            std::os::unix::fs::symlink(&paths.target, link).map_err(io)?;
-        }
+        let (target, link) = (paths.target.clone(), paths.link.clone());
+        task::blocking(move || prepare_target(&target, link.as_deref())).await.map_err(io)?;
         let staging = if mount_args.inline { String::new() } else { driver.staging(&paths.staging) };
         if !staging.is_empty() {
             self.stage(driver, &paths, &mount_args, &staging).await?;
@@ -169,26 +168,26 @@ impl Mounter {
     /// Tears down all CSI volumes of a pod. Stops at the first error and is safe to retry.
     pub async fn release(&self, uid: &str) -> Result<(), CsiError> {
         let links = plan::pod_devices(&self.root, uid);
-        for name in names(&links) {
+        for name in names(&links).await {
             let file = plan::base(&self.root).join("volumeDevices").join(&name).join("data").join(VOLUME_DATA_FILE);
-            if file.exists() {
-                self.unmount(uid, &read(&file)?, true).await?;
+            if exists(&file).await {
+                self.unmount(uid, &read(&file).await?, true).await?;
             } else {
-                ignore_not_found(fs::remove_file(links.join(&name))).map_err(|e| PathError::new(&links, e))?;
+                remove_file(&links.join(&name)).await.map_err(|e| PathError::new(&links, e))?;
             }
         }
         let dir = plan::pod_volumes(&self.root, uid);
-        for name in names(&dir) {
+        for name in names(&dir).await {
             let file = dir.join(&name).join(VOLUME_DATA_FILE);
-            if !file.exists() {
+            if !exists(&file).await {
                 // Left over from a crash during setup or teardown. Version 0.1 used the second name.
                 for temporary in ["json.new", "new"].map(|extension| file.with_extension(extension)) {
-                    ignore_not_found(fs::remove_file(temporary)).map_err(|e| PathError::new(&dir, e))?;
+                    remove_file(&temporary).await.map_err(|e| PathError::new(&dir, e))?;
                 }
-                fs::remove_dir(dir.join(&name)).map_err(|e| PathError::new(&dir, e))?;
+                remove_dir(&dir.join(&name)).await.map_err(|e| PathError::new(&dir, e))?;
                 continue;
             }
-            self.unmount(uid, &read(&file)?, false).await?;
+            self.unmount(uid, &read(&file).await?, false).await?;
         }
         Ok(())
     }
@@ -200,22 +199,26 @@ impl Mounter {
         let io = |e: io::Error| PathError::new(&paths.target, e);
         driver.unpublish(&record.handle, &paths.target).await?;
         // The driver should have removed the target. Never remove it recursively: it may still be mounted.
-        ignore_not_found(if block { fs::remove_file(&paths.target) } else { fs::remove_dir(&paths.target) })
-            .map_err(io)?;
+        let removed = if block { remove_file(&paths.target).await } else { remove_dir(&paths.target).await };
+        removed.map_err(io)?;
         match &paths.link {
             Some(link) => {
-                if paths.target.parent().is_some_and(|p| names(p).is_empty()) {
+                if let Some(parent) = paths.target.parent()
+                    && names(parent).await.is_empty()
+                {
                     self.unstage(&driver, record, &paths, true).await?;
                 }
-                ignore_not_found(fs::remove_file(link)).map_err(io)?;
+                remove_file(link).await.map_err(io)?;
             }
             None => {
                 if !self.is_used(record, Some(uid)).await {
                     self.unstage(&driver, record, &paths, false).await?;
                 }
                 // Remove this last, so that a retry still finds the volume.
-                ignore_not_found(fs::remove_file(&paths.record)).map_err(io)?;
-                paths.record.parent().map_or(Ok(()), fs::remove_dir).map_err(io)?;
+                remove_file(&paths.record).await.map_err(io)?;
+                if let Some(parent) = paths.record.parent() {
+                    remove_dir(parent).await.map_err(io)?;
+                }
             }
         }
         Ok(())
@@ -231,7 +234,8 @@ impl Mounter {
             pods.iter().filter(|uid| Some(*uid) != except_uid.as_ref()).any(|uid| {
                 let dir = plan::pod_volumes(&root, uid);
                 let is_same = |other: VolumeData| other.driver == record.driver && other.handle == record.handle;
-                names(&dir).iter().any(|name| read(&dir.join(name).join(VOLUME_DATA_FILE)).is_ok_and(is_same))
+                let mut files = names_blocking(&dir).into_iter().map(|name| dir.join(name).join(VOLUME_DATA_FILE));
+                files.any(|file| read_blocking(&file).is_ok_and(is_same))
             })
         })
         .await
@@ -252,24 +256,27 @@ impl Mounter {
             driver.unstage(&record.handle, &paths.staging).await?;
         }
         self.staged.lock().remove(&(driver.name.clone(), record.handle.clone()));
-        ignore_not_found(fs::remove_dir(&paths.staging)).map_err(io)?;
+        remove_dir(&paths.staging).await.map_err(io)?;
         if block {
             let own = paths.record.parent().and_then(Path::parent);
-            ignore_not_found(fs::remove_file(&paths.record)).map_err(io)?;
+            remove_file(&paths.record).await.map_err(io)?;
             for dir in [paths.record.parent(), own, paths.target.parent()].into_iter().flatten() {
-                ignore_not_found(fs::remove_dir(dir)).map_err(io)?;
+                remove_dir(dir).await.map_err(io)?;
             }
             return Ok(());
         }
-        ignore_not_found(fs::remove_file(staging_record(&paths.staging))).map_err(io)?;
-        Ok(paths.staging.parent().map_or(Ok(()), |dir| ignore_not_found(fs::remove_dir(dir))).map_err(io)?)
+        remove_file(&staging_record(&paths.staging)).await.map_err(io)?;
+        if let Some(parent) = paths.staging.parent() {
+            remove_dir(parent).await.map_err(io)?;
+        }
+        Ok(())
     }
 
     /// Unstages unused volumes left by an earlier kubelet process.
     pub async fn unstage_orphans(&self, driver: &Driver) {
         let dir = plan::base(&self.root).join(&driver.name);
-        for name in names(&dir) {
-            let Ok(record) = read(&dir.join(name).join(VOLUME_DATA_FILE)) else { continue };
+        for name in names(&dir).await {
+            let Ok(record) = read(&dir.join(name).join(VOLUME_DATA_FILE)).await else { continue };
             let _guard = self.lock(&record).await;
             if self.is_used(&record, None).await {
                 continue;
@@ -287,8 +294,28 @@ fn staging_record(staging: &Path) -> PathBuf {
     staging.with_file_name(VOLUME_DATA_FILE)
 }
 
-fn names(dir: &Path) -> Vec<std::ffi::OsString> {
+/// Lists the entries of a directory. The list is empty if the directory cannot be read.
+async fn names(dir: &Path) -> Vec<OsString> {
+    let dir = dir.to_owned();
+    task::blocking(move || names_blocking(&dir)).await
+}
+
+fn names_blocking(dir: &Path) -> Vec<OsString> {
     fs::read_dir(dir).into_iter().flatten().flatten().map(|e| e.file_name()).collect()
+}
+
+async fn exists(path: &Path) -> bool {
+    tokio::fs::try_exists(path).await.unwrap_or(false)
+}
+
+/// Removes a file, unless it is gone already.
+async fn remove_file(path: &Path) -> io::Result<()> {
+    ignore_not_found(tokio::fs::remove_file(path).await)
+}
+
+/// Removes an empty directory, unless it is gone already.
+async fn remove_dir(path: &Path) -> io::Result<()> {
+    ignore_not_found(tokio::fs::remove_dir(path).await)
 }
 
 fn ignore_not_found(outcome: io::Result<()>) -> io::Result<()> {
@@ -303,7 +330,23 @@ fn make_parent(path: &Path) -> io::Result<()> {
     path.parent().map_or(Ok(()), make)
 }
 
-fn read(path: &Path) -> Result<VolumeData, CsiError> {
+/// Creates the directory in which the driver publishes a volume and, for a block volume, the pod's link to the device.
+fn prepare_target(target: &Path, link: Option<&Path>) -> io::Result<()> {
+    make_parent(target)?;
+    if let Some(link) = link {
+        make_parent(link)?;
+        let _ = fs::remove_file(link);
+        std::os::unix::fs::symlink(target, link)?;
+    }
+    Ok(())
+}
+
+async fn read(path: &Path) -> Result<VolumeData, CsiError> {
+    let path = path.to_owned();
+    task::blocking(move || read_blocking(&path)).await
+}
+
+fn read_blocking(path: &Path) -> Result<VolumeData, CsiError> {
     let text = fs::read(path).map_err(|e| PathError::new(path, e))?;
     serde_json::from_slice(&text).map_err(|e| PathError::new(path, e).into())
 }

@@ -75,7 +75,8 @@ impl Initiator<'_> {
         let Some(spec) = Spec::of(&pod.metadata.namespace, volume, pv) else { return Ok(None) };
         let file = pod_dir(self.root, &pod.metadata.uid).join(RECORDS).join(&volume.name);
         let target = volume_dir(self.root, &pod.metadata.uid, PLUGIN, &volume.name);
-        let known = read(&file);
+        let record_file = file.clone();
+        let known = task::blocking(move || read(&record_file)).await;
         match (&known, &spec.fs_type) {
             (Some(record), None) if Path::new(&record.device()).exists() => {
                 return Ok(Some(Source::Device(record.device().into())));
@@ -141,7 +142,9 @@ impl Initiator<'_> {
         let record = Record { address, iqn, lun, interface, unique_name };
         let json = serde_json::to_vec(&record).map_err(io::Error::other)?;
         // Not durable: no session survives a power cut.
-        daemon::fs::write_atomic(file, &json, WriteOptions::PRIVATE).map_err(with_path(file))?;
+        let path = file.to_owned();
+        let write = move || daemon::fs::write_atomic(&path, &json, WriteOptions::PRIVATE);
+        task::blocking(write).await.map_err(with_path(file))?;
         Ok((record, chap))
     }
 
@@ -167,8 +170,8 @@ fn marker(record: &Path) -> PathBuf {
 }
 
 async fn is_ready(record: &Path, target: &Path) -> Result<bool, IscsiError> {
-    let target = target.to_owned();
-    Ok(marker(record).exists() && task::blocking(move || linux::mount::is_mount_point(&target)).await?)
+    let (marker, target) = (marker(record), target.to_owned());
+    task::blocking(move || Ok(marker.exists() && linux::mount::is_mount_point(&target)?)).await
 }
 
 /// Runs `work` under the target's lock, unless the record's file is gone by then. A target may be silent for minutes,
