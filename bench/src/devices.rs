@@ -18,7 +18,7 @@ use qemu::Hardware;
 use serde_json::Value;
 use tests::context::Context;
 use tests::report::{line, report_memory};
-use tests::support::device_lab::{Lab, PATIENCE, Request, name_of, pod, with_lab};
+use tests::support::device_lab::{Lab, Request, TIMEOUT, name_of, pod, with_lab};
 
 use crate::pods::{STARTING, operations};
 
@@ -125,7 +125,7 @@ fn time_until(
         while !has_effect(changes.recv().await.context("the watch ended")?.object()) {}
         Ok(milliseconds(start))
     };
-    lab.runtime.block_on(async { tokio::time::timeout(PATIENCE, effect).await })?
+    lab.runtime.block_on(async { tokio::time::timeout(TIMEOUT, effect).await })?
 }
 
 fn hot_plug(lab: &Lab<'_>, rounds: usize) -> Result<()> {

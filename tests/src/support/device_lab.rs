@@ -24,7 +24,7 @@ pub const CLASSES: Resource = Resource::new("resource.k8s.io", "v1", "deviceclas
 pub const SLICES: Resource = Resource::new("resource.k8s.io", "v1", "resourceslices", "ResourceSlice", false);
 const DEFAULT: Option<&str> = Some("default");
 /// Longer than the kubelet's longest pause between two attempts to start a pod.
-pub const PATIENCE: Duration = Duration::from_secs(120);
+pub const TIMEOUT: Duration = Duration::from_secs(120);
 /// The nodes that every container has.
 const COMMON_NODES: [&str; 7] = ["full", "null", "pts/ptmx", "random", "tty", "urandom", "zero"];
 
@@ -132,7 +132,7 @@ impl Lab<'_> {
     /// Retries `look` until it succeeds, and returns what it has found.
     pub fn until<T>(&self, what: &str, mut look: impl FnMut() -> Result<T>) -> Result<T> {
         let mut found = None;
-        self.context.within(PATIENCE, what, || look().map(|value| found = Some(value)))?;
+        self.context.within(TIMEOUT, what, || look().map(|value| found = Some(value)))?;
         found.context("nothing was found")
     }
 

@@ -110,7 +110,9 @@ impl Nvidia {
                 let driver = driver.as_ref().map_err(Clone::clone)?;
                 let minor = gpu::describe(device, driver)?;
                 // A GPU that has fallen off the bus would only make nvidia-smi hang.
-                device.problem.clone().map_or(Ok(()), Err)?;
+                if let Some(problem) = &device.problem {
+                    return Err(problem.clone());
+                }
                 let scan = Scan { driver, layer: layer.as_ref().map_err(Clone::clone)?, mig: &self.mig, is_allocated };
                 retry.run(now, || gpu.prepare(device, minor, &scan)).and(uvm.clone())
             };

@@ -85,14 +85,17 @@ impl Plugin for VersionSkew {
     fn validate<'a>(&'a self, cx: &'a Context<'_>, request: &'a AdmissionRequest<'_>) -> AdmissionFuture<'a> {
         let is_write = matches!(request.operation, Operation::Create | Operation::Update);
         let resource = (request.resource.group(), request.resource.plural());
-        let refusal = is_write.then(|| introduced(resource, request.object, request.old)).flatten().and_then(|name| {
-            Some(ApiError::unavailable(format!(
-                "{name} needs Kubernetes {} on all API servers, but {} is older; try again when it is upgraded",
+        let mut verdict = Ok(());
+        if is_write
+            && let Some(name) = introduced(resource, request.object, request.old)
+            && let Some(older) = identity::older_server(cx.state)
+        {
+            verdict = Err(ApiError::unavailable(format!(
+                "{name} needs Kubernetes {} on all API servers, but {older} is older; try again when it is upgraded",
                 level::RELEASE,
-                identity::older_server(cx.state)?,
-            )))
-        });
-        Box::pin(std::future::ready(refusal.map_or(Ok(()), Err)))
+            )));
+        }
+        Box::pin(std::future::ready(verdict))
     }
 }
 

@@ -14,7 +14,7 @@ const MAX_MISSING: usize = 10_000;
 const MAX_MESSAGE_BYTES: usize = 32 << 10;
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum CoverageError {
     #[error("is attempting to grant RBAC permissions not currently held:\n{0}")]
     NotHeld(String),
     #[error(
@@ -29,18 +29,18 @@ type Lists<'a> = [&'a [String]; 5];
 type Held<'a> = [BTreeSet<&'a str>; 5];
 
 /// Succeeds if `own` grants everything that `requested` does.
-pub fn check(own: &Resolved<'_>, requested: &[Rule]) -> Result<(), Refusal> {
+pub fn check(own: &Resolved<'_>, requested: &[Rule]) -> Result<(), CoverageError> {
     check_within(own, requested, MAX_STEPS)
 }
 
-fn check_within(own: &Resolved<'_>, requested: &[Rule], steps: usize) -> Result<(), Refusal> {
+fn check_within(own: &Resolved<'_>, requested: &[Rule], steps: usize) -> Result<(), CoverageError> {
     let held = own.rules.iter().map(|rule| rule.lists().map(|list| list.iter().map(String::as_str).collect()));
     let mut search = Search { held: held.collect(), last: 0, steps: Cell::new(steps), missing: Vec::new() };
     let finished = search.run(requested).is_some();
     match search.missing.is_empty() {
         true if finished => Ok(()),
-        false if !own.incomplete => Err(Refusal::NotHeld(describe(&search.missing, finished))),
-        _ => Err(Refusal::TooLarge),
+        false if !own.incomplete => Err(CoverageError::NotHeld(describe(&search.missing, finished))),
+        _ => Err(CoverageError::TooLarge),
     }
 }
 
@@ -210,7 +210,7 @@ mod tests {
             r#"{NonResourceURLs:["/x"], Verbs:["get"]}"#,
             r#"{NonResourceURLs:["/x"], Verbs:["put"]}"#,
         ];
-        assert_eq!(check(&held(&own), &requested), Err(Refusal::NotHeld(want.join("\n"))));
+        assert_eq!(check(&held(&own), &requested), Err(CoverageError::NotHeld(want.join("\n"))));
     }
 
     /// Grants 160,000 permissions.
@@ -225,8 +225,8 @@ mod tests {
         assert_eq!(within(&[wide()]), Ok(()));
         assert_eq!(within(&Rule::everything()), Ok(()));
         let halves: Vec<_> = wide().verbs.chunks(10).map(|verbs| Rule { verbs: verbs.to_vec(), ..wide() }).collect();
-        assert_eq!(within(&halves), Err(Refusal::TooLarge));
-        assert_eq!(check(&Resolved { incomplete: true, ..held(&[]) }, &[wide()]), Err(Refusal::TooLarge));
+        assert_eq!(within(&halves), Err(CoverageError::TooLarge));
+        assert_eq!(check(&Resolved { incomplete: true, ..held(&[]) }, &[wide()]), Err(CoverageError::TooLarge));
 
         let many: Vec<_> =
             (0..200).map(|n| Rule { api_groups: vec![n.to_string()], ..Rule::everything()[0].clone() }).collect();

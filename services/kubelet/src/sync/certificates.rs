@@ -28,7 +28,7 @@ use crate::volumes::payload::{Credential, Credentials};
 const REQUESTS: Resource =
     Resource::new("certificates.k8s.io", "v1", "podcertificaterequests", "PodCertificateRequest", true);
 /// How long a pod waits for its first certificates before that is reported.
-const PATIENCE: Duration = Duration::from_secs(10);
+const ISSUE_TIMEOUT: Duration = Duration::from_secs(10);
 /// By then the cleaner has deleted a request.
 const ABANDON_AFTER: Duration = Duration::from_secs(15 * 60);
 /// To a node whose clock is far ahead, every certificate is due at once.
@@ -77,7 +77,7 @@ type State = Result<Issued, Arc<CertificateError>>;
 pub struct PodCertificates {
     /// By volume name and index of the source.
     states: HashMap<(String, usize), watch::Receiver<State>>,
-    patient_until: Instant,
+    issue_deadline: Instant,
     _tasks: JoinSet<()>,
 }
 
@@ -96,7 +96,7 @@ impl PodCertificates {
                 tasks.spawn(task::finite("pod certificate", requester.run(state, wake.clone())));
             }
         }
-        PodCertificates { states, patient_until: Instant::now() + PATIENCE, _tasks: tasks }
+        PodCertificates { states, issue_deadline: Instant::now() + ISSUE_TIMEOUT, _tasks: tasks }
     }
 
     /// Returns what there is, after a short wait for the first certificates.
@@ -104,7 +104,7 @@ impl PodCertificates {
         let is_answered = |state: &State| !matches!(state, Err(error) if matches!(**error, CertificateError::Pending));
         let mut credentials = Credentials::new();
         for (place, state) in &mut self.states {
-            let _ = tokio::time::timeout_at(self.patient_until, state.wait_for(is_answered)).await;
+            let _ = tokio::time::timeout_at(self.issue_deadline, state.wait_for(is_answered)).await;
             let current = state.borrow().clone();
             credentials.insert(place.clone(), current.map(|issued| issued.credential).map_err(|error| error as _));
         }

@@ -15,7 +15,7 @@ use crate::api::session::{Server, Session};
 use crate::support::stack::Stack;
 
 const ROUNDS: usize = 20;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY: Duration = Duration::from_millis(2);
 
 pub async fn run(mut stack: Stack) -> Result<()> {
@@ -43,7 +43,7 @@ pub async fn run(mut stack: Stack) -> Result<()> {
 
 /// A starting server may ask for patience, but never denies that a kind exists.
 async fn starts_with_its_definitions(server: &Server) -> Result<()> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         if let Ok(mut session) = server.open().await {
             let status = session.get("/apis/early.example.com/v1/widgets").await?.status;
@@ -69,7 +69,7 @@ async fn judged(server: &Server, name: &str) -> Result<bool> {
             }
         }
     };
-    tokio::time::timeout(PATIENCE, waiting).await.with_context(|| format!("waiting for {name}"))?
+    tokio::time::timeout(TIMEOUT, waiting).await.with_context(|| format!("waiting for {name}"))?
 }
 
 /// Defines a kind, uses it on every server without delay and deletes it. The next round must not find its objects.
@@ -88,7 +88,7 @@ async fn is_served_everywhere(server: &Server, sessions: &mut [Session]) -> Resu
     }
     let deleted = own.request(Method::DELETE, &path, "application/json", "".into()).await?;
     ensure!(deleted.status == 200, "DELETE {path}: {}", deleted.json());
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     for session in sessions {
         while session.get(WIDGETS).await?.status != 404 {
             ensure!(Instant::now() < deadline, "a deleted kind is still served");

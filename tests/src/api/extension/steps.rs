@@ -20,7 +20,7 @@ use crate::support::stack::Stack;
 
 pub const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 /// The deadline of `until` and of an event.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// The deadline of any step; longer than that of a webhook.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY: Duration = Duration::from_millis(50);
@@ -84,7 +84,7 @@ impl<'a> Runner<'a> {
     async fn step(&mut self, step: &Step) -> Result<()> {
         self.calls.clear();
         let text = self.variables.expand(&step.text);
-        let (text, patience) = text.strip_prefix("until ").map_or((&*text, Duration::ZERO), |text| (text, PATIENCE));
+        let (text, patience) = text.strip_prefix("until ").map_or((&*text, Duration::ZERO), |text| (text, TIMEOUT));
         let deadline = Instant::now() + patience;
         loop {
             let outcome = timeout(STEP_TIMEOUT, self.perform(text)).await?;
@@ -168,7 +168,7 @@ impl<'a> Runner<'a> {
 
     /// Repeats a GET until its answer is accepted.
     async fn wait_for(&mut self, path: &str, accept: fn(&Outcome) -> bool) -> Result<Outcome> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let outcome = self.send("GET", path, vec![], String::new()).await?;
             if accept(&outcome) {
@@ -250,7 +250,7 @@ impl<'a> Runner<'a> {
 
     async fn event(&mut self, name: &str) -> Result<Outcome> {
         let (_, events) = self.watches.get_mut(name).context("no such watch")?;
-        let event = timeout(PATIENCE, events.next()).await.context("no event")?;
+        let event = timeout(TIMEOUT, events.next()).await.context("no event")?;
         Ok(Outcome::new(0, event.map_or_else(|error| error.to_string(), |event| event.to_string())))
     }
 

@@ -21,7 +21,7 @@ use crate::context::Context;
 use crate::scenarios::config::apply::contains;
 use crate::support::dhcp_server;
 
-const PATIENCE: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 /// The command line of an addon that stands for corten.efi.
 const ARGUMENTS: &str = "console=ttyS0";
 
@@ -50,7 +50,7 @@ impl Server<'_> {
     fn story(&self) -> Result<()> {
         let Self { context, node, .. } = self;
         self.enable()?;
-        context.within(PATIENCE, "the image", || self.load())?;
+        context.within(TIMEOUT, "the image", || self.load())?;
         let _site = dhcp_server::Server::start(&segment(&context.cluster), node.address)?;
         let blank = Cluster { config_argument: Some(String::new()), ..context.cluster.clone() };
         context.driver().power_on(&blank, node, &context.artifacts)?;
@@ -120,7 +120,7 @@ impl Server<'_> {
             let events = context.kubectl("get events --field-selector involvedObject.kind=Machine")?;
             ["Joined", "EraseRefused"].into_iter().try_for_each(|reason| contains(&events, reason))
         })?;
-        context.within(PATIENCE, "the pod", || contains(&context.kubectl("get pod web")?, "Running")).map(drop)
+        context.within(TIMEOUT, "the pod", || contains(&context.kubectl("get pod web")?, "Running")).map(drop)
     }
 
     /// Asks as firmware does, with the MAC address that the driver derives from `address`. Returns the image's URL.
@@ -156,7 +156,7 @@ impl Server<'_> {
 
     fn wait_for(&self, reason: &str) -> Result<Value> {
         let mut status = Value::Null;
-        self.context.within(PATIENCE, reason, || {
+        self.context.within(TIMEOUT, reason, || {
             status = self.context.get(&format!("machine {}", self.name))?["status"].take();
             ensure!(status["provisioning"]["reason"] == reason, "{status}");
             Ok(())

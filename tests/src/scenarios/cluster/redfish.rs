@@ -12,7 +12,7 @@ use crate::context::{Context, condition};
 use crate::support::bmc::{Bmc, PASSWORD, USERNAME};
 
 const UUID: &str = "b81f04d6-3a7c-4e29-9c50-6f2d8e1a47b3";
-const PATIENCE: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 
 pub fn run(context: &Context) -> Result<()> {
     context.on_cluster("e2eredfish", Size { control_planes: 1, workers: 1 }, |context| {
@@ -30,7 +30,7 @@ fn story(context: &Context) -> Result<()> {
     let [_, worker] = &context.cluster.nodes[..] else { bail!("not two machines") };
     let bmc = connect(context, worker)?;
     let ordered = |expected: &str| {
-        context.within(PATIENCE, expected, || {
+        context.within(TIMEOUT, expected, || {
             ensure!(bmc.orders().join(" ") == expected, "{:?}", bmc.orders());
             Ok(())
         })
@@ -93,7 +93,7 @@ fn definitions(context: &Context) -> Result<()> {
     let is_kept =
         |kind| context.get(&format!("crd {kind}.metal.corten.dev")).map(|it| it.to_string().contains("Foreign"));
     // The controller comes to this one last.
-    context.within(PATIENCE, "the update", || (!is_kept("machinepools")?).then_some(()).context("unchanged"))?;
+    context.within(TIMEOUT, "the update", || (!is_kept("machinepools")?).then_some(()).context("unchanged"))?;
     ensure!(is_kept("machines")?, "a later release's definition was replaced");
     Ok(())
 }
@@ -103,7 +103,7 @@ fn machine(context: &Context, node: &Node) -> Result<Value> {
 }
 
 fn reaches(context: &Context, node: &Node, phase: &str, step: &str) -> Result<Duration> {
-    context.within(PATIENCE, phase, || {
+    context.within(TIMEOUT, phase, || {
         let status = &machine(context, node)?["status"];
         ensure!(status["phase"] == phase && status["lastOperation"]["step"] == step, "{status}");
         Ok(())

@@ -17,7 +17,7 @@ use crate::context::{Context, condition};
 use crate::support::bmc::{Bmc, PASSWORD, USERNAME};
 
 const UUIDS: [&str; 2] = ["4c1d7a52-90be-4f36-8a17-5de2c0b9f341", "7e60b3c8-12af-4d95-b7e4-a98c31f5d026"];
-const PATIENCE: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 const POOL: &str = "
 apiVersion: metal.corten.dev/v1
 kind: MachinePool
@@ -55,7 +55,7 @@ fn story(context: &Context) -> Result<()> {
     bmc.ignore_orders(true);
     context.apply(POOL)?;
     signal(context, victim, "", Signal::SIGSTOP)?;
-    context.within(PATIENCE, "an order", || bmc.orders().first().map(drop).context("none"))?;
+    context.within(TIMEOUT, "an order", || bmc.orders().first().map(drop).context("none"))?;
     // With a member frozen, a request can fail.
     context.eventually("spec.power", || set(context, second, json!({"power": "Off"})))?;
     wait_for(context, second, "Blocked", "Quorum")?;
@@ -67,7 +67,7 @@ fn story(context: &Context) -> Result<()> {
     bmc.ignore_orders(false);
     [first, second].into_iter().try_for_each(|node| signal(context, node, "metal-", Signal::SIGKILL))?;
     moves(context, first)?;
-    context.within(PATIENCE, "the machine's return", || {
+    context.within(TIMEOUT, "the machine's return", || {
         let status = &context.get(&format!("machine {}", victim.name))?["status"];
         ensure!(status["lastOperation"]["step"] == "Succeeded" && !is_tainted(context, victim)?, "{status}");
         Ok(())
@@ -102,11 +102,11 @@ fn connect(context: &Context, victim: &Node) -> Result<Bmc> {
 
 fn moves(context: &Context, to: &Node) -> Result<()> {
     let old = instances();
-    context.within(PATIENCE, "the power cut", || (instances() != old).then_some(()).context("the pod runs"))?;
+    context.within(TIMEOUT, "the power cut", || (instances() != old).then_some(()).context("the pod runs"))?;
     ensure!(instances().iter().all(|process| !old.contains(process)), "the pod runs twice");
-    let took = context.within(PATIENCE, "the pod's successor", || is_on(context, to))?;
+    let took = context.within(TIMEOUT, "the pod's successor", || is_on(context, to))?;
     println!("  scheduled again {took:.2?} after the power was cut");
-    context.within(PATIENCE, "its start", || runs_once(context, to)).map(drop)
+    context.within(TIMEOUT, "its start", || runs_once(context, to)).map(drop)
 }
 
 fn described(context: &Context) -> Result<()> {
@@ -146,7 +146,7 @@ pub(super) fn set(context: &Context, node: &Node, spec: Value) -> Result<()> {
 }
 
 pub(super) fn wait_for(context: &Context, node: &Node, kind: &str, reason: &str) -> Result<Duration> {
-    context.within(PATIENCE, &format!("{kind} to be {reason}"), || {
+    context.within(TIMEOUT, &format!("{kind} to be {reason}"), || {
         let machine = context.get(&format!("machine {}", node.name))?;
         ensure!(condition(&machine, kind).is_some_and(|it| it["reason"] == reason), "{}", machine["status"]);
         Ok(())

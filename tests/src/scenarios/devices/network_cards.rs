@@ -25,7 +25,7 @@ use crate::support::made_machine::MadeMachine;
 /// The card, and then its functions.
 const INTERFACES: [&str; 3] = ["pf0", "vf0", "vf1"];
 const BRIDGE: &str = "cards";
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 struct Lab<'a> {
     context: &'a Context,
@@ -193,7 +193,7 @@ fn compete(lab: &Lab, pods: &[String; 2], classes: [&str; 2]) -> Result<()> {
 
 impl Lab<'_> {
     fn until(&self, description: &str, check: impl FnMut() -> Result<()>) -> Result<()> {
-        self.context.within(PATIENCE, description, check).map(drop)
+        self.context.within(TIMEOUT, description, check).map(drop)
     }
 
     /// Describes a pod that the scheduler brings to the node with this index.

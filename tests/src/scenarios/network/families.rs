@@ -19,7 +19,7 @@ use crate::scenarios::pods::streams;
 const SHARED: usize = 9;
 /// Shorter than the time for which Linux trusts a neighbour, so only an announcement can end the outage.
 const FAILOVER: Duration = Duration::from_secs(14);
-const PATIENCE: Duration = Duration::from_secs(90);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(90);
 
 struct Trial<'a> {
     context: &'a Context,
@@ -79,7 +79,7 @@ impl Trial<'_> {
     }
 
     fn until(&self, description: &str, check: impl FnMut() -> Result<()>) -> Result<()> {
-        self.context.within(PATIENCE, description, check).map(drop)
+        self.context.within(CONVERGENCE_TIMEOUT, description, check).map(drop)
     }
 
     fn pod_ips(&self, pod: &str) -> Result<Vec<IpAddr>> {

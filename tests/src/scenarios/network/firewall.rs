@@ -21,7 +21,7 @@ use crate::support::plugin::init_process_of;
 const CLUSTER: &str = "e2efirewall";
 const TABLE: &str = "table inet corten-firewall";
 const CLIENT: &str = "198.51.100.7";
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 /// The kernel answers a SYN by itself. A late answer from an open port only costs another attempt.
 const SILENCE: Duration = Duration::from_millis(100);
 const KUBELET: u16 = 10250;
@@ -68,7 +68,7 @@ fn inside(trio: &Context) -> Result<()> {
     trio.cortenctl(&["health", "--wait", "3m"])?;
     let pods = Pods::start(trio, &[DIRECT, VXLAN])?;
     pods.reach_through_services(3)?;
-    trio.within(PATIENCE, "cluster DNS", || pods.run("pod-3", "resolve far").map(drop)).map(drop)
+    trio.within(TIMEOUT, "cluster DNS", || pods.run("pod-3", "resolve far").map(drop)).map(drop)
 }
 
 fn strangers(trio: &Context) -> Result<()> {
@@ -91,7 +91,7 @@ fn discovery(trio: &Context) -> Result<()> {
     client.set_read_timeout(Some(SILENCE))?;
     let answer = || server.send_to(b"a", client.local_addr()?).and_then(|_| client.recv(&mut [0]));
     ensure!(answer().is_err(), "an answer without a question has arrived");
-    let asked = trio.within(PATIENCE, "an answer", || {
+    let asked = trio.within(TIMEOUT, "an answer", || {
         client.send_to(b"q", (Ipv4Addr::BROADCAST, 7446))?;
         Ok(answer().map(drop)?)
     });
@@ -143,7 +143,7 @@ fn cold_boot(trio: &Context) -> Result<()> {
 
 fn removal(trio: &Context) -> Result<()> {
     let node = worker(trio);
-    trio.within(PATIENCE, "health", || contains(&trio.cortenctl_on(node, &["health"])?, "the rules are in force"))?;
+    trio.within(TIMEOUT, "health", || contains(&trio.cortenctl_on(node, &["health"])?, "the rules are in force"))?;
     patch(trio, &json!({"machine": {"network": {"firewall": null}}}), &["--mode", "no-reboot"])?;
     expect(trio, node, &[KUBELET], &[])?;
     let tables = nft(trio, node, "list tables")?;
@@ -176,7 +176,7 @@ fn expect(trio: &Context, node: &Node, open: &[u16], closed: &[u16]) -> Result<(
 fn expect_at(trio: &Context, address: IpAddr, open: &[u16], closed: &[u16]) -> Result<()> {
     for port in open.iter().chain(closed) {
         let target = SocketAddr::new(address, *port);
-        trio.within(PATIENCE, &format!("the verdict on {target}"), || {
+        trio.within(TIMEOUT, &format!("the verdict on {target}"), || {
             let connected = run_in(&segment(&trio.cluster), || TcpStream::connect_timeout(&target, SILENCE))?;
             match (connected.map_err(|error| error.kind()), open.contains(port)) {
                 (Ok(_) | Err(ErrorKind::ConnectionRefused), true) | (Err(ErrorKind::TimedOut), false) => Ok(()),

@@ -23,7 +23,7 @@ use crate::telemetry::{nodes, trust};
 /// Enough for the longest line that a node keeps, with every byte escaped.
 const LINE_BYTES: usize = 2 << 20;
 /// Past lines are merged exactly, so all nodes wait for the slowest. These bound how long one can hold up the others.
-const PATIENCE: Duration = Duration::from_secs(60);
+const PAST_TIMEOUT: Duration = Duration::from_secs(60);
 const PAST_BYTES: usize = 1 << 30;
 
 type Chunks = MapErr<BodyDataStream<Incoming>, fn(hyper::Error) -> io::Error>;
@@ -79,7 +79,7 @@ impl<'a> Feed<'a> {
         let text = if self.query.follow {
             self.lines.next().await
         } else {
-            timeout(PATIENCE.saturating_sub(self.waited), self.lines.next()).await.map_err(|_| Failure::Silent)?
+            timeout(PAST_TIMEOUT.saturating_sub(self.waited), self.lines.next()).await.map_err(|_| Failure::Silent)?
         };
         let text = text.transpose().map_err(|error| match error {
             LinesCodecError::MaxLineLengthExceeded => Failure::Malformed,

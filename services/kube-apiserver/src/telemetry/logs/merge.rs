@@ -26,7 +26,7 @@ const AHEAD_SECONDS: i64 = 60;
 /// Bounds the queue to the client in bytes.
 const PIECE_BYTES: usize = 16 << 10;
 /// How long a tail is held in memory for a client that does not read it.
-const TAIL_PATIENCE: Duration = Duration::from_secs(60);
+const TAIL_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct Merge<'a> {
     pub state: &'a State,
@@ -146,7 +146,7 @@ async fn send(client: &Sender<Vec<u8>>, line: Vec<u8>) {
 }
 
 async fn send_tail(client: &Sender<Vec<u8>>, mut lines: VecDeque<Vec<u8>>) {
-    let deadline = Instant::now() + TAIL_PATIENCE;
+    let deadline = Instant::now() + TAIL_TIMEOUT;
     while let Some(line) = lines.pop_front() {
         let mut sending = std::pin::pin!(send(client, line));
         if timeout_at(deadline, &mut sending).await.is_err() {
@@ -199,7 +199,7 @@ mod tests {
     async fn a_tail_does_not_wait_long_for_a_stalled_client() {
         let (sender, mut receiver) = tokio::sync::mpsc::channel(2);
         let read_late = async {
-            sleep_until(Instant::now() + 2 * TAIL_PATIENCE).await;
+            sleep_until(Instant::now() + 2 * TAIL_TIMEOUT).await;
             let mut text = Vec::new();
             while let Some(piece) = receiver.recv().await {
                 text.extend(piece);

@@ -60,7 +60,8 @@ impl Node {
 pub(crate) async fn nodes(api: &Client, hosts: &[String]) -> Result<Vec<Node>, client::Error> {
     let path = NODES.path(None, None, None) + &query_string(&[("host", &hosts.join(","))]);
     let items = api.with_node_view().get_raw(&path).await?.get_mut("items").map(Value::take).unwrap_or_default();
-    client::nulls::from_value(&items).map_err(|error| client::Error::Response { request: path, reason: error.to_string() })
+    client::nulls::from_value(&items)
+        .map_err(|error| client::Error::Response { request: path, reason: error.to_string() })
 }
 
 /// Lists the machines, for validating a new configuration. If the API server or the store's member at `own_ip` does not

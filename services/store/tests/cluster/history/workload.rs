@@ -25,7 +25,7 @@ use crate::client::{Clients, prefix, put};
 const KEYS: usize = 8;
 const LEASES: i64 = 4;
 /// Timeout for a single client request.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 /// Revisions retained by compaction, so that slow watchers can resume.
 const KEPT_REVISIONS: i64 = 1500;
 
@@ -205,7 +205,7 @@ pub async fn client(
             local_read(&mut members[place], &record).await;
         }
         let start = record.now();
-        let result = tokio::time::timeout(PATIENCE, run(&mut members[place], &call)).await;
+        let result = tokio::time::timeout(TIMEOUT, run(&mut members[place], &call)).await;
         let end = record.now();
         let answer = match result {
             Ok(Ok(answer)) => answer,
@@ -237,7 +237,7 @@ pub async fn client(
 
 async fn local_read(member: &mut Clients, record: &Record) {
     let request = pb::RangeRequest { serializable: true, ..prefix("/k") };
-    let Ok(Ok(found)) = tokio::time::timeout(PATIENCE, member.kv.range(request)).await else { return };
+    let Ok(Ok(found)) = tokio::time::timeout(TIMEOUT, member.kv.range(request)).await else { return };
     let found = found.into_inner();
     let values = found.kvs.iter().map(|kv| (key(kv), value(kv))).collect();
     record.local.lock().push(LocalRead { prefix: "/k".into(), revision: revision(found.header), values });
@@ -279,7 +279,7 @@ async fn watch_once(
         prev_kv: true,
         ..Default::default()
     };
-    let Ok(Ok((requests, mut responses))) = tokio::time::timeout(PATIENCE, member.watch(create)).await else {
+    let Ok(Ok((requests, mut responses))) = tokio::time::timeout(TIMEOUT, member.watch(create)).await else {
         return seen;
     };
     let deadline = tokio::time::Instant::now() + until;

@@ -22,7 +22,7 @@ const NAME: &str = "e2erack";
 /// The worker's. It reads differently in each order of bytes.
 pub const UUID: &str = "00112233-4455-4677-8899-aabbccddeeff";
 const CONTROL_PLANE_UUID: &str = "10112233-4455-4677-8899-aabbccddee00";
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 /// So slow that BFD stays up between emulated machines.
 const BFD_INTERVAL_MS: u32 = 5000;
 
@@ -101,7 +101,7 @@ impl<'a> Rack<'a> {
     }
 
     pub fn wait(&self, what: &str, check: impl FnMut() -> Result<()>) -> Result<()> {
-        self.context.within(PATIENCE, what, check).map(|_| self.say(&format!("  {what}")))
+        self.context.within(TIMEOUT, what, check).map(|_| self.say(&format!("  {what}")))
     }
 
     /// Waits until a field, given as JSONPath, has a value. A watch costs the emulated API server less than polling.

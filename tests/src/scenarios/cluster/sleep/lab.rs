@@ -20,7 +20,7 @@ kind: MachinePool
 metadata: {name: all}
 spec: {selector: {}, sleepAfter: 2s}
 ";
-pub const PATIENCE: Duration = Duration::from_secs(180);
+pub const TIMEOUT: Duration = Duration::from_secs(180);
 const UUIDS: [&str; 2] = ["0b8e5f14-63d2-4a79-9c05-e1f7a24d86b3", "d47a90c6-2e1b-48f3-a6d8-35c0b9e7f142"];
 
 type Step = (&'static str, fn(&Lab<'_>) -> Result<()>);
@@ -70,7 +70,7 @@ impl<'a> Lab<'a> {
         context.kubectl(&format!("label node {} {LABEL}=true", worker.name))?;
         let first_node = context.get(&format!("node {}", worker.name))?;
         let mut spec = Value::Null;
-        context.within(PATIENCE, "a Machine with a MAC address", || {
+        context.within(TIMEOUT, "a Machine with a MAC address", || {
             spec = context.get(&format!("machine {}", worker.name))?["spec"].take();
             spec["macs"][0].as_str().map(drop).context("none")
         })?;
@@ -89,7 +89,7 @@ impl<'a> Lab<'a> {
     }
 
     pub fn wait(&self, description: &str, check: impl FnMut() -> Result<()>) -> Result<()> {
-        self.context.within(PATIENCE, description, check).map(drop)
+        self.context.within(TIMEOUT, description, check).map(drop)
     }
 
     /// Waits until a command of kubectl prints the text.

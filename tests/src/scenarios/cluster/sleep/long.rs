@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use qemu::drivers::namespace::{BRIDGE_ADDRESS, segment};
 use serde_json::json;
 
-use super::lab::{self, Lab, PATIENCE, POOL, pod};
+use super::lab::{self, Lab, POOL, TIMEOUT, pod};
 use super::{credentials, runs_on};
 use crate::context::Context;
 use crate::scenarios::cluster::repair::set;
@@ -48,7 +48,7 @@ fn wake(lab: &Lab<'_>) -> Result<()> {
 fn wake_on_lan(lab: &Lab<'_>) -> Result<()> {
     let context = lab.context;
     let card = linux::netns::run_in(&segment(&context.cluster), || UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 9)))??;
-    card.set_read_timeout(Some(PATIENCE))?;
+    card.set_read_timeout(Some(TIMEOUT))?;
     lab.shows(&format!("get machine {} -o jsonpath={{.status.lastOperation.step}}", lab.worker.name), "Succeeded")?;
     let url = format!("wol://{}", BRIDGE_ADDRESS | Ipv4Addr::new(0, 0, 0, 255));
     set(context, lab.worker, json!({"bmc": {"url": url, "secretRef": null}}))?;

@@ -13,7 +13,7 @@ use qemu::wait::Deadline;
 
 use super::{CLASS, GPUS, RESOURCE, clear, expect_description, expect_pending, index_of};
 use crate::runner::options;
-use crate::support::device_lab::{Lab, PATIENCE, Request, pod};
+use crate::support::device_lab::{Lab, Request, TIMEOUT, pod};
 
 const VICTIMS: [&str; 3] = ["device-manager", "kubelet", "device-manager"];
 /// The latest moment of a kill after the first pod's creation. By then all pods have their devices.
@@ -46,7 +46,7 @@ fn round(lab: &Lab<'_>, victim: &str, delay: Duration) -> Result<()> {
         killer.join().map_err(|_| anyhow!("panicked"))?
     })?;
     // The kubelet may reject any pod that asks for the resource, but there are claims enough for every GPU.
-    let holders = Deadline::after(PATIENCE)
+    let holders = Deadline::after(TIMEOUT)
         .until("a pod on every GPU", || Ok(Some(holders(lab)?).filter(|holders| holders.len() == GPUS.len())))?;
     println!("    {victim} after {delay:?}: {:?}", holders.values());
     for (index, name) in holders {

@@ -10,7 +10,7 @@ use qemu::drivers::namespace::node_namespace;
 
 use super::{CLASS, DISK, GPUS, RESOURCE, WITHOUT_DRIVER, expect_description, expect_pending, index_of, statuses};
 use crate::scenarios::config::apply::contains;
-use crate::support::device_lab::{CLASSES, Inside, Lab, PATIENCE, Request, name_of, pod};
+use crate::support::device_lab::{CLASSES, Inside, Lab, Request, TIMEOUT, name_of, pod};
 
 pub fn by_default(lab: &Lab<'_>) -> Result<()> {
     lab.expect_offer(CLASS, RESOURCE, GPUS.len())?;
@@ -65,7 +65,7 @@ fn metrics(lab: &Lab<'_>) -> Result<String> {
     let network = node_namespace(&lab.context.cluster, lab.context.node());
     let mut stream = linux::netns::run_in(&network, || TcpStream::connect("127.0.0.1:9400"))??;
     let mut page = String::new();
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
     stream.read_to_string(&mut page)?;
     Ok(page)

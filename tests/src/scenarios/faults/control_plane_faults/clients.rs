@@ -19,7 +19,7 @@ pub const KEYS: usize = 3;
 const NAMESPACE: Option<&str> = Some("default");
 const LABEL: &str = "register";
 /// Time after which a client gives up on a request.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between the rounds of one client.
 const PACE: Duration = Duration::from_millis(40);
 /// Longest time in milliseconds for which a watcher stays with one server.
@@ -83,9 +83,9 @@ impl Clients {
         let start = self.now();
         let object = if by_list {
             let params = ListParams { field_selector: format!("metadata.name={name}"), ..ListParams::default() };
-            timeout(PATIENCE, client.list(CONFIGMAPS, NAMESPACE, &params)).await??.items.pop().unwrap_or_default()
+            timeout(TIMEOUT, client.list(CONFIGMAPS, NAMESPACE, &params)).await??.items.pop().unwrap_or_default()
         } else {
-            match timeout(PATIENCE, client.get(CONFIGMAPS, NAMESPACE, &name)).await? {
+            match timeout(TIMEOUT, client.get(CONFIGMAPS, NAMESPACE, &name)).await? {
                 Err(error) if error.is_not_found() => Value::Null,
                 found => found?,
             }
@@ -114,7 +114,7 @@ impl Clients {
             client.create(CONFIGMAPS, NAMESPACE, &object).await
         } else {
             object["metadata"]["resourceVersion"] = base.to_string().into();
-            timeout(PATIENCE, client.update(CONFIGMAPS, NAMESPACE, &name, &object)).await?
+            timeout(TIMEOUT, client.update(CONFIGMAPS, NAMESPACE, &name, &object)).await?
         };
         let outcome = match answer {
             Ok(stored) => Outcome::Written(version(&stored).revision),
@@ -159,7 +159,7 @@ impl Clients {
             None => *position.insert(self.revision(server).await?),
         };
         let params = WatchParams { label_selector, resource_version: after.to_string(), ..WatchParams::default() };
-        let mut events = timeout(PATIENCE, client.watch(CONFIGMAPS, NAMESPACE, &params)).await??;
+        let mut events = timeout(TIMEOUT, client.watch(CONFIGMAPS, NAMESPACE, &params)).await??;
         let index = {
             let mut history = self.history();
             history.watches.push(Watch { server, after, events: Vec::new() });
@@ -187,7 +187,7 @@ impl Clients {
     /// Returns the current revision of the store.
     pub async fn revision(&self, server: usize) -> Result<u64> {
         let params = ListParams { label_selector: LABEL.to_owned(), ..ListParams::default() };
-        let list = timeout(PATIENCE, self.servers[server].list(CONFIGMAPS, NAMESPACE, &params)).await??;
+        let list = timeout(TIMEOUT, self.servers[server].list(CONFIGMAPS, NAMESPACE, &params)).await??;
         Ok(list.resource_version.parse()?)
     }
 
@@ -197,11 +197,11 @@ impl Clients {
         let mut events = client.watch(CONFIGMAPS, NAMESPACE, &WatchParams::default()).await?;
         cut()?;
         let start = Instant::now();
-        let ended = timeout(5 * PATIENCE, async { while events.next().await.is_some() {} }).await;
+        let ended = timeout(5 * TIMEOUT, async { while events.next().await.is_some() {} }).await;
         ended.context("a watch goes on although its server is cut off")?;
         let took = start.elapsed();
         for path in ["/readyz", "/api/v1/namespaces/default", "/api/v1/namespaces/default/configmaps?watch=true"] {
-            let answer = timeout(PATIENCE, client.get_text(path)).await.with_context(|| format!("GET {path} hangs"))?;
+            let answer = timeout(TIMEOUT, client.get_text(path)).await.with_context(|| format!("GET {path} hangs"))?;
             ensure!(answer.is_err(), "GET {path} succeeds on a server that is cut off: {answer:?}");
         }
         Ok(took)

@@ -12,7 +12,7 @@ use qemu::drivers::namespace::{gateway, ip, node_namespace};
 use qemu::{Families, Node, up};
 use serde_json::{Value, json};
 
-use self::router::{CLIENT, PASSWORD, PATIENCE, Router};
+use self::router::{CLIENT, PASSWORD, Router, TIMEOUT};
 use super::pod_network::pods::{self, PORT};
 use crate::context::Context;
 
@@ -83,7 +83,7 @@ fn pool(communities: &[&str]) -> Value {
 
 /// Waits for a line with all these parts. The text of a failure counts too, since `health` has other checks.
 fn says(router: &Router<'_>, parts: &[&str], source: impl Fn() -> Result<String>) -> Result<()> {
-    let found = router.context.within(PATIENCE, &format!("{parts:?}"), || {
+    let found = router.context.within(TIMEOUT, &format!("{parts:?}"), || {
         let text = source().unwrap_or_else(|error| format!("{error:#}"));
         ensure!(text.lines().any(|line| parts.iter().all(|part| line.contains(part))), "{text}");
         Ok(())
@@ -128,7 +128,7 @@ fn traffic(router: &Router<'_>, [first, worker]: [&Node; 2]) -> Result<()> {
             .apply(&json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec}).to_string())?;
         router.expect(&addresses, nodes)?;
     }
-    context.within(PATIENCE, "answers through both nodes", || {
+    context.within(TIMEOUT, "answers through both nodes", || {
         for (family, client) in CLIENT.iter().enumerate() {
             let answers = |ips: [&str; 2]| (0..24).map(|_| router.ask(ips[family])).collect::<Result<BTreeSet<_>>>();
             let both = [format!("pod-1 {client}"), format!("pod-2 {client}")];
@@ -165,7 +165,7 @@ fn impostor(router: &Router<'_>, _: [&Node; 2]) -> Result<()> {
             let listener = linux::netns::run_in(&router.client, || TcpListener::bind((address, port)))??;
             listener.set_nonblocking(true)?;
             let probe = format!("exec pod-2 -- /test-web probe --timeout 300 tcp:{}", listener.local_addr()?);
-            router.context.within(PATIENCE, &format!("the verdict on {probe}"), || {
+            router.context.within(TIMEOUT, &format!("the verdict on {probe}"), || {
                 let said = router.context.kubectl(&probe)?;
                 ensure!(listener.accept().is_ok() == is_reached, "{said}");
                 Ok(())

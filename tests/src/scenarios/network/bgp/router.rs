@@ -20,7 +20,7 @@ use crate::scenarios::operations::site::servers::{Server, Site};
 
 pub const PASSWORD: &str = "open-sesame";
 pub const CLIENT: [&str; 2] = ["203.0.113.2", "2001:db8:c::2"];
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Without mgmtd, zebra fills its log. The daemons end with the shell, which waits at the pipe.
 const START: &str = "for name in mgmtd zebra bfdd bgpd; do
@@ -103,15 +103,15 @@ impl<'a> Router<'a> {
 
     pub fn expect(&self, prefixes: &[&str], nodes: &[&Node]) -> Result<()> {
         let check = || prefixes.iter().try_for_each(|prefix| self.has_route(prefix, nodes));
-        self.context.within(PATIENCE, "the router's routes", check).map(drop)
+        self.context.within(TIMEOUT, "the router's routes", check).map(drop)
     }
 
     /// Makes one request as the client. The answer has the pod's name, and the address that it saw.
     pub fn ask(&self, address: &str) -> Result<String> {
         let ask = || -> Result<String> {
-            let mut stream = TcpStream::connect_timeout(&SocketAddr::new(address.parse()?, PORT), PATIENCE / 4)?;
+            let mut stream = TcpStream::connect_timeout(&SocketAddr::new(address.parse()?, PORT), TIMEOUT / 4)?;
             let mut answer = String::new();
-            stream.set_read_timeout(Some(PATIENCE / 4))?;
+            stream.set_read_timeout(Some(TIMEOUT / 4))?;
             stream.write_all(&[0, 0, 0, 1, 0])?;
             stream.read_to_string(&mut answer)?;
             ensure!(answer.starts_with("pod-"), "{answer:?}");

@@ -11,7 +11,7 @@ use qemu::Node;
 use qemu::drivers::namespace::{ip, node_namespace, segment};
 use serde_json::{Value, json};
 
-use super::router::{PATIENCE, Router};
+use super::router::{Router, TIMEOUT};
 use super::{CLUSTER, LOCAL, Step, is_healthy, on_cluster, patch, restart};
 use crate::context::Context;
 
@@ -34,7 +34,7 @@ fn dead_node(router: &Router<'_>, [first, worker]: [&Node; 2]) -> Result<()> {
         let start = Instant::now();
         set_port("nomaster")?;
         while LOCAL.iter().any(|address| router.has_route(address, &[first]).is_err()) {
-            ensure!(start.elapsed() < PATIENCE / 6, "the routes stay after {times:?}: {}", router.show("bfd peers")?);
+            ensure!(start.elapsed() < TIMEOUT / 6, "the routes stay after {times:?}: {}", router.show("bfd peers")?);
         }
         times.push(start.elapsed());
         LOCAL.iter().cycle().take(20).try_for_each(|address| router.ask(address).map(drop))?;
@@ -48,7 +48,7 @@ fn dead_node(router: &Router<'_>, [first, worker]: [&Node; 2]) -> Result<()> {
 
 /// FRR replaces its BFD session when BGP comes up, and a session that is not up yet cannot fail.
 fn watches(router: &Router<'_>, node: &Node) -> Result<Duration> {
-    router.context.within(PATIENCE, "the router's side of BFD", || {
+    router.context.within(TIMEOUT, "the router's side of BFD", || {
         let peers: Vec<Value> = serde_json::from_str(&router.show("bfd peers json")?)?;
         let is_steady = |peer: &Value| peer["peer"] == json!(node.address) && peer["uptime"].as_u64() >= Some(3);
         ensure!(peers.iter().any(is_steady), "{peers:?}");

@@ -16,7 +16,7 @@ use super::{forgery, plugin, topology};
 use crate::context::Context;
 
 const CLUSTER: &str = "e2esegments";
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// The time within which all nodes follow a change of the Nodes.
 const ROUTE_CHANGE: Duration = Duration::from_secs(1);
 
@@ -131,7 +131,7 @@ fn deleted_tables(pods: &Pods) -> Result<()> {
         let mut batch = Batch::new(family, table);
         batch.delete_table();
         in_node(trio, far, async || Ok(Connection::new()?.commit(batch).await?))?;
-        trio.within(PATIENCE, &format!("the table {table} for {family:?}"), || {
+        trio.within(TIMEOUT, &format!("the table {table} for {family:?}"), || {
             let contents = in_node(trio, far, async || Ok(Connection::new()?.contents(family, table).await?))?;
             ensure!(contents != Contents::default(), "it is missing");
             Ok(())
@@ -155,10 +155,10 @@ fn ask_from_outside(trio: &Context, door: SocketAddr) -> Result<()> {
 
 /// Sends a probe of this size from the calling thread's network, and expects the answer of `pod`.
 pub(super) fn ask(door: SocketAddr, bytes: u32, pod: &str) -> Result<()> {
-    let mut stream = TcpStream::connect_timeout(&door, PATIENCE)?;
+    let mut stream = TcpStream::connect_timeout(&door, TIMEOUT)?;
     let mut answer = String::new();
-    stream.set_read_timeout(Some(PATIENCE))?;
-    stream.set_write_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.set_write_timeout(Some(TIMEOUT))?;
     stream.write_all(&bytes.to_be_bytes())?;
     stream.write_all(&vec![0; bytes as usize])?;
     stream.read_to_string(&mut answer)?;

@@ -10,7 +10,7 @@ use tokio::net::TcpSocket;
 
 use crate::support::proxy_lab::{Family, Host, Lab};
 
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// The wait for an answer that may never come. One that is merely slow is asked for again.
 const SILENCE: Duration = Duration::from_millis(200);
 
@@ -36,10 +36,10 @@ impl Seen<Host> {
 /// A host and one of its ports.
 pub type Target = (Host, u16);
 
-/// Retries `check` until it succeeds, and returns its last error after [`PATIENCE`].
+/// Retries `check` until it succeeds, and returns its last error after [`TIMEOUT`].
 pub fn eventually<T>(what: &str, mut check: impl FnMut() -> Result<T>) -> Result<T> {
     let mut last = None;
-    let waited = Deadline::after(PATIENCE).until(what, || Ok(check().map_err(|error| last = Some(error)).ok()));
+    let waited = Deadline::after(TIMEOUT).until(what, || Ok(check().map_err(|error| last = Some(error)).ok()));
     waited.map_err(|timeout| match last {
         Some(error) => error.context(timeout),
         None => timeout,
@@ -66,7 +66,7 @@ impl Caller<'_> {
         let connecting = async { tokio::time::timeout(limit, socket.connect(self.socket_address(to))).await };
         let stream = self.lab.runtime.block_on(connecting).map_err(std::io::Error::from)??.into_std()?;
         stream.set_nonblocking(false)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         Ok(stream)
     }
 
@@ -99,7 +99,7 @@ impl Caller<'_> {
 /// Returns the whole response to an HTTP request.
 pub fn get(mut stream: TcpStream, path: &str) -> Result<String> {
     let mut response = String::new();
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes())?;
     stream.read_to_string(&mut response)?;
     Ok(response)

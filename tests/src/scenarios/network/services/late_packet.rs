@@ -6,7 +6,7 @@ use std::net::{IpAddr, UdpSocket};
 use anyhow::{Result, bail, ensure};
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, socket};
 
-use super::client::{Caller, PATIENCE, Target, greeting};
+use super::client::{Caller, TIMEOUT, Target, greeting};
 use crate::support::proxy_lab::{Family, Host, Lab, TARGET_PORT};
 
 /// Bytes of an IPv4 header and of a TCP header, both without options.
@@ -17,7 +17,7 @@ const HEADER: usize = 20;
 pub fn check(lab: &Lab, client: Host, service: Target, server: Host) -> Result<()> {
     let tap = raw_socket(lab, client)?;
     let injector = raw_socket(lab, server)?;
-    let mut stream = Caller { lab, host: client, family: Family::IPv4 }.connect(service, PATIENCE)?;
+    let mut stream = Caller { lab, host: client, family: Family::IPv4 }.connect(service, TIMEOUT)?;
     greeting(&stream)?;
     let port = stream.local_addr()?.port();
     // The first segment to this port is the server's part of the handshake, with the numbers of the connection.
@@ -46,7 +46,7 @@ pub fn check(lab: &Lab, client: Host, service: Target, server: Host) -> Result<(
 fn raw_socket(lab: &Lab, host: Host) -> Result<UdpSocket> {
     let open = || Ok(socket(AddressFamily::Inet, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::Tcp)?);
     let socket = UdpSocket::from(lab.at(host, open)?);
-    socket.set_read_timeout(Some(PATIENCE))?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
     Ok(socket)
 }
 

@@ -20,7 +20,7 @@ use crate::support::proxy_lab::{
 };
 use crate::support::stack::{Stack, memory_mb};
 use client::Seen::{self, Refused, Served, Silence};
-use client::{Caller, PATIENCE, Target, eventually};
+use client::{Caller, TIMEOUT, Target, eventually};
 
 const FIRST: Host = LOCAL_ENDPOINTS[0];
 const SECOND: Host = LOCAL_ENDPOINTS[1];
@@ -148,7 +148,7 @@ fn refusals(web: &Service<'_>) -> Result<()> {
     let start = Instant::now();
     for (client, target) in rows.repeat(10) {
         for caller in callers(web.lab, client) {
-            ensure!(caller.call(target, PATIENCE)? == Refused, "{target:?} has answered");
+            ensure!(caller.call(target, TIMEOUT)? == Refused, "{target:?} has answered");
         }
     }
     ensure!(start.elapsed().as_secs() < 15, "60 refusals took {:?}", start.elapsed());
@@ -177,7 +177,7 @@ fn policy_local(lab: &Lab) -> Result<()> {
     let health = |status: &str, weight: u8| {
         callers(lab, OUTSIDER).into_iter().try_for_each(|caller| {
             eventually("the health check node port", || {
-                let response = client::get(caller.connect((NODE_ADDRESS, check_port), PATIENCE)?, "/")?;
+                let response = client::get(caller.connect((NODE_ADDRESS, check_port), TIMEOUT)?, "/")?;
                 let weight = format!("x-load-balancing-endpoint-weight: {weight}");
                 ensure!(response.contains(status) && response.contains(&weight), "{response}");
                 Ok(())
@@ -270,7 +270,7 @@ fn restarts(web: &Service<'_>, mut proxy: Proxy) -> Result<()> {
     sticky.set_endpoints(&[FIRST, SECOND], &[])?;
     sticky.patch(json!({"spec": {"sessionAffinityConfig": {"clientIP": {"timeoutSeconds": 600}}}}))?;
     let endpoint = |caller: Caller<'_>, target| -> Result<IpAddr> {
-        match caller.call(target, PATIENCE)? {
+        match caller.call(target, TIMEOUT)? {
             Served(endpoint, _) => Ok(endpoint),
             other => Err(anyhow!("{other:?} at {target:?}")),
         }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::context::Context;
 
 pub const MIB: u64 = 1 << 20;
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A claim of 64 MiB, with these further fields in its spec.
 pub fn claim(name: &str, more: Value) -> Value {
@@ -92,7 +92,7 @@ impl Lab<'_> {
 
     pub fn until<T>(&self, what: &str, mut look: impl FnMut() -> Result<T>) -> Result<T> {
         let mut found = None;
-        self.0.within(PATIENCE, what, || look().map(|value| found = Some(value)))?;
+        self.0.within(TIMEOUT, what, || look().map(|value| found = Some(value)))?;
         found.context("nothing was found")
     }
 
