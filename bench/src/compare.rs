@@ -152,8 +152,12 @@ fn pods(runtime: &Runtime, build: &Build) -> Result<Figures> {
         let meter = Meter::of_node(context)?;
         let first_revision = revision(context)?;
         for (count, waves) in WAVES {
-            let times = (0..waves).map(|_| Ok(runtime.block_on(node.cycle(count))?.as_secs_f64() * 1000.0));
-            figures.push((format!("ms to start {count} at once"), median_and_range(times.collect::<Result<_>>()?).0));
+            let mut times = Vec::new();
+            for _ in 0..waves {
+                times.push(runtime.block_on(node.cycle(count))?.as_secs_f64() * 1000.0);
+            }
+            let (median, _) = median_and_range(times);
+            figures.push((format!("ms to start {count} at once"), median));
         }
         figures.extend(meter.read()?);
         figures.push(("writes to the store".to_owned(), revision(context)? - first_revision));
@@ -184,12 +188,15 @@ impl Meter {
 
     /// Measures those processes of the node that run the program `corten`.
     fn of_node(context: &Context) -> Result<Self> {
-        let entries = fs::read_dir(format!("/proc/{}/root/proc", init_process(context)?))?;
-        let ours = entries.flatten().map(|entry| entry.path()).filter_map(|folder| {
-            fs::read_link(folder.join("exe")).ok().filter(|exe| exe.ends_with("corten"))?;
-            Some((fs::read_to_string(folder.join("comm")).ok()?.trim().to_owned(), folder))
-        });
-        let meter = Self::new(ours);
+        let mut processes = Vec::new();
+        for entry in fs::read_dir(format!("/proc/{}/root/proc", init_process(context)?))?.flatten() {
+            let folder = entry.path();
+            let runs_corten = fs::read_link(folder.join("exe")).is_ok_and(|exe| exe.ends_with("corten"));
+            if runs_corten && let Ok(name) = fs::read_to_string(folder.join("comm")) {
+                processes.push((name.trim().to_owned(), folder));
+            }
+        }
+        let meter = Self::new(processes);
         ensure!(!meter.0.is_empty(), "the node's services were not found");
         Ok(meter)
     }

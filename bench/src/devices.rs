@@ -40,8 +40,8 @@ const RESOURCE: &str = "amd.com/gpu";
 pub fn run(rounds: usize) -> Result<()> {
     crate::program::warn_unless_release("the device inventory")?;
     inventory()?;
-    let equip = |_: &Context, tree: &Tree| Ok((0..GPUS).try_for_each(|number| add_gpu(tree, number))?);
-    with_lab("devicebench", crate::program::image(&Hardware::default())?, equip, |lab| {
+    let add_gpus = |_: &Context, tree: &Tree| Ok((0..GPUS).try_for_each(|number| add_gpu(tree, number))?);
+    with_lab("devicebench", crate::program::image(&Hardware::default())?, add_gpus, |lab| {
         lab.expect_offer(CLASS, RESOURCE, GPUS as usize)?;
         println!("a machine with {GPUS} GPUs; medians of {rounds} rounds");
         report_memory(lab.context, "device-manager", "after the boot", TARGET_MEMORY_MB)?;
@@ -122,7 +122,12 @@ fn time_until(
     let start = Instant::now();
     cause()?;
     let effect = async {
-        while !has_effect(changes.recv().await.context("the watch ended")?.object()) {}
+        loop {
+            let change = changes.recv().await.context("the watch ended")?;
+            if has_effect(change.object()) {
+                break;
+            }
+        }
         Ok(milliseconds(start))
     };
     lab.runtime.block_on(async { tokio::time::timeout(TIMEOUT, effect).await })?
@@ -132,10 +137,10 @@ fn hot_plug(lab: &Lab<'_>, rounds: usize) -> Result<()> {
     let nodes = watch(lab, NODES);
     let mut times = Vec::new();
     // Each round plugs in one more GPU, waits until the Node offers it, and removes it again.
-    let more = (GPUS + 1).to_string();
+    let one_more = (GPUS + 1).to_string();
     for _ in 0..rounds {
         add_gpu(&lab.tree, GPUS)?;
-        let is_allocatable = |node: &Value| node["status"]["allocatable"][RESOURCE] == *more;
+        let is_allocatable = |node: &Value| node["status"]["allocatable"][RESOURCE] == *one_more;
         times.push(time_until(lab, &nodes, || lab.machine.send_uevent(), is_allocatable)?);
         lab.change(|tree| tree.remove(&address(GPUS)))?;
         lab.expect_offer(CLASS, RESOURCE, GPUS as usize)?;

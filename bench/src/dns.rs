@@ -109,7 +109,8 @@ fn compare(ours: &Server, theirs: &Server, options: &Options) -> Result<()> {
             our.push(ours.measure(workload, options.queries, burst)?);
             their.push(theirs.measure(workload, options.queries, burst)?);
         }
-        println!("{}, {burst} at a time", workload.0);
+        let (title, ..) = workload;
+        println!("{title}, {burst} at a time");
         // Columns 0 and 1 are the two results of `Server::measure`.
         row("  answers per second of processor time", median(&our, 0), median(&their, 0), "at least 5");
         row("  p99, µs", median(&our, 1), median(&their, 1), "at most 0.5");
@@ -158,9 +159,9 @@ impl Server {
     fn measure(&self, (title, pattern, code): Workload, count: usize, burst: usize) -> Result<[f64; 2]> {
         let clock = nix::time::clock_getcpuclockid(Pid::from_raw(self.child.id().try_into()?))?;
         let queries = queries(pattern)?;
-        let is_warm = || Ok(load(self.port, &queries, code, NAMES, 1).ok());
+        let try_all_names = || Ok(load(self.port, &queries, code, NAMES, 1).ok());
         let log = || format!("{title}: {}", fs::read_to_string(&self.log).unwrap_or_default());
-        Deadline::after(SETTLING).until("correct answers", is_warm).with_context(log)?;
+        Deadline::after(SETTLING).until("correct answers", try_all_names).with_context(log)?;
         let before = Duration::from(clock.now()?);
         let mut times = load(self.port, &queries, code, count, burst).with_context(log)?;
         let used = Duration::from(clock.now()?) - before;

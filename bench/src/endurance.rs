@@ -172,10 +172,10 @@ fn slope(points: &[(f64, f64)]) -> f64 {
     let count = points.len() as f64;
     let sum = |of: fn(&(f64, f64)) -> f64| points.iter().map(of).sum::<f64>();
     // The sums of x, y, xy and x² in the standard formula. The divisor is zero if all points have the same x.
-    let x = sum(|p| p.0);
-    let y = sum(|p| p.1);
-    let xy = sum(|p| p.0 * p.1);
-    let xx = sum(|p| p.0 * p.0);
+    let x = sum(|&(x, _)| x);
+    let y = sum(|&(_, y)| y);
+    let xy = sum(|&(x, y)| x * y);
+    let xx = sum(|&(x, _)| x * x);
     let divisor = count * xx - x * x;
     if divisor == 0.0 { 0.0 } else { (count * xy - x * y) / divisor }
 }
@@ -219,11 +219,11 @@ async fn watch(client: Client, dead: usize, pods: usize, begun: Instant, done: o
         ticks.tick().await;
         let Ok(all) = client.list(NODES, None, &ListParams::default()).await else { continue };
         let tainted = |effect: &str| {
-            let has = |node: &&Value| {
+            let has_taint = |node: &&Value| {
                 let mut taints = node["spec"]["taints"].as_array().into_iter().flatten();
                 taints.any(|t| t["key"] == "node.kubernetes.io/unreachable" && t["effect"] == effect)
             };
-            all.items.iter().filter(has).count()
+            all.items.iter().filter(has_taint).count()
         };
         let Ok(found) = client.get(DEPLOYMENTS, Some(NAMESPACE), "web-0").await else { continue };
         let available = found["status"]["availableReplicas"].as_u64().unwrap_or(0);

@@ -123,11 +123,12 @@ async fn measure(address: SocketAddr, task: &Path, requests: usize) -> Result<f6
         let text = std::fs::read_to_string(task.join("schedstat"))?;
         Ok(text.split(' ').next().unwrap_or_default().parse::<f64>()? / 1e9)
     };
-    let warm = |_| async { ask(connect(address).await?, 5).await };
+    let warm = |_| async { send_requests(connect(address).await?, 5).await };
     let streams = try_join_all((0..CONNECTIONS).map(warm)).await?;
     let each = requests.div_ceil(CONNECTIONS);
     let before = seconds()?;
-    for outcome in try_join_all(streams.into_iter().map(|stream| tokio::spawn(ask(stream, each)))).await? {
+    let clients = streams.into_iter().map(|stream| tokio::spawn(send_requests(stream, each)));
+    for outcome in try_join_all(clients).await? {
         outcome?;
     }
     Ok(f64::from(u32::try_from(each * CONNECTIONS)?) / (seconds()? - before))
@@ -145,7 +146,7 @@ async fn connect(address: SocketAddr) -> Result<TcpStream> {
 }
 
 /// Sends `requests` requests one after another on a keep-alive connection, and checks each response.
-async fn ask(mut stream: TcpStream, requests: usize) -> Result<TcpStream> {
+async fn send_requests(mut stream: TcpStream, requests: usize) -> Result<TcpStream> {
     let mut response = Vec::with_capacity(4096);
     for _ in 0..requests {
         stream.write_all(REQUEST).await?;

@@ -24,9 +24,9 @@ const CLUSTER: &str = "logbench";
 /// Ports of the receivers for Corten and for rsyslog, in that order, on the node's loopback interface.
 const PORTS: [u16; 2] = [6010, 6011];
 /// Lines are written in this many batches per second, to approximate a steady rate.
-const TICKS_A_SECOND: u64 = 200;
+const TICKS_PER_SECOND: u64 = 200;
 /// The timeout for all written lines to arrive at both receivers.
-const LIMIT: Duration = Duration::from_secs(120);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(clap::Args)]
 pub struct Options {
@@ -71,7 +71,7 @@ pub fn run(options: &Options) -> Result<()> {
         // Writes logs for `seconds`, waits until they arrive, and returns the CPU time of Corten and of rsyslog.
         let mut ship = |seconds| {
             written += write(&files, options.rate, seconds)?;
-            context.within(LIMIT, "all lines", || {
+            context.within(DELIVERY_TIMEOUT, "all lines", || {
                 let counts = counts.each_ref().map(|count| count.load(Ordering::Relaxed));
                 ensure!(counts == [written; 2], "{counts:?} of {written} have arrived");
                 Ok(())
@@ -125,7 +125,9 @@ fn create_files(context: &Context, folder: &Path, pods: u16) -> Result<Vec<File>
 
 fn start_rsyslog(root: &Path, network: &Path) -> Result<Rsyslog> {
     image::unpack_packages(&["rsyslog"], root)?;
-    ["lib", "lib64"].iter().try_for_each(|folder| symlink(format!("usr/{folder}"), root.join(folder)))?;
+    for folder in ["lib", "lib64"] {
+        symlink(format!("usr/{folder}"), root.join(folder))?;
+    }
     let configuration = format!(
         r#"global(workDirectory="/" net.enableDNS="off")
         module(load="imfile")
@@ -143,16 +145,17 @@ fn start_rsyslog(root: &Path, network: &Path) -> Result<Rsyslog> {
 /// per line.
 fn write(files: &[File], rate: u64, seconds: u64) -> Result<u64> {
     let (start, mut written) = (Instant::now(), 0);
-    for tick in 1..=seconds * TICKS_A_SECOND {
+    for tick in 1..=seconds * TICKS_PER_SECOND {
         let time = jiff::Timestamp::now();
-        while written < rate * tick / TICKS_A_SECOND {
+        while written < rate * tick / TICKS_PER_SECOND {
             let line = format!(
                 "{time:.9} stdout F 10.244.0.7 - - \"GET /api/v1/items/{written} HTTP/1.1\" 200 5120 \"a client\"\n"
             );
-            (&files[written as usize % files.len()]).write_all(line.as_bytes())?;
+            let mut file = &files[written as usize % files.len()];
+            file.write_all(line.as_bytes())?;
             written += 1;
         }
-        std::thread::sleep(Duration::from_millis(1000 * tick / TICKS_A_SECOND).saturating_sub(start.elapsed()));
+        std::thread::sleep(Duration::from_millis(1000 * tick / TICKS_PER_SECOND).saturating_sub(start.elapsed()));
     }
     Ok(written)
 }

@@ -46,26 +46,26 @@ pub struct NodeUnderTest {
 /// Runs the benchmark on the cluster that the kubeconfig points to. It starts `sequential` pods one at a time, then
 /// `parallel` pods at once, and then measures the idle kubelet with each number of pods in `counts`.
 pub async fn run(kubeconfig: &Path, sequential: usize, parallel: usize, counts: &[usize]) -> Result<()> {
-    let mut stage = NodeUnderTest::new(kubeconfig).await?;
-    stage.measure_idle(0).await?;
+    let mut node = NodeUnderTest::new(kubeconfig).await?;
+    node.measure_idle(0).await?;
     println!(
         "{:<20} {:>8} {:>8} {:>8} {:>8} {:>10} {:>8} {:>8} {:>8}   own share: target {OWN_SHARE_MS}",
         "milliseconds per pod", "total", "p99", "runtime", "API", "scheduler", "kubelet", "queries", "own"
     );
     // Warm up with one pod, whose start includes one-time initialization.
-    stage.cycle(1).await?;
+    node.cycle(1).await?;
     let mut rows = Vec::new();
-    let before = operations(&stage.metrics().await?);
+    let before = operations(&node.metrics().await?);
     for _ in 0..sequential {
-        rows.extend(stage.start(1).await?);
-        stage.clear().await?;
+        rows.extend(node.start(1).await?);
+        node.clear().await?;
     }
-    report("one after the other", &rows, &before, &operations(&stage.metrics().await?));
-    stage.wave(&format!("{parallel} at once"), parallel).await?;
+    report("one after the other", &rows, &before, &operations(&node.metrics().await?));
+    node.wave(&format!("{parallel} at once"), parallel).await?;
     for count in counts {
-        stage.start(*count).await?;
-        stage.measure_idle(*count).await?;
-        stage.clear().await?;
+        node.start(*count).await?;
+        node.measure_idle(*count).await?;
+        node.clear().await?;
     }
     Ok(())
 }

@@ -32,8 +32,11 @@ pub fn run(driver: DriverName, rounds: u8) -> Result<()> {
     // The worker stays off. It is configured only so that, on a small host, the control plane machine gets as few CPUs
     // as it does in the cluster of four machines.
     on_cluster(1, &mut |context| {
-        context.cluster.nodes.iter().try_for_each(|node| context.driver().power_off(&context.cluster, node))?;
-        time_to_return(context, context.node()).map(|time| boots.push(time))
+        for node in &context.cluster.nodes {
+            context.driver().power_off(&context.cluster, node)?;
+        }
+        boots.push(time_to_return(context, context.node())?);
+        Ok(())
     })?;
     boots.sort_by(f64::total_cmp);
     let alone = boots[boots.len() / 2];
@@ -56,7 +59,9 @@ fn cut_and_return(context: &Context) -> Result<[f64; 2]> {
     context.cortenctl(&["health", "--wait", "3m"])?;
     // Watch the Nodes through a machine that stays on.
     context.use_api_server_of(other)?;
-    [member, worker].iter().try_for_each(|node| context.driver().power_off(&context.cluster, node))?;
+    for node in [member, worker] {
+        context.driver().power_off(&context.cluster, node)?;
+    }
     for node in [member, worker] {
         context.eventually("a lost Node", || {
             ensure!(reported_ready(context, node)?.is_none(), "{} is Ready", node.name);
@@ -78,7 +83,8 @@ fn time_to_return(context: &Context, node: &Node) -> Result<f64> {
     context.driver().power_on(&context.cluster, node, &context.artifacts)?;
     context.eventually(&format!("the return of {}", node.name), || {
         // In a cluster with one machine, the Node is still Ready from before the power cut, so check the time too.
-        ensure!(reported_ready(context, node)? >= Some(since), "it has not reported Ready");
+        let heartbeat = reported_ready(context, node)?;
+        ensure!(heartbeat.is_some_and(|time| time >= since), "it has not reported Ready");
         Ok(())
     })?;
     Ok(start.elapsed().as_secs_f64())
@@ -87,7 +93,10 @@ fn time_to_return(context: &Context, node: &Node) -> Result<f64> {
 /// Returns the Node's last heartbeat in Unix seconds, or `None` if the Node is not Ready.
 fn reported_ready(context: &Context, node: &Node) -> Result<Option<i64>> {
     let node = context.get(&format!("node {} --request-timeout=2s", node.name))?;
-    let ready = condition(&node, "Ready").filter(|ready| ready["status"] == "True");
-    let heartbeat = ready.and_then(|ready| ready["lastHeartbeatTime"].as_str()?.parse::<jiff::Timestamp>().ok());
+    let Some(ready) = condition(&node, "Ready") else { return Ok(None) };
+    if ready["status"] != "True" {
+        return Ok(None);
+    }
+    let heartbeat = ready["lastHeartbeatTime"].as_str().and_then(|text| text.parse::<jiff::Timestamp>().ok());
     Ok(heartbeat.map(|time| time.as_second()))
 }

@@ -115,15 +115,15 @@ fn without_uid(mut pod: serde_json::Value) -> serde_json::Value {
     pod
 }
 
-/// Waits until `count` pods whose names begin with `kind` are bound, and returns the binding times.
-async fn until_bound(deltas: &mut mpsc::Receiver<Delta<Placed>>, kind: &str, count: usize) -> Result<Vec<Instant>> {
+/// Waits until `count` pods whose names begin with `prefix` are bound, and returns the binding times.
+async fn until_bound(deltas: &mut mpsc::Receiver<Delta<Placed>>, prefix: &str, count: usize) -> Result<Vec<Instant>> {
     let mut bound = std::collections::HashSet::new();
     let mut times = Vec::new();
     let waiting = async {
         while times.len() < count {
             let Some(delta) = deltas.recv().await else { break };
             if let Delta::Applied(pod) = delta
-                && pod.metadata.name.starts_with(kind)
+                && pod.metadata.name.starts_with(prefix)
                 && !pod.spec.node_name.is_empty()
                 && bound.insert(pod.metadata.uid)
             {
@@ -132,7 +132,7 @@ async fn until_bound(deltas: &mut mpsc::Receiver<Delta<Placed>>, kind: &str, cou
         }
     };
     let in_time = tokio::time::timeout(TIMEOUT, waiting).await;
-    ensure!(in_time.is_ok() && times.len() == count, "only {} of {count} pods {kind}* were bound", times.len());
+    ensure!(in_time.is_ok() && times.len() == count, "only {} of {count} pods {prefix}* were bound", times.len());
     Ok(times)
 }
 

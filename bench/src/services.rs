@@ -142,12 +142,14 @@ fn first_packet(count: u32) -> Result<Duration> {
 fn change_times(lab: &Lab, changes: usize) -> Result<String> {
     let [first, second] = LOCAL_ENDPOINTS;
     let mut times = Vec::new();
-    for hosts in [&[second, REMOTE_ENDPOINT][..], &[first]].repeat(changes.div_ceil(2)) {
+    let endpoint_sets: [&[Host]; 2] = [&[second, REMOTE_ENDPOINT], &[first]];
+    for hosts in endpoint_sets.repeat(changes.div_ceil(2)) {
         let time = std::thread::scope(|scope| {
             let answer = scope.spawn(|| lab.at(CLIENT_POD, || answer_of_any(hosts)));
             let start = Instant::now();
             lab.runtime.block_on(lab.set_endpoints("probe", IPv4, endpoints(hosts, IPv4)))?;
-            anyhow::Ok(answer.join().map_err(|_| anyhow!("the connecting thread panicked"))?? - start)
+            let answered_at = answer.join().map_err(|_| anyhow!("the connecting thread panicked"))??;
+            anyhow::Ok(answered_at - start)
         })?;
         times.push(time.as_secs_f64() * 1e3);
     }

@@ -23,7 +23,7 @@ use tests::support::stack::memory_mb;
 
 const CLUSTER: &str = "telemetrybench";
 const PROMETHEUS: &str = "127.0.0.1:9090";
-const START_LIMIT: Duration = Duration::from_secs(600);
+const START_TIMEOUT: Duration = Duration::from_secs(600);
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Warm-up time, after which both programs have scraped every endpoint twice.
 const WARM_UP: Duration = Duration::from_secs(65);
@@ -109,7 +109,7 @@ fn start_pods(context: &Context, options: &Options) -> Result<Vec<Value>> {
     context.apply(
         &json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web"}, "spec": spec}).to_string(),
     )?;
-    context.within(START_LIMIT, "all pods", || {
+    context.within(START_TIMEOUT, "all pods", || {
         let ready = &context.get("deployment web")?["status"]["readyReplicas"];
         ensure!(*ready == options.pods, "{ready} are ready");
         Ok(())
@@ -121,7 +121,9 @@ fn start_pods(context: &Context, options: &Options) -> Result<Vec<Value>> {
 fn start_prometheus(context: &Context, root: &Path, pods: &[Value]) -> Result<Prometheus> {
     fs::create_dir_all(root)?;
     image::unpack_packages(&["prometheus"], root)?;
-    ["lib", "lib64"].iter().try_for_each(|folder| symlink(format!("usr/{folder}"), root.join(folder)))?;
+    for folder in ["lib", "lib64"] {
+        symlink(format!("usr/{folder}"), root.join(folder))?;
+    }
     context
         .kubectl("create clusterrolebinding scraper --clusterrole=cluster-admin --serviceaccount=default:default")?;
     let token = context.kubectl("create token default --duration=48h")?;

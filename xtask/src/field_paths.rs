@@ -285,7 +285,9 @@ fn literal_field_paths_exist_in_the_schema() {
         // Only the code before the file's test module is checked.
         for path in paths(text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default()) {
             checked += 1;
-            if let Some(name) = unknown_field(&path).filter(|name| !excepted.contains(name)) {
+            if let Some(name) = unknown_field(&path)
+                && !excepted.contains(name)
+            {
                 let path: Vec<&str> = path.iter().map(|name| name.unwrap_or("*")).collect();
                 errors.push(format!("{}: {name:?} in {}", file.display(), path.join(".")));
             }

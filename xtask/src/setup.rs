@@ -71,7 +71,7 @@ pub fn install() -> Result<()> {
     let routers = image::workspace_root().join(".corten/routers");
     let _ = fs::remove_dir_all(&routers);
     fs::create_dir_all(&routers)?;
-    // dash is the shell of that tree.
+    // dash provides the shell inside the unpacked directory.
     image::unpack_packages(&["dash", "frr", "bird2", "openbgpd"], &routers)?;
     // The exporter is only unpacked too. Installing it would serve the host's metrics to the network.
     let exporter = image::files_of(&["prometheus-node-exporter"], &["usr/bin/prometheus-node-exporter"])?;

@@ -56,7 +56,10 @@ impl Outcome {
     fn read(&mut self, line: &str) {
         if let Some(counts) = line.strip_prefix("test result: ") {
             // Returns the number in front of a label, as in `10 passed;`.
-            let count = |label: &str| counts.split_once(label)?.0.rsplit(' ').next()?.parse::<usize>().ok();
+            let count = |label: &str| -> Option<usize> {
+                let (before_label, _) = counts.split_once(label)?;
+                before_label.rsplit(' ').next()?.parse().ok()
+            };
             self.has_counts = true;
             self.passed += count(" passed;").unwrap_or(0);
             self.failed += count(" failed;").unwrap_or(0);
@@ -133,7 +136,8 @@ fn kill_with_group(child: &mut Child) -> io::Result<()> {
 /// Parses a line such as `test dns (12.3 s) ... ok`, with which the program `tests` ends each test.
 fn timed_test(line: &str) -> Option<(String, f64)> {
     let (name, rest) = line.strip_prefix("test ")?.split_once(" (")?;
-    Some((name.to_owned(), rest.split_once(" s) ...")?.0.parse().ok()?))
+    let (seconds, _) = rest.split_once(" s) ...")?;
+    Some((name.to_owned(), seconds.parse().ok()?))
 }
 
 /// Returns cargo with these arguments, which are separated by single spaces.

@@ -75,11 +75,15 @@ fn files(patterns: &[&str]) -> Vec<(String, String)> {
 
 /// The lines for which `hit` is true, as `file:number`.
 fn lines_where(files: &[(String, String)], hit: impl Fn(&str) -> bool) -> Vec<String> {
-    let of = |(name, text): &(String, String)| {
-        let hits = text.lines().enumerate().filter(|(_, line)| hit(line));
-        hits.map(|(number, _)| format!("{name}:{}", number + 1)).collect::<Vec<_>>()
-    };
-    files.iter().flat_map(of).collect()
+    let mut places = Vec::new();
+    for (name, text) in files {
+        for (index, line) in text.lines().enumerate() {
+            if hit(line) {
+                places.push(format!("{name}:{}", index + 1));
+            }
+        }
+    }
+    places
 }
 
 /// Returns the strings of a JSON array.
@@ -300,7 +304,11 @@ fn bare_spawns(text: &str) -> impl Iterator<Item = usize> {
                 || argument.contains(&format!("block_on(task::local::{wrapper}("))
         });
         // A `spawn()` without an argument starts a child process, not a task.
-        (!is_wrapped && !argument.is_empty()).then(|| text[..at].matches('\n').count() + 1)
+        if is_wrapped || argument.is_empty() {
+            return None;
+        }
+        let line_number = text[..at].matches('\n').count() + 1;
+        Some(line_number)
     })
 }
 
@@ -427,9 +435,11 @@ fn faults(files: &[File<'_>], test_modules: &[String]) -> [Vec<String>; 3] {
     let mut untyped_errors: Vec<String> = Vec::new();
     let mut production = Vec::new();
     for &(name, text) in files {
-        let long = |line: &str| line.trim_start().starts_with("//") && line.chars().count() > 120;
-        long_comments
-            .extend((1..).zip(text.lines()).filter(|(_, l)| long(l)).map(|(number, _)| format!("{name}:{number}")));
+        for (number, line) in (1..).zip(text.lines()) {
+            if line.trim_start().starts_with("//") && line.chars().count() > 120 {
+                long_comments.push(format!("{name}:{number}"));
+            }
+        }
         if !name.ends_with("tests.rs") && !test_modules.iter().any(|module| name.starts_with(module)) {
             let text = text.split_once("#[cfg(test)]\nmod tests {").map_or(text, |(before, _)| before);
             production.push((name, text));

@@ -40,17 +40,17 @@ pub struct Connection {
 }
 
 impl Connection {
-    pub async fn open(access: &Endpoint) -> Result<Self> {
-        let tcp = TcpStream::connect(&access.address).await.with_context(|| access.address.clone())?;
+    pub async fn open(endpoint: &Endpoint) -> Result<Self> {
+        let tcp = TcpStream::connect(&endpoint.address).await.with_context(|| endpoint.address.clone())?;
         tcp.set_nodelay(true)?;
-        let tls = access.tls.connect(access.host.clone(), tcp).await?;
+        let tls = endpoint.tls.connect(endpoint.host.clone(), tcp).await?;
         let (requests, connection) = handshake(TokioIo::new(tls)).await?;
         tokio::spawn(connection);
-        let bearer = if access.token.is_empty() { String::new() } else { format!("Bearer {}", access.token) };
-        Ok(Self { requests, authority: access.address.clone(), bearer })
+        let bearer = if endpoint.token.is_empty() { String::new() } else { format!("Bearer {}", endpoint.token) };
+        Ok(Self { requests, authority: endpoint.address.clone(), bearer })
     }
 
-    /// Sends a request without reading the response body.
+    /// Sends a request without reading the response body. `media` is the Content-Type of `body`.
     pub async fn send(&mut self, method: Method, path: &str, media: &str, body: String) -> Result<Response<Incoming>> {
         let mut request = Request::builder()
             .method(method)
@@ -76,8 +76,8 @@ impl Connection {
                 return Ok(body);
             }
             let text = body.collect().await?.to_bytes();
-            let later = head.headers.get(RETRY_AFTER).and_then(|seconds| seconds.to_str().ok()?.parse().ok());
-            match later {
+            let retry_after = head.headers.get(RETRY_AFTER).and_then(|seconds| seconds.to_str().ok()?.parse().ok());
+            match retry_after {
                 Some(seconds) => tokio::time::sleep(Duration::from_secs(seconds)).await,
                 None => bail!("watch {path}: {}: {}", head.status, String::from_utf8_lossy(&text)),
             }

@@ -59,9 +59,9 @@ fn object(namespace: &str, n: usize, value: &str) -> String {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {"value": value}}).to_string()
 }
 
-/// About 200 bytes of data.
-fn filling(mark: &str) -> String {
-    format!("{mark}-{}", "x".repeat(190))
+/// Returns a ConfigMap value of about 200 bytes.
+fn padded_value(prefix: &str) -> String {
+    format!("{prefix}-{}", "x".repeat(190))
 }
 
 fn collection(namespace: &str) -> String {
@@ -71,14 +71,14 @@ fn collection(namespace: &str) -> String {
 /// Creates the n-th object.
 pub fn create(namespace: &str) -> Job {
     let namespace = namespace.to_string();
-    Box::new(move |n| (Method::POST, collection(&namespace), JSON, object(&namespace, n, &filling("a"))))
+    Box::new(move |n| (Method::POST, collection(&namespace), JSON, object(&namespace, n, &padded_value("a"))))
 }
 
 /// Replaces the n-th object, whatever its version.
 pub fn replace(namespace: &str) -> Job {
     let namespace = namespace.to_string();
     Box::new(move |n| {
-        (Method::PUT, format!("{}/o{n}", collection(&namespace)), JSON, object(&namespace, n, &filling("b")))
+        (Method::PUT, format!("{}/o{n}", collection(&namespace)), JSON, object(&namespace, n, &padded_value("b")))
     })
 }
 
@@ -136,11 +136,11 @@ pub fn is_empty(list: &[u8]) -> Result<bool> {
 }
 
 /// Sends `total` requests of a job, spread over the connections.
-pub async fn run(access: &Arc<Endpoint>, connections: usize, total: usize, job: Arc<Job>) -> Result<Measurement> {
+pub async fn run(server: &Arc<Endpoint>, connections: usize, total: usize, job: Arc<Job>) -> Result<Measurement> {
     let next = Arc::new(AtomicUsize::new(0));
     let mut open = Vec::new();
     for _ in 0..connections {
-        open.push(Connection::open(access).await?);
+        open.push(Connection::open(server).await?);
     }
     let begun = Instant::now();
     let mut tasks = JoinSet::new();
@@ -165,65 +165,66 @@ pub async fn run(access: &Arc<Endpoint>, connections: usize, total: usize, job: 
     let mut latencies = Vec::with_capacity(total);
     let mut bytes = 0;
     while let Some(done) = tasks.join_next().await {
-        let (mine, read) = done??;
-        latencies.extend(mine);
+        let (task_latencies, read) = done??;
+        latencies.extend(task_latencies);
         bytes += read;
     }
     Ok(Measurement::new(latencies, begun.elapsed(), bytes))
 }
 
 /// Creates objects in a watched namespace. Measures the latency from sending a request until a watcher reads its event.
-pub async fn fan_out(access: &Arc<Endpoint>, namespace: &str, watchers: usize, objects: usize) -> Result<Measurement> {
+pub async fn fan_out(server: &Arc<Endpoint>, namespace: &str, watchers: usize, objects: usize) -> Result<Measurement> {
     let begun = Instant::now();
     let (ready, mut all_ready) = mpsc::channel(watchers);
     let mut tasks = JoinSet::new();
     for _ in 0..watchers {
-        let access = access.clone();
+        let server = server.clone();
         let path = collection(namespace);
         let ready = ready.clone();
-        tasks.spawn(async move { watch(&access, &path, objects, begun, ready).await });
+        tasks.spawn(async move { watch(&server, &path, objects, begun, ready).await });
     }
     for _ in 0..watchers {
         all_ready.recv().await.context("a watcher failed")?;
     }
-    let mut connection = Connection::open(access).await?;
+    let mut connection = Connection::open(server).await?;
     let writing = Instant::now();
     for n in 0..objects {
+        // The object carries the time at which it was sent, from which each watcher computes the latency.
         let body = object(namespace, n, &begun.elapsed().as_nanos().to_string());
         connection.call(Method::POST, &collection(namespace), JSON, body).await?;
     }
     let mut latencies = Vec::new();
     let mut bytes = 0;
     while let Some(done) = tokio::time::timeout(TIMEOUT, tasks.join_next()).await.context("watchers are behind")? {
-        let (mine, read) = done??;
-        latencies.extend(mine);
+        let (task_latencies, read) = done??;
+        latencies.extend(task_latencies);
         bytes += read;
     }
     Ok(Measurement::new(latencies, writing.elapsed(), bytes))
 }
 
-/// Reads events until every created object has been seen.
+/// Reads events until every created object has been seen. Returns their latencies and the number of bytes read.
 async fn watch(
-    access: &Endpoint,
+    server: &Endpoint,
     path: &str,
     expected: usize,
     begun: Instant,
     ready: mpsc::Sender<()>,
 ) -> Result<(Vec<Duration>, usize)> {
-    let mut connection = Connection::open(access).await?;
+    let mut connection = Connection::open(server).await?;
     let mut body = connection.watch(path).await?;
     ready.send(()).await?;
     let mut latencies = Vec::new();
     let mut bytes = 0;
-    let mut rest = Vec::new();
+    let mut unparsed = Vec::new();
     while latencies.len() < expected {
         let frame = body.frame().await.context("the watch ended early")??;
         let now = begun.elapsed();
         let Ok(data) = frame.into_data() else { continue };
         bytes += data.len();
-        rest.extend_from_slice(&data);
-        while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
-            let line: Vec<u8> = rest.drain(..=end).collect();
+        unparsed.extend_from_slice(&data);
+        while let Some(end) = unparsed.iter().position(|byte| *byte == b'\n') {
+            let line: Vec<u8> = unparsed.drain(..=end).collect();
             let event: Value = serde_json::from_slice(&line)?;
             ensure!(event["type"] != "ERROR", "the watch failed: {}", event["object"]["message"]);
             if let Some(sent) = event["object"]["data"]["value"].as_str().and_then(|text| text.parse().ok()) {

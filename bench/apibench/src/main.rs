@@ -63,39 +63,40 @@ struct Arguments {
 
 const LIST_CONNECTIONS: usize = 4;
 /// Clock ticks per second in /proc.
-const TICKS: f64 = 100.0;
+const TICKS_PER_SECOND: f64 = 100.0;
 /// Objects deleted per request.
 const DELETE_BATCH: usize = 5_000;
-/// Sizes of the smaller lists.
-const SMALLER: [usize; 2] = [100, 10_000];
+/// List sizes that are measured in addition to `--objects`.
+const SMALLER_LIST_SIZES: [usize; 2] = [100, 10_000];
 
 #[tokio::main]
 async fn main() -> Result<()> {
     let arguments = Arguments::parse();
     daemon::tls::install_provider();
     let identity = arguments.cert.as_deref().zip(arguments.key.as_deref());
-    let access = Arc::new(Endpoint::new(&arguments.server, &arguments.ca, identity, &arguments.token)?);
-    let mark = std::process::id();
-    let mut sizes: Vec<usize> = SMALLER.into_iter().filter(|size| *size < arguments.objects).collect();
+    let endpoint = Arc::new(Endpoint::new(&arguments.server, &arguments.ca, identity, &arguments.token)?);
+    let run_id = std::process::id();
+    let mut sizes: Vec<usize> = SMALLER_LIST_SIZES.into_iter().filter(|size| *size < arguments.objects).collect();
     sizes.push(arguments.objects);
-    let lists: Vec<(usize, String)> = sizes.into_iter().map(|size| (size, format!("bench-{mark}-{size}"))).collect();
-    let watched = format!("bench-{mark}-watch");
+    // Each list size has its own namespace, and so does the watch benchmark.
+    let lists: Vec<(usize, String)> = sizes.into_iter().map(|size| (size, format!("bench-{run_id}-{size}"))).collect();
+    let watched = format!("bench-{run_id}-watch");
     let names: Vec<&String> = lists.iter().map(|(_, name)| name).chain([&watched]).collect();
-    let mut first = Connection::open(&access).await?;
+    let mut connection = Connection::open(&endpoint).await?;
     for name in &names {
         let body = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}}).to_string();
-        first.call(Method::POST, "/api/v1/namespaces", "application/json", body).await.context("namespace")?;
+        connection.call(Method::POST, "/api/v1/namespaces", "application/json", body).await.context("namespace")?;
     }
     println!("{:<28}{:>12}{:>12}{:>12}{:>12}{:>12}", "", "rate/s", "p50 ms", "p99 ms", "MB/s", "cpu us");
-    let outcome = measure(&arguments, &access, &lists, &watched).await;
-    // Report the first error.
-    outcome.and(clean_up(&access, &names).await)
+    let outcome = measure(&arguments, &endpoint, &lists, &watched).await;
+    // Clean up even if the measurement failed. If both fail, the error of the measurement is reported.
+    outcome.and(clean_up(&endpoint, &names).await)
 }
 
 /// Deletes the namespaces and their objects in batches, since a single request could time out.
-async fn clean_up(access: &Endpoint, names: &[&String]) -> Result<()> {
-    // The server has closed the idle connection by now.
-    let mut connection = Connection::open(access).await?;
+async fn clean_up(endpoint: &Endpoint, names: &[&String]) -> Result<()> {
+    // Open a new connection, because the server has closed the idle one that created the namespaces.
+    let mut connection = Connection::open(endpoint).await?;
     for name in names {
         let collection = format!("/api/v1/namespaces/{name}/configmaps");
         let mut call =
@@ -108,29 +109,30 @@ async fn clean_up(access: &Endpoint, names: &[&String]) -> Result<()> {
     Ok(())
 }
 
-/// `lists` are sizes and namespaces, the largest last.
+/// Runs all loads. `lists` holds each list size with its namespace, the largest last. `watched` is the namespace of the
+/// watch benchmark.
 async fn measure(
     arguments: &Arguments,
-    access: &Arc<Endpoint>,
+    endpoint: &Arc<Endpoint>,
     lists: &[(usize, String)],
     watched: &str,
 ) -> Result<()> {
-    let many = arguments.connections;
+    let connections = arguments.connections;
     let objects = arguments.objects;
     let ((_, large), smaller) = lists.split_last().context("nothing to list")?;
     for (size, namespace) in smaller {
-        load::run(access, many, *size, Arc::new(load::create(namespace))).await?;
+        load::run(endpoint, connections, *size, Arc::new(load::create(namespace))).await?;
     }
     let server = Server(arguments.pid);
-    let single = [
+    let single_object_loads = [
         ("POST", objects, load::create(large)),
         ("PUT", objects, load::replace(large)),
         ("PATCH", objects, load::patch(large)),
         ("GET", arguments.reads, load::read(large)),
         ("mixed", arguments.reads, load::mixed(large, objects)),
     ];
-    for (name, times, job) in single {
-        server.show(name, load::run(access, many, times, Arc::new(job))).await?;
+    for (name, times, job) in single_object_loads {
+        server.show(name, load::run(endpoint, connections, times, Arc::new(job))).await?;
     }
     for (count, namespace) in lists {
         let kinds: [(&str, Job); 3] = [
@@ -139,7 +141,7 @@ async fn measure(
             (" by name", load::by_field(namespace)),
         ];
         for (kind, job) in kinds {
-            let run = load::run(access, LIST_CONNECTIONS, arguments.lists, Arc::new(job));
+            let run = load::run(endpoint, LIST_CONNECTIONS, arguments.lists, Arc::new(job));
             server.show(&format!("LIST {count}{kind}"), run).await?;
         }
     }
@@ -147,13 +149,13 @@ async fn measure(
     if arguments.watchers == 0 {
         return Ok(());
     }
-    let run = load::fan_out(access, watched, arguments.watchers, arguments.watched);
+    let run = load::fan_out(endpoint, watched, arguments.watchers, arguments.watched);
     server.show(&format!("{} watchers, events", arguments.watchers), run).await?;
     server.memory("after the watches");
     Ok(())
 }
 
-/// The process that is measured, if it is known.
+/// The API server that is measured, with its PID if `--pid` was given.
 struct Server(Option<u32>);
 
 impl Server {
@@ -177,8 +179,9 @@ impl Server {
     /// Returns the CPU time used, in seconds: proc_pid_stat(5), fields 14 and 15.
     fn cpu_seconds(&self) -> Option<f64> {
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.0?)).ok()?;
+        // The process name is in parentheses and may contain spaces. Field 3 is the first one after it.
         let ticks = stat.rsplit(')').next()?.split_whitespace().skip(11).take(2).map(str::parse::<f64>);
-        Some(ticks.sum::<Result<f64, _>>().ok()? / TICKS)
+        Some(ticks.sum::<Result<f64, _>>().ok()? / TICKS_PER_SECOND)
     }
 
     /// Prints the resident and the anonymous memory.

@@ -119,13 +119,13 @@ async fn probe(admin: &Client, is_over: &Cell<bool>) -> Result<Vec<f64>> {
 async fn harm(test: &Test) -> Result<(usize, usize)> {
     let params = ListParams { field_selector: "reason=NodeNotReady".to_owned(), ..ListParams::default() };
     let events = test.admin.list(EVENTS, Some("default"), &params).await?.items;
-    let is_lost = |number: &usize| {
+    let was_not_ready = |number: &usize| {
         let node = shapes::node(*number);
         events.iter().any(|event| event["involvedObject"]["name"] == meta::name(&node))
     };
-    let lost = (0..test.running_nodes.len()).filter(is_lost).count();
+    let not_ready = (0..test.running_nodes.len()).filter(was_not_ready).count();
     // No incident deletes pods, so every running pod that was deleted (`ended`) counts as evicted.
-    Ok((lost, test.fleet.ended.load(Ordering::Relaxed)))
+    Ok((not_ready, test.fleet.ended.load(Ordering::Relaxed)))
 }
 
 async fn restart_api_server(test: &mut Test, report: &mut Report) -> Result<()> {

@@ -49,7 +49,7 @@ const CONCURRENCY: usize = 16;
 /// receive their initial objects at the same time.
 const LATE_WATCHES: u16 = 64;
 const LATE_WATCHES_TIMEOUT: Duration = Duration::from_secs(3600);
-/// How often the test tries to write a workload.
+/// How many times the test tries to write a workload.
 const ATTEMPTS: usize = 5;
 /// The number of pending pod starts and deletions above which the test pauses, so as not to overload a slow control
 /// plane.
@@ -109,7 +109,10 @@ struct Test {
 
 /// Runs all phases and reports their latencies. Fails if the control plane marked a healthy node as NotReady.
 pub async fn run(options: Options) -> Result<()> {
-    let programs = options.peer.map_or_else(program::corten, Ok)?;
+    let programs = match options.peer {
+        Some(upstream) => upstream,
+        None => program::corten()?,
+    };
     let nodes = usize::from(options.nodes);
     // The incidents need 25 % more file descriptors, for added nodes and for the connections of DaemonSet pods.
     node::reserve_descriptors(if options.incidents { nodes * 5 / 4 } else { nodes })?;
@@ -140,10 +143,10 @@ pub async fn run(options: Options) -> Result<()> {
     test.create().await.inspect_err(|_| report.phase("create, unfinished", &test.stack))?;
     report.phase("create", &test.stack);
     report.latencies(&test.admin).await?;
-    if let Some(turns) = &test.fleet.late_watches {
-        turns.add_permits(LATE_WATCHES.into());
+    if let Some(permits) = &test.fleet.late_watches {
+        permits.add_permits(LATE_WATCHES.into());
         // The semaphore is fair, so this gets all permits only after every queued watch has returned its permit.
-        let all_have_begun = tokio::time::timeout(LATE_WATCHES_TIMEOUT, turns.acquire_many(LATE_WATCHES.into()));
+        let all_have_begun = tokio::time::timeout(LATE_WATCHES_TIMEOUT, permits.acquire_many(LATE_WATCHES.into()));
         drop(all_have_begun.await.context("timed out waiting for the late watches")??);
         report.phase("late watches", &test.stack);
     }
@@ -191,9 +194,9 @@ impl Test {
 
     /// Starts the nodes that are not running yet, and waits until no node has a taint that would keep pods away.
     async fn join(&mut self) -> Result<()> {
-        let mut turns = tokio::time::interval(Duration::from_secs_f64(1.0 / NODES_PER_SECOND));
+        let mut ticks = tokio::time::interval(Duration::from_secs_f64(1.0 / NODES_PER_SECOND));
         for number in self.running_nodes.len()..self.nodes {
-            turns.tick().await;
+            ticks.tick().await;
             // Wait until fewer than `MAX_JOINING` of the nodes started so far still lack their pod CIDR.
             self.until("pod CIDRs", async || Ok(number < self.fleet.joined.load(Ordering::Relaxed) + MAX_JOINING))
                 .await?;
@@ -235,7 +238,9 @@ impl Test {
             Ok(())
         };
         self.paced(|workload| workload.pods.abs_diff(workload.rescaled), scale).await?;
-        self.workloads.iter_mut().for_each(|workload| workload.pods = workload.rescaled);
+        for workload in &mut self.workloads {
+            workload.pods = workload.rescaled;
+        }
         self.until_available().await
     }
 
@@ -309,7 +314,7 @@ impl Test {
     async fn paced(&self, pods: fn(&Workload) -> usize, act: impl AsyncFn(&Workload) -> Result<()>) -> Result<()> {
         let mut due = tokio::time::Instant::now();
         let mut requested_changes = self.changed_pods();
-        let turns = self.workloads.iter().map(|workload| {
+        let calls = self.workloads.iter().map(|workload| {
             // After a delay, do not catch up, because that would exceed the rate.
             due = due.max(tokio::time::Instant::now());
             let start_at = due;
@@ -333,7 +338,7 @@ impl Test {
                 act(workload).await.with_context(|| format!("{}/{}", workload.namespace, workload.name))
             }
         });
-        stream::iter(turns).buffer_unordered(CONCURRENCY).try_collect().await
+        stream::iter(calls).buffer_unordered(CONCURRENCY).try_collect().await
     }
 
     /// Returns the number of pod starts and terminations so far. A pod that has ended has also started, so it counts

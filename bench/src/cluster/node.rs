@@ -60,7 +60,7 @@ pub struct Fleet {
 
 impl Fleet {
     /// Returns the retry backoff. The maximum delay is 70 % of the Lease period, as in a real kubelet (7 s of 10 s).
-    fn retry(&self) -> Backoff {
+    fn backoff(&self) -> Backoff {
         Backoff::new(Duration::from_millis(100), self.lease_period.mul_f64(0.7)).jitter(1.0)
     }
 
@@ -73,11 +73,11 @@ impl Fleet {
     }
 
     /// Retries a request until it succeeds. Returns `None` if it fails with NotFound, Conflict or AlreadyExists.
-    pub async fn insist<F>(&self, request: impl Fn() -> F) -> Option<Value>
+    pub async fn retrying<F>(&self, request: impl Fn() -> F) -> Option<Value>
     where
         F: Future<Output = Result<Value, client::Error>>,
     {
-        let mut retry = self.retry();
+        let mut retry = self.backoff();
         loop {
             match request().await {
                 Ok(response) => return Some(response),
@@ -108,8 +108,12 @@ pub fn start(stack: &Stack, number: usize, fleet: &Arc<Fleet>) -> Result<JoinSet
     // Start one watch for each path. The paths in `VIEWS` are watched in the *node view*, in which the API server sends
     // only the fields that nodes need. The other paths are watched with all fields.
     let views = VIEWS.map(|path| (proxy.with_node_view(), path));
-    let collections = COLLECTIONS.into_iter().chain(fleet.has_policies.then_some(watches::ALL_PODS));
-    for (client, path) in views.into_iter().chain(collections.map(|path| (proxy.clone(), path))) {
+    let mut full_paths = COLLECTIONS.to_vec();
+    if fleet.has_policies {
+        full_paths.push(watches::ALL_PODS);
+    }
+    let collections = full_paths.into_iter().map(|path| (proxy.clone(), path));
+    for (client, path) in views.into_iter().chain(collections) {
         let (path, fleet) = (path.replace("{node}", &name), Arc::clone(fleet));
         tasks.spawn(async move { watches::reflect_in_turn(client, path, &fleet).await });
     }
@@ -119,20 +123,20 @@ pub fn start(stack: &Stack, number: usize, fleet: &Arc<Fleet>) -> Result<JoinSet
 
 async fn run_kubelet(client: Client, proxy: Client, node: Value, fleet: Arc<Fleet>) {
     let name = apimachinery::meta::name(&node);
-    fleet.insist(|| client.create(NODES, None, &node)).await;
+    fleet.retrying(|| client.create(NODES, None, &node)).await;
     let report = async {
         loop {
             tokio::time::sleep(jitter(STATUS_PERIOD, 0.5)).await;
             let patch = Patch::Strategic(json!({"status": {"conditions": conditions()}}));
-            fleet.insist(|| client.patch(NODES, None, name, Some("status"), &patch)).await;
+            fleet.retrying(|| client.patch(NODES, None, name, Some("status"), &patch)).await;
         }
     };
     let run_pods = async {
         // Poll until the Node has a pod CIDR. A real kubelet learns its pod CIDR from a watch instead.
-        let mut retry = fleet.retry();
+        let mut retry = fleet.backoff();
         let pod_network = loop {
             tokio::time::sleep(retry.next_delay()).await;
-            let node = fleet.insist(|| client.get(NODES, None, name)).await.unwrap_or_default();
+            let node = fleet.retrying(|| client.get(NODES, None, name)).await.unwrap_or_default();
             if let Some(Ok(network_address)) =
                 node["spec"]["podCIDR"].as_str().and_then(|cidr| cidr.split('/').next()).map(str::parse)
             {
@@ -157,13 +161,13 @@ async fn renew_lease(client: &Client, name: &str, fleet: &Fleet) {
         lease["spec"]["renewTime"] = now_rfc3339_micro().into();
         // The Lease has no UID until it has been created.
         let written = match lease["metadata"]["uid"].is_null() {
-            true => fleet.insist(|| client.create(LEASES, namespace, &lease)).await,
-            false => fleet.insist(|| client.update(LEASES, namespace, name, &lease)).await,
+            true => fleet.retrying(|| client.create(LEASES, namespace, &lease)).await,
+            false => fleet.retrying(|| client.update(LEASES, namespace, name, &lease)).await,
         };
         if let Some(written) = written {
             lease = written;
             tokio::time::sleep(jitter(fleet.lease_period, 0.04)).await;
-        } else if let Some(found) = fleet.insist(|| client.get(LEASES, namespace, name)).await {
+        } else if let Some(found) = fleet.retrying(|| client.get(LEASES, namespace, name)).await {
             // A conflict means that an earlier write succeeded but its response was lost. Continue from the stored
             // Lease.
             lease = found;

@@ -23,7 +23,7 @@ use super::watches::{self, OWN_PODS};
 /// The simulated kubelet of one node.
 pub struct Kubelet {
     pub client: Client,
-    /// The settings and statistics that all hollow nodes share. Its method `insist` retries a request.
+    /// The settings and statistics that all hollow nodes share.
     pub fleet: Arc<Fleet>,
     pub node: String,
     pub address: Value,
@@ -85,7 +85,7 @@ struct Event {
 }
 
 /// The state of a pod for which a `run_pod` task has been started.
-struct Known {
+struct KnownPod {
     is_deleted: watch::Sender<bool>,
     was_running: bool,
 }
@@ -93,7 +93,7 @@ struct Known {
 impl Kubelet {
     /// Runs the pods that are bound to the node, until dropped.
     pub async fn run(self: Arc<Self>, watch_proxy: Client) {
-        let mut known: HashMap<String, Known> = HashMap::new();
+        let mut known: HashMap<String, KnownPod> = HashMap::new();
         let mut tasks = JoinSet::new();
         // The host parts of pod addresses in the /24, without the network, gateway and broadcast addresses.
         let mut hosts = (2..255).cycle();
@@ -105,15 +105,16 @@ impl Kubelet {
                 known.remove(&pod.metadata.uid);
                 return;
             }
-            let fresh = || Known { is_deleted: watch::Sender::new(false), was_running: false };
+            let fresh = || KnownPod { is_deleted: watch::Sender::new(false), was_running: false };
             let is_new = !known.contains_key(&pod.metadata.uid);
             let entry = known.entry(pod.metadata.uid.clone()).or_insert_with(fresh);
             entry.is_deleted.send_replace(pod.metadata.deletion_timestamp.is_some());
             // Record the pod's startup latency when it is first seen running.
             if pod.status.phase == "Running" && !entry.was_running {
                 entry.was_running = true;
-                let created = pod.metadata.creation_timestamp.as_ref().and_then(|text| text.parse().ok());
-                self.fleet.startups.lock().extend(created.map(|at| Timestamp::now().duration_since(at).as_secs_f64()));
+                if let Some(created) = pod.metadata.creation_timestamp.as_ref().and_then(|text| text.parse().ok()) {
+                    self.fleet.startups.lock().push(Timestamp::now().duration_since(created).as_secs_f64());
+                }
             }
             if is_new {
                 let address = Ipv4Addr::from_bits(self.pod_network.to_bits() + hosts.next().unwrap_or_default());
@@ -123,7 +124,9 @@ impl Kubelet {
         let receive = |lines: &[u8]| {
             // The last event may be an ERROR, whose object is not a pod.
             let events = serde_json::Deserializer::from_slice(lines).into_iter::<Event>().map_while(Result::ok);
-            events.for_each(|event| observe(&event.kind, event.object));
+            for event in events {
+                observe(&event.kind, event.object);
+            }
         };
         watches::reflect(watch_proxy, OWN_PODS.replace("{node}", &self.node), &self.fleet, receive).await;
     }
@@ -149,7 +152,7 @@ impl Kubelet {
         self.report(&pod, "Failed", ended, None).await;
         let Metadata { namespace, name, uid, .. } = &pod.metadata;
         let params = DeleteParams { grace_period_seconds: Some(0), uid: Some(uid.clone()), ..DeleteParams::default() };
-        self.fleet.insist(|| self.client.delete(PODS, Some(namespace), name, &params)).await;
+        self.fleet.retrying(|| self.client.delete(PODS, Some(namespace), name, &params)).await;
     }
 
     /// Returns a watch for each ConfigMap and Secret that the pod mounts. Pods on the same node share these watches.
@@ -194,7 +197,7 @@ impl Kubelet {
         // 3607 seconds is the lifetime that the default service account token volume requests.
         let request = json!({"spec": {"expirationSeconds": 3607, "boundObjectRef": bound}});
         self.fleet
-            .insist(|| self.client.create_sub(SERVICEACCOUNTS, Some(namespace), "default", "token", &request))
+            .retrying(|| self.client.create_sub(SERVICEACCOUNTS, Some(namespace), "default", "token", &request))
             .await;
         self.report(pod, "Running", json!({"running": {"startedAt": now_rfc3339()}}), Some(address)).await;
     }
@@ -225,7 +228,7 @@ impl Kubelet {
             status["podIPs"] = json!([{"ip": address}]);
         }
         let patch = Patch::Strategic(json!({"metadata": {"uid": uid}, "status": status}));
-        self.fleet.insist(|| self.client.patch(PODS, Some(namespace), name, Some("status"), &patch)).await;
+        self.fleet.retrying(|| self.client.patch(PODS, Some(namespace), name, Some("status"), &patch)).await;
     }
 
     /// Records Events about each container. An Event that cannot be written is dropped, as a real kubelet eventually

@@ -78,10 +78,11 @@ impl Report {
     /// Records that the processes whose names begin with `prefix` are restarted, so that their CPU time starts at zero.
     pub fn restart(&mut self, prefix: &str) {
         self.since = Instant::now();
-        self.processes
-            .iter_mut()
-            .filter(|(name, _)| name.starts_with(prefix))
-            .for_each(|(_, costs)| costs.seen_seconds = 0.0);
+        for (name, costs) in &mut self.processes {
+            if name.starts_with(prefix) {
+                costs.seen_seconds = 0.0;
+            }
+        }
     }
 
     /// Excludes all earlier requests from the reported latencies, since the SLOs do not apply during an outage.
@@ -96,8 +97,8 @@ impl Report {
         let metrics = admin.get_text("/metrics").await?;
         let slowest = |histogram, of_lists: bool| {
             let series = percentiles(&metrics, &self.baseline, histogram).into_iter();
-            let alike = series.filter(|(labels, _)| labels.contains("verb=\"LIST\"") == of_lists);
-            alike.max_by(|a, b| a.1.total_cmp(&b.1))
+            let selected = series.filter(|(labels, _)| labels.contains("verb=\"LIST\"") == of_lists);
+            selected.max_by(|(_, left), (_, right)| left.total_cmp(right))
         };
         let slowest_call = |histogram| slowest(histogram, false);
         let slowest_list = |histogram| slowest(histogram, true);
@@ -147,7 +148,10 @@ fn percentiles<'a>(metrics: &'a str, baseline: &str, histogram: &str) -> Vec<(&'
     let mut by_series: BTreeMap<&str, Vec<(f64, f64)>> = BTreeMap::new();
     for (bucket @ (series, bound), count) in buckets(metrics, histogram) {
         let count = count - before.get(&bucket).unwrap_or(&0.0);
-        by_series.entry(series).or_default().extend(bound.parse().map(|bound| (bound, count)));
+        let series_buckets = by_series.entry(series).or_default();
+        if let Ok(bound) = bound.parse() {
+            series_buckets.push((bound, count));
+        }
     }
     let percentile = |(series, buckets): (_, Vec<(f64, f64)>)| {
         // The counts are cumulative, so the last bucket counts all requests.

@@ -87,14 +87,14 @@ pub async fn reflect(client: Client, path: String, fleet: &Fleet, mut receive: i
 /// Like [`reflect`], but discards the events. With `--late-watches`, it first acquires a semaphore permit, which it
 /// releases once the initial objects have arrived.
 pub async fn reflect_in_turn(client: Client, path: String, fleet: &Fleet) {
-    let mut turn = match &fleet.late_watches {
-        Some(turns) => turns.acquire().await.ok(),
+    let mut permit = match &fleet.late_watches {
+        Some(permits) => permits.acquire().await.ok(),
         None => None,
     };
     // The first bookmark marks the end of the initial objects.
     let release_after_initial_objects = |events: &[u8]| {
-        if turn.is_some() && memmem::find(events, BOOKMARK).is_some() {
-            drop(turn.take());
+        if permit.is_some() && memmem::find(events, BOOKMARK).is_some() {
+            drop(permit.take());
         }
     };
     reflect(client, path, fleet, release_after_initial_objects).await;
@@ -143,8 +143,10 @@ async fn watch(
 
 /// Returns the text between the first `field` and the next quote.
 fn value_of<'a>(json: &'a [u8], field: &[u8]) -> Option<&'a str> {
-    let rest = &json[memmem::find(json, field)? + field.len()..];
-    str::from_utf8(&rest[..memchr::memchr(b'"', rest)?]).ok()
+    let start = memmem::find(json, field)? + field.len();
+    let rest = &json[start..];
+    let end = memchr::memchr(b'"', rest)?;
+    str::from_utf8(&rest[..end]).ok()
 }
 
 /// Creates minimal CustomResourceDefinitions for the kinds of local-storage, so that nodes can watch them.

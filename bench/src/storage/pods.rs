@@ -21,7 +21,7 @@ const TARGET_ANONYMOUS_MB: f64 = 5.0;
 const ROUNDS: usize = 15;
 const PODS_WITH_VOLUMES: usize = 10;
 const VOLUMES_PER_POD: usize = 10;
-const START_LIMIT: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// The wait before memory is measured, in which the service finishes its status updates.
 const SETTLING_TIME: Duration = Duration::from_secs(10);
 const DEFAULT_NAMESPACE: Option<&str> = Some("default");
@@ -37,7 +37,7 @@ pub fn start(runtime: &Runtime, context: &Context) -> Result<()> {
 async fn start_in_turn(context: &Context) -> Result<[Vec<f64>; 2]> {
     let client = Client::from_kubeconfig(&context.cluster.kubeconfig())?;
     let informer = Informer::start(client.clone(), PODS, InformerParams::default());
-    tokio::time::timeout(START_LIMIT, informer.synced()).await.context("timed out listing pods")?;
+    tokio::time::timeout(START_TIMEOUT, informer.synced()).await.context("timed out listing pods")?;
     let mut changes = informer.subscribe();
     let mut with_empty_dir = Vec::new();
     let mut with_claim = Vec::new();
@@ -47,7 +47,7 @@ async fn start_in_turn(context: &Context) -> Result<[Vec<f64>; 2]> {
         let has_claim = number % 2 == 1;
         let started = time_to_running(&client, &mut changes, &name, has_claim);
         let time =
-            tokio::time::timeout(START_LIMIT, started).await.with_context(|| format!("{name} does not run"))??;
+            tokio::time::timeout(START_TIMEOUT, started).await.with_context(|| format!("{name} does not run"))??;
         // The first pod of each kind is a warm-up, because its start includes one-time initialization.
         if number >= 2 {
             let times = if has_claim { &mut with_claim } else { &mut with_empty_dir };

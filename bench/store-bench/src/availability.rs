@@ -10,13 +10,15 @@ use crate::load::{self, Measurement};
 use crate::target::Target;
 use crate::workload::WORKLOADS;
 
-/// Ways to lose a leader, by the name of their row. A stopped process is silent, like a machine without power.
+/// The benchmarks that take a leader down, each with its name and the signal that it sends. A stopped process keeps its
+/// connections open but does not answer, like a machine without power.
 pub const LOSSES: [(&str, Signal); 2] = [("leader-kill", Signal::SIGKILL), ("leader-freeze", Signal::SIGSTOP)];
+/// The name of the benchmark that compares a replicated cluster with a single member.
 pub const COST: &str = "replication-cost";
 
 const FAIL_OVER_TARGET: Duration = Duration::from_secs(1);
 
-/// Loses the leader of each cluster in turn, `count` times, and prints the times until a write succeeds again.
+/// Sends `signal` to each cluster's leader, `count` times, and prints the times until a write succeeds again.
 ///
 /// # Errors
 /// Fails if a cluster is external or elects no new leader.
@@ -48,9 +50,9 @@ pub async fn fail_over(targets: &mut [Target], name: &str, signal: Signal, count
 pub async fn cost(targets: &mut [Target], dir: &Path, clients: usize, time: Duration) -> Result<(), Failure> {
     let [put, ..] = &WORKLOADS;
     let mut factors = Vec::new();
-    for (place, target) in targets.iter_mut().enumerate() {
-        let single = target.single_member(&dir.join(format!("{place}-{clients}"))).await?;
-        // Otherwise chance decides whether a lone client's writes are forwarded.
+    for (index, target) in targets.iter_mut().enumerate() {
+        let single = target.single_member(&dir.join(format!("{index}-{clients}"))).await?;
+        // Make a single client connect to the leader. A follower would forward its writes, which takes longer.
         target.put_leader_first().await?;
         let mut medians = Vec::new();
         for (cluster, size) in [(&single, "one member"), (&*target, "all members")] {
@@ -59,7 +61,8 @@ pub async fn cost(targets: &mut [Target], dir: &Path, clients: usize, time: Dura
             println!("{row}  {}, {size}", cluster.name);
             medians.push(row.p50.as_secs_f64());
         }
-        factors.push(medians[1] / medians[0].max(1e-9));
+        let (one_member, all_members) = (medians[0], medians[1]);
+        factors.push(all_members / one_member.max(1e-9));
     }
     match factors.as_slice() {
         [ours, peer] => println!("  {COST}: {ours:.2}x; target: at most {peer:.2}x: {}", verdict(ours <= peer)),

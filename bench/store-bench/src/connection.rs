@@ -45,7 +45,7 @@ impl Connection {
         Ok(Connection { requests, authority })
     }
 
-    async fn ask<B>(mut self, request: Request<B>) -> Result<Response<Answer>, Failure>
+    async fn send<B>(mut self, request: Request<B>) -> Result<Response<ResponseBody>, Failure>
     where
         B: Body<Data = Bytes> + Send + Unpin,
         B::Error: Into<Failure>,
@@ -58,6 +58,7 @@ impl Connection {
             .path_and_query(path.unwrap_or_else(|| PathAndQuery::from_static("/")))
             .build()?;
         let (response, mut stream) = self.requests.send_request(Request::from_parts(parts, ()), false)?;
+        // Each chunk is held back until the next one arrives, so that the last chunk can carry the END_STREAM flag.
         let mut last = Bytes::new();
         while let Some(frame) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
             let Ok(data) = frame.map_err(Into::into)?.into_data() else { continue };
@@ -67,7 +68,7 @@ impl Connection {
             last = data;
         }
         stream.send_data(last, true)?;
-        Ok(response.await?.map(Answer))
+        Ok(response.await?.map(ResponseBody))
     }
 }
 
@@ -76,7 +77,7 @@ where
     B: Body<Data = Bytes> + Send + Unpin + 'static,
     B::Error: Into<Failure>,
 {
-    type Response = Response<Answer>;
+    type Response = Response<ResponseBody>;
     type Error = Failure;
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Failure>> + Send>>;
 
@@ -87,14 +88,14 @@ where
     fn call(&mut self, request: Request<B>) -> Self::Future {
         // Send on the same handle that was polled for readiness.
         let fresh = self.clone();
-        Box::pin(std::mem::replace(self, fresh).ask(request))
+        Box::pin(std::mem::replace(self, fresh).send(request))
     }
 }
 
 /// Body of a gRPC response.
-pub struct Answer(RecvStream);
+pub struct ResponseBody(RecvStream);
 
-impl Body for Answer {
+impl Body for ResponseBody {
     type Data = Bytes;
     type Error = Failure;
 

@@ -53,7 +53,8 @@ pub async fn run(target: &Target, time: Duration) -> Result<Measurement, Failure
     Ok(Measurement::new(format!("{NAME}, {} watchers", STREAMS * WATCHERS_PER_STREAM), times, took))
 }
 
-/// Opens one stream with its watchers; the result keeps it open.
+/// Opens one gRPC stream with its watchers, and sends the arrival time of each event to `arrivals`. The stream stays
+/// open as long as the returned sender exists.
 async fn watch(
     channel: &Channel,
     arrivals: mpsc::UnboundedSender<Instant>,

@@ -62,7 +62,7 @@ impl Measurement {
 impl fmt::Display for Measurement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ms = |time: Duration| time.as_secs_f64() * 1000.0;
-        let known = |figure: Option<f64>| figure.map_or_else(|| "-".to_owned(), |figure| format!("{figure:.0}"));
+        let or_dash = |figure: Option<f64>| figure.map_or_else(|| "-".to_owned(), |figure| format!("{figure:.0}"));
         write!(
             f,
             "{:<28} {:>10.0} {:>9.2} {:>9.2} {:>9.2} {:>9} {:>8}",
@@ -71,8 +71,8 @@ impl fmt::Display for Measurement {
             ms(self.p50),
             ms(self.p99),
             ms(self.max),
-            known(self.cpu_micros_per_operation),
-            known(self.syncs_per_second)
+            or_dash(self.cpu_micros_per_operation),
+            or_dash(self.syncs_per_second)
         )
     }
 }
@@ -94,7 +94,7 @@ pub async fn run(
     let mut tasks = JoinSet::new();
     for id in 0..clients {
         let client = Client::new(connections[id % connections.len()].clone(), id, SmallRng::seed_from_u64(id as u64));
-        tasks.spawn(one(client, workload, start + time));
+        tasks.spawn(run_client(client, workload, start + time));
     }
     let mut times = Vec::new();
     while let Some(ended) = tasks.join_next().await {
@@ -112,7 +112,7 @@ pub async fn run(
     Ok(figures)
 }
 
-async fn one(mut client: Client, workload: &'static Workload, until: Instant) -> Result<Vec<Duration>, Failure> {
+async fn run_client(mut client: Client, workload: &'static Workload, until: Instant) -> Result<Vec<Duration>, Failure> {
     let mut times = Vec::new();
     while Instant::now() < until {
         let start = Instant::now();

@@ -1,4 +1,4 @@
-//! A scenario benchmark: bulk puts with compaction.
+//! A long-running benchmark that overwrites a fixed set of keys many times and compacts the history periodically.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -33,7 +33,7 @@ pub async fn puts(target: &Target, count: u64) -> Result<Measurement, Failure> {
     let start = Instant::now();
     let mut clients = JoinSet::new();
     for channel in connections {
-        clients.spawn(put_share(channel, next.clone(), count));
+        clients.spawn(run_client(channel, next.clone(), count));
     }
     let mut times = Vec::new();
     while let Some(ended) = clients.join_next().await {
@@ -43,21 +43,21 @@ pub async fn puts(target: &Target, count: u64) -> Result<Measurement, Failure> {
     Ok(Measurement::new(name, times, start.elapsed()))
 }
 
-async fn put_share(channel: Connection, next: Arc<AtomicU64>, count: u64) -> Result<Vec<Duration>, Failure> {
+async fn run_client(channel: Connection, next: Arc<AtomicU64>, count: u64) -> Result<Vec<Duration>, Failure> {
     let mut kv = KvClient::new(channel);
     let value = Bytes::from(vec![b'v'; VALUE_BYTES]);
     let mut times = Vec::new();
     loop {
-        let turn = next.fetch_add(1, Ordering::Relaxed);
-        if turn >= count {
+        let number = next.fetch_add(1, Ordering::Relaxed);
+        if number >= count {
             return Ok(times);
         }
         let put =
-            pb::PutRequest { key: format!("{:08}", turn % KEYS).into(), value: value.clone(), ..Default::default() };
+            pb::PutRequest { key: format!("{:08}", number % KEYS).into(), value: value.clone(), ..Default::default() };
         let start = Instant::now();
         let header = kv.put(put).await?.into_inner().header;
         times.push(start.elapsed());
-        if (turn + 1).is_multiple_of(COMPACT_EVERY) {
+        if (number + 1).is_multiple_of(COMPACT_EVERY) {
             let revision = header.ok_or("response has no header")?.revision;
             kv.compact(pb::CompactionRequest { revision, physical: false }).await?;
         }

@@ -76,8 +76,8 @@ async fn main() -> Result<(), Failure> {
     let arguments = Arguments::parse();
     let dir = Folder::new(&arguments.data)?;
     let mut targets = Vec::new();
-    for (place, (endpoint, pid)) in arguments.endpoints.iter().zip([arguments.pid, arguments.peer_pid]).enumerate() {
-        targets.push(Target::new(endpoint, pid, arguments.members, &dir.of(place)).await?);
+    for (index, (endpoint, pid)) in arguments.endpoints.iter().zip([arguments.pid, arguments.peer_pid]).enumerate() {
+        targets.push(Target::new(endpoint, pid, arguments.members, &dir.of(index)).await?);
     }
     let is_selected = |name: &str| arguments.only.is_empty() || arguments.only.iter().any(|only| only == name);
     if let Some(unknown) = arguments.only.iter().find(|only| !names().any(|name| name == *only)) {
@@ -104,24 +104,28 @@ async fn main() -> Result<(), Failure> {
         for target in &targets {
             rows.push(longer::puts(target, arguments.puts).await?);
             print(rows.last(), target);
-            memory(target)?;
+            print_memory(target)?;
         }
         ratio(&rows);
     }
-    // These run only if requested by name or if members can be killed.
+    // The availability benchmarks run only if they are requested by name or if members can be killed.
     let can_kill = arguments.members >= 3 && arguments.endpoints.iter().all(|e| e.starts_with("start:"));
     let is_selected = |name: &str| is_selected(name) && (can_kill || !arguments.only.is_empty());
-    for clients in arguments.clients.iter().filter(|_| is_selected(availability::COST)) {
+    if is_selected(availability::COST) {
         let time = Duration::from_secs(arguments.seconds);
-        availability::cost(&mut targets, &dir.of(arguments.endpoints.len()), *clients, time).await?;
+        // The single members get the directory that follows those of the targets.
+        let single_member_dir = dir.of(arguments.endpoints.len());
+        for clients in &arguments.clients {
+            availability::cost(&mut targets, &single_member_dir, *clients, time).await?;
+        }
     }
     for (name, signal) in availability::LOSSES.into_iter().filter(|(name, _)| is_selected(name)) {
         availability::fail_over(&mut targets, name, signal, arguments.kills).await?;
     }
-    targets.iter().try_for_each(memory)
+    targets.iter().try_for_each(print_memory)
 }
 
-fn memory(target: &Target) -> Result<(), Failure> {
+fn print_memory(target: &Target) -> Result<(), Failure> {
     for memory in target.memory()? {
         println!("{}: {memory}", target.name);
     }

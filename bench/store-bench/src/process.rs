@@ -41,7 +41,8 @@ impl Process {
     /// There is no such process.
     pub fn cpu_seconds(self) -> Result<f64, Failure> {
         let text = fs::read_to_string(format!("/proc/{}/stat", self.0))?;
-        // The name in parentheses may hold anything; user and system time are fields 14 and 15.
+        // The process name in parentheses may contain any character. Field 3 is the first one after it, and the user
+        // and system times are fields 14 and 15.
         let rest = text.rsplit_once(')').map_or("", |(_, rest)| rest);
         let ticks: u32 = rest.split_whitespace().skip(11).take(2).filter_map(|field| field.parse::<u32>().ok()).sum();
         // Linux reports clock ticks of 1/100 s to user space on every architecture we build for.

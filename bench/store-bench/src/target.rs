@@ -21,10 +21,10 @@ use crate::process::{Memory, Process};
 
 /// Prefix that marks an endpoint as a program to start instead of a URL.
 const START: &str = "start:";
-/// Timeout for a started member to become ready.
-const LIMIT: Duration = Duration::from_secs(60);
-const PAUSE: Duration = Duration::from_millis(5);
-/// Interval between the writes around the loss of a leader, which do not wait for each other.
+/// The longest wait for a started member to become ready, for a leader, or for a successful write.
+const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// Interval between the writes that are sent during a failover. A write does not wait for the previous one.
 const WRITE_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A cluster under test.
@@ -37,7 +37,7 @@ pub struct Target {
 
 enum Members {
     /// An external cluster, with a process id if it is local.
-    Others(Option<Process>),
+    External(Option<Process>),
     Own(Vec<Own>),
 }
 
@@ -67,11 +67,12 @@ fn free_port() -> Result<u16, Failure> {
     Ok(std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.port())
 }
 
-/// Returns the command that starts each member, with etcd's flags, and its client URL.
+/// Returns the command that starts each member, with etcd's flags, and its client URL. `ports` holds each member's
+/// client port and peer port.
 fn commands(program: &str, dir: &Path, ports: &[(u16, u16)]) -> Vec<(Vec<String>, String)> {
     let url = |port: u16| format!("http://127.0.0.1:{port}");
     let all: Vec<String> = ports.iter().enumerate().map(|(m, (_, peer))| format!("m{m}={}", url(*peer))).collect();
-    let one = |(m, (client, peer)): (usize, &(u16, u16))| {
+    let member_command = |(m, (client, peer)): (usize, &(u16, u16))| {
         let command = vec![
             program.to_owned(),
             format!("--name=m{m}"),
@@ -84,7 +85,7 @@ fn commands(program: &str, dir: &Path, ports: &[(u16, u16)]) -> Vec<(Vec<String>
         ];
         (command, url(*client))
     };
-    ports.iter().enumerate().map(one).collect()
+    ports.iter().enumerate().map(member_command).collect()
 }
 
 impl Target {
@@ -96,7 +97,7 @@ impl Target {
     pub async fn new(endpoint: &str, pid: Option<u32>, members: usize, dir: &Path) -> Result<Self, Failure> {
         let Some(program) = endpoint.strip_prefix(START) else {
             let urls = endpoint.split(',').map(str::to_owned).collect();
-            return Ok(Target { name: endpoint.to_owned(), urls, members: Members::Others(pid.map(Process)) });
+            return Ok(Target { name: endpoint.to_owned(), urls, members: Members::External(pid.map(Process)) });
         };
         let mut ports = Vec::new();
         for _ in 0..members {
@@ -110,7 +111,7 @@ impl Target {
         }
         target.members = Members::Own(own);
         for url in &target.urls {
-            answers(url).await?;
+            wait_until_serving(url).await?;
         }
         Ok(target)
     }
@@ -141,7 +142,7 @@ impl Target {
 
     fn processes(&self) -> Vec<Process> {
         match &self.members {
-            Members::Others(process) => process.iter().copied().collect(),
+            Members::External(process) => process.iter().copied().collect(),
             Members::Own(own) => own.iter().map(|own| Process(own.child.id())).collect(),
         }
     }
@@ -194,8 +195,8 @@ impl Target {
         Ok(())
     }
 
-    /// Signals the leader while the others take writes, and returns how long it took until a later write succeeded;
-    /// then restarts it.
+    /// Sends `signal` to the leader while writing through the followers, and returns the time until a new write
+    /// succeeded. The former leader is restarted afterwards.
     ///
     /// # Errors
     /// Fails if the cluster is external, has a single member, or elects no new leader.
@@ -204,9 +205,9 @@ impl Target {
         let followers = self.streams(self.urls.len()).await?.split_off(1);
         let Members::Own(own) = &mut self.members else { return Err(format!("needs {START}PROGRAM").into()) };
         let [leader, _, _, ..] = own.as_mut_slice() else { return Err("needs --members=3 or more".into()) };
-        // The random length moves the loss to any phase of the members' timers.
-        let load = Instant::now() + Duration::from_millis(rand::random_range(100..300));
-        write_until_one_succeeds(&followers, load).await?;
+        // Write for a random time first, so that the signal can arrive at any phase of the members' Raft timers.
+        let warm_up_end = Instant::now() + Duration::from_millis(rand::random_range(100..300));
+        write_until_one_succeeds(&followers, warm_up_end).await?;
         kill(Pid::from_raw(i32::try_from(leader.child.id())?), signal)?;
         let start = Instant::now();
         write_until_one_succeeds(&followers, start + WRITE_INTERVAL / 2).await?;
@@ -214,22 +215,22 @@ impl Target {
         leader.child.kill()?;
         leader.child.wait()?;
         leader.child = spawn(&leader.command)?;
-        answers(&self.urls[0]).await?;
+        wait_until_serving(&self.urls[0]).await?;
         Ok(took)
     }
 
     /// Returns the leader's index.
     async fn leader(&self) -> Result<usize, Failure> {
         let start = Instant::now();
-        while start.elapsed() < LIMIT {
-            for (place, url) in self.urls.iter().enumerate() {
+        while start.elapsed() < TIMEOUT {
+            for (index, url) in self.urls.iter().enumerate() {
                 let mut maintenance = MaintenanceClient::new(Channel::from_shared(url.clone())?.connect().await?);
                 let status = maintenance.status(pb::StatusRequest {}).await?.into_inner();
                 if status.header.is_some_and(|header| header.member_id == status.leader) {
-                    return Ok(place);
+                    return Ok(index);
                 }
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Err("no leader".into())
     }
@@ -241,16 +242,17 @@ async fn write_until_one_succeeds(members: &[Channel], after: Instant) -> Result
     let mut ticks = tokio::time::interval(WRITE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut members = members.iter().cycle();
-    while after.elapsed() < LIMIT {
+    while after.elapsed() < TIMEOUT {
         tokio::select! {
             _ = ticks.tick() => {
                 let mut kv = KvClient::new(members.next().ok_or("no members")?.clone());
                 let put = pb::PutRequest { key: "/failover".into(), value: "v".into(), ..Default::default() };
-                let counts = Instant::now() >= after;
-                writes.spawn(async move { kv.put(put).await.is_ok() && counts });
+                let is_late_enough = Instant::now() >= after;
+                writes.spawn(async move { kv.put(put).await.is_ok() && is_late_enough });
             }
             Some(succeeded) = writes.join_next() => if succeeded? {
-                // Cancelled calls could be taken for a flood of resets.
+                // Let the pending writes finish. Cancelling them would reset their HTTP/2 streams, and a server could
+                // mistake many resets for an attack.
                 writes.detach_all();
                 return Ok(());
             },
@@ -260,15 +262,15 @@ async fn write_until_one_succeeds(members: &[Channel], after: Instant) -> Result
 }
 
 /// Waits until a member serves linearizable reads.
-async fn answers(url: &str) -> Result<(), Failure> {
+async fn wait_until_serving(url: &str) -> Result<(), Failure> {
     let start = Instant::now();
     let channel = Channel::from_shared(url.to_owned())?.connect_lazy();
     let mut kv = KvClient::new(channel);
     while kv.range(pb::RangeRequest { key: "k".into(), ..Default::default() }).await.is_err() {
-        if start.elapsed() > LIMIT {
+        if start.elapsed() > TIMEOUT {
             return Err(format!("{url} does not answer").into());
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }

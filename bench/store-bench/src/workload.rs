@@ -25,7 +25,7 @@ type Step<'c> = Pin<Box<dyn Future<Output = Result<(), Failure>> + Send + 'c>>;
 pub struct Workload {
     /// Name of the row in the output.
     pub name: &'static str,
-    /// Data that must exist before the measurement.
+    /// Writes the data that must exist before the measurement.
     pub prepare: fn(Connection) -> Step<'static>,
     /// Executes a single operation.
     pub step: for<'c> fn(&'c mut Client) -> Step<'c>,
@@ -49,7 +49,8 @@ pub struct Client {
     kv: KvClient<Connection>,
     id: usize,
     random: SmallRng,
-    turn: u64,
+    /// The number of operations so far. Only the workloads `txn-mixed` and `kubernetes` count them.
+    operations: u64,
     value: Bytes,
     /// The Kubernetes profile's objects and their revisions.
     objects: Vec<(Bytes, i64)>,
@@ -68,12 +69,12 @@ fn fill(channel: Connection) -> Step<'static> {
     Box::pin(async move {
         let mut kv = KvClient::new(channel);
         let all: Vec<u32> = (0..KEYS).collect();
-        for some in all.chunks(100) {
+        for batch in all.chunks(100) {
             let put = |number: &u32| {
                 let value = vec![b'v'; VALUE_BYTES].into();
                 op(Request::RequestPut(pb::PutRequest { key: key(*number), value, ..Default::default() }))
             };
-            kv.txn(pb::TxnRequest { success: some.iter().map(put).collect(), ..Default::default() }).await?;
+            kv.txn(pb::TxnRequest { success: batch.iter().map(put).collect(), ..Default::default() }).await?;
         }
         Ok(())
     })
@@ -83,7 +84,7 @@ impl Client {
     /// Creates a client with its own random number generator.
     pub fn new(channel: Connection, id: usize, random: SmallRng) -> Self {
         let value = vec![b'v'; VALUE_BYTES].into();
-        Client { kv: KvClient::new(channel), id, random, turn: 0, value, objects: Vec::new() }
+        Client { kv: KvClient::new(channel), id, random, operations: 0, value, objects: Vec::new() }
     }
 
     fn any_key(&mut self) -> Bytes {
@@ -105,10 +106,10 @@ impl Client {
 
     /// Alternates read and write transactions.
     async fn txn(&mut self) -> Result<(), Failure> {
-        self.turn += 1;
+        self.operations += 1;
         let key = self.any_key();
         let value = self.value.clone();
-        let request = match self.turn % 2 {
+        let request = match self.operations % 2 {
             0 => Request::RequestRange(pb::RangeRequest { key, ..Default::default() }),
             _ => Request::RequestPut(pb::PutRequest { key, value, ..Default::default() }),
         };
@@ -118,29 +119,31 @@ impl Client {
 
     /// The load of an API server: 90 % updates, 5 % creations and 5 % deletions, all conditional, and sometimes a list.
     async fn kubernetes(&mut self) -> Result<(), Failure> {
-        self.turn += 1;
-        if self.turn.is_multiple_of(200) {
+        self.operations += 1;
+        if self.operations.is_multiple_of(200) {
+            // `0` is the byte after `/`, so this range covers all keys with the prefix.
             let key = Bytes::from_static(b"/registry/");
             let range_end = Bytes::from_static(b"/registry0");
             self.kv.range(pb::RangeRequest { key, range_end, limit: 500, ..Default::default() }).await?;
             return Ok(());
         }
-        let dice = self.random.random_range(0..100);
-        let place = self.random.random_range(0..OBJECTS);
-        match self.objects.get(place).cloned() {
-            Some((key, revision)) if dice < 5 => {
+        let roll = self.random.random_range(0..100);
+        let index = self.random.random_range(0..OBJECTS);
+        match self.objects.get(index).cloned() {
+            Some((key, revision)) if roll < 5 => {
                 let delete = pb::DeleteRangeRequest { key: key.clone(), ..Default::default() };
                 self.change(key, revision, Request::RequestDeleteRange(delete)).await?;
-                self.objects.swap_remove(place);
+                self.objects.swap_remove(index);
             }
-            Some((key, revision)) if dice < 95 => {
+            Some((key, revision)) if roll < 95 => {
                 let put = pb::PutRequest { key: key.clone(), value: self.value.clone(), ..Default::default() };
-                self.objects[place].1 = self.change(key, revision, Request::RequestPut(put)).await?;
+                self.objects[index].1 = self.change(key, revision, Request::RequestPut(put)).await?;
             }
             _ => {
-                let name = format!("/registry/{}/{}-{:x}", self.id, self.turn, self.random.random::<u32>());
+                let name = format!("/registry/{}/{}-{:x}", self.id, self.operations, self.random.random::<u32>());
                 let key = Bytes::from(name);
                 let put = pb::PutRequest { key: key.clone(), value: self.value.clone(), ..Default::default() };
+                // A key that does not exist has the mod revision 0.
                 let revision = self.change(key.clone(), 0, Request::RequestPut(put)).await?;
                 self.objects.push((key, revision));
             }

@@ -69,7 +69,8 @@ fn with_variations(mut runs: Vec<Run>) -> Vec<Run> {
         runs.retain(|run| !command.starts_with(&format!("{} --", run.command)));
         runs.push(Run { command: command.to_owned(), mode });
     }
-    // Put the parallel runs together, because only runs that are adjacent in the list can run concurrently.
+    // Put the parallel runs first (`false` sorts before `true`), because only runs that are adjacent in the list can
+    // run concurrently.
     runs.sort_by_key(|run| run.mode == Mode::Alone);
     runs
 }

@@ -121,8 +121,8 @@ impl BuildRoot {
         command.env_clear().envs(std::env::vars_os().filter(|(name, _)| name == "http_proxy"));
         command.env("PATH", format!("/{RUST}/bin:/usr/sbin:/usr/bin:/sbin:/bin")).env("HOME", "/root");
         command.env("CARGO_HOME", format!("/{CARGO_HOME}")).env("npm_config_cache", format!("/{NPM_CACHE}"));
-        command
-            .env("SOURCE_DATE_EPOCH", git(&["log", "-1", "--no-show-signature", "--format=%ct", &self.commit])?.trim());
+        let commit_time = git(&["log", "-1", "--no-show-signature", "--format=%ct", &self.commit])?;
+        command.env("SOURCE_DATE_EPOCH", commit_time.trim());
         command.args(["--mount", "--pid", "--kill-child", "--mount-proc", "--root"]).arg(&self.folder);
         command.args(["--wd", &format!("/{CHECKOUT}"), "cargo", "run", "--package", "xtask", "--", "release-assets"]);
         let status = command.args(boards).status().context("unshare")?;

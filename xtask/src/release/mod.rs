@@ -14,7 +14,6 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use image::assets::{STORAGE_LAYER, TRUST, UKI, cortenctl, of_board, write_checksums};
-use image::run as output;
 use nix::sys::stat::{Mode, umask};
 
 use crate::{long_runs, setup};
@@ -76,8 +75,8 @@ pub fn run(options: &Options) -> Result<()> {
     let partial = partial.with_context(|| format!("--output {}", folder.display()))?;
     let root = BuildRoot::prepare(commit.trim(), &assets::architectures(boards)?, *resume)?;
     let build = || -> Result<()> {
-        // The function `output` runs a command and returns its standard output. It is unrelated to `--output`.
-        output(Command::new("cp").arg("--recursive").arg(root.build(boards)?.join(".")).arg(partial.path()))?;
+        let built = root.build(boards)?;
+        image::run(Command::new("cp").arg("--recursive").arg(built.join(".")).arg(partial.path()))?;
         fs::write(partial.path().join("NOTES.md"), notes)?;
         sign(partial.path(), boards, key)?;
         write_checksums(partial.path())?;
@@ -111,14 +110,16 @@ fn sign(folder: &Path, boards: &[String], key: &Path) -> Result<()> {
     };
     for board in boards {
         for suffix in [UKI, STORAGE_LAYER] {
-            output(generate("manifest").arg(folder.join(of_board(board, suffix))))?;
+            image::run(generate("manifest").arg(folder.join(of_board(board, suffix))))?;
         }
     }
-    Ok(fs::write(folder.join(TRUST), output(&mut generate("upgrade-key"))?)?)
+    let trust_patch = image::run(&mut generate("upgrade-key"))?;
+    Ok(fs::write(folder.join(TRUST), trust_patch)?)
 }
 
 fn git(words: &[&str]) -> Result<String> {
-    Ok(String::from_utf8(output(Command::new("git").args(words).current_dir(image::workspace_root()))?)?)
+    let stdout = image::run(Command::new("git").args(words).current_dir(image::workspace_root()))?;
+    Ok(String::from_utf8(stdout)?)
 }
 
 #[cfg(test)]

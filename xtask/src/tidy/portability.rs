@@ -96,7 +96,10 @@ impl System {
                 if self.gates.contains(&line.trim()) {
                     // Skip to the last line of the gated item. If the item is `mod NAME;`, its files are gated too.
                     let last = lines.find(|(last, _)| indent(last) <= indent(line) && last.ends_with([';', '}']));
-                    if let Some(module) = last.and_then(|(last, _)| last.split_once("mod ")?.1.strip_suffix(';')) {
+                    if let Some((last, _)) = last
+                        && let Some((_, declared)) = last.split_once("mod ")
+                        && let Some(module) = declared.strip_suffix(';')
+                    {
                         gated_modules
                             .extend([".rs", "/"].map(|end| format!("{}/{module}{end}", folder.unwrap_or(name))));
                     }
