@@ -21,7 +21,7 @@ pub struct ObjectMeta {
     pub uid: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub resource_version: String,
-    /// Counts the changes of the spec. It is 0 for kinds that do not track them. Only the API server sets it.
+    /// The API server increments this with each change of the spec. It is 0 for kinds that do not track changes.
     #[serde(skip_serializing)]
     pub generation: i64,
     /// Only the API server sets it.

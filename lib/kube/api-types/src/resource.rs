@@ -29,7 +29,10 @@ impl<'a> Resource<'a> {
         } else {
             format!("/apis/{}/{}", self.group, self.version)
         };
-        if let Some(namespace) = namespace.filter(|ns| self.namespaced && !ns.is_empty()) {
+        if self.namespaced
+            && let Some(namespace) = namespace
+            && !namespace.is_empty()
+        {
             path.push_str("/namespaces/");
             path.push_str(namespace);
         }

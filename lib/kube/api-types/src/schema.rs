@@ -42,7 +42,8 @@ fn convert(schema: &mut Value) {
     if schema.get("additionalProperties") == Some(&Value::Bool(true)) {
         schema.insert(PRESERVE_UNKNOWN_FIELDS.to_owned(), true.into());
     }
-    // A boolean value is dropped: `true` has just been replaced by the mark, and pruning takes the place of `false`.
+    // A boolean `additionalProperties` is not needed. `x-kubernetes-preserve-unknown-fields` has just replaced `true`,
+    // and the API server's pruning takes the place of `false`.
     if schema.get("additionalProperties").is_some_and(Value::is_boolean) {
         schema.remove("additionalProperties");
     }

@@ -240,16 +240,17 @@ fn bearer(token: &str) -> Result<HeaderValue, Error> {
 }
 
 fn tls_config(access: &Access) -> Result<rustls::ClientConfig, Error> {
-    let bad = |description: &str, reason: pki::Error| {
+    let invalid = |description: &str, reason: pki::Error| {
         Error::Request(format!("{description} for {}: {reason}", access.server))
     };
-    let mut tls = pki::Roots::from_pem(&access.ca).map_err(|e| bad("certificate authority", e))?.client();
+    let mut tls = pki::Roots::from_pem(&access.ca).map_err(|e| invalid("certificate authority", e))?.client();
     if let Some((certificate, key)) = &access.certificate {
-        pki::present(&mut tls, pki::certified_key(certificate, key).map_err(|e| bad("client certificate", e))?);
+        pki::present(&mut tls, pki::certified_key(certificate, key).map_err(|e| invalid("client certificate", e))?);
     }
     Ok(tls)
 }
 
+/// Formats an error followed by its chain of sources.
 fn with_causes(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();

@@ -168,7 +168,7 @@ impl Known {
     fn applied(&mut self, id: Identity) -> Option<Identity> {
         let old = self.0.replace(Record::new(&id))?;
         let (_, uid) = old.parts();
-        (*uid != *id.uid).then(|| Identity { uid: uid.into(), ..id })
+        if *uid == *id.uid { None } else { Some(Identity { uid: uid.into(), ..id }) }
     }
 
     fn remove(&mut self, id: &Identity) -> Option<Record> {
@@ -195,7 +195,9 @@ impl<T: PartialObject, M: Send> Sink for Follower<T, M> {
     async fn page(&mut self, items: Vec<T>) {
         for item in items {
             // Restore the old record first, so that `applied` can detect a changed UID.
-            self.known.0.extend(self.unlisted.remove(&item.identity()));
+            if let Some(record) = self.unlisted.remove(&item.identity()) {
+                self.known.0.insert(record);
+            }
             self.applied(item).await;
         }
     }

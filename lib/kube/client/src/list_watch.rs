@@ -44,6 +44,7 @@ const INITIAL_EVENT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest Retry-After that is honored, since an aggregated API server may ask for any delay.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(60);
 
+/// A shorthand for the stream of a watch's events.
 trait Events<T>: Stream<Item = Result<WatchEvent<T>, Error>> + Send + Unpin {}
 
 impl<T, S: Stream<Item = Result<WatchEvent<T>, Error>> + Send + Unpin> Events<T> for S {}
@@ -120,8 +121,8 @@ pub async fn run<S: Sink>(client: &Client, resource: Resource<'_>, selection: &S
 
 /// Returns the next backoff delay, or the server's Retry-After if that is longer.
 fn delay_after(error: &Error, retry: &mut Backoff) -> Duration {
-    let asked = error.retry_after().map(|after| jitter(after.min(MAX_RETRY_AFTER), JITTER / 2.0));
-    retry.next_delay().max(asked.unwrap_or_default())
+    let retry_after = error.retry_after().map(|after| jitter(after.min(MAX_RETRY_AFTER), JITTER / 2.0));
+    retry.next_delay().max(retry_after.unwrap_or_default())
 }
 
 async fn list_then_watch<S: Sink>(

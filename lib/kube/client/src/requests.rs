@@ -425,6 +425,7 @@ impl Client {
         accept: &str,
         body: Option<(&str, Bytes)>,
     ) -> Result<Response<Body>, Error> {
+        // A client with the node view asks for that view instead of plain JSON.
         let accept = if accept == JSON { self.accept_json } else { accept };
         let request =
             async { successful(self.backend.send(method.clone(), path, accept, body).await?, &method, path).await };
@@ -449,7 +450,9 @@ async fn successful(response: Response<Body>, method: &Method, path: &str) -> Re
         .unwrap_or_else(|_| Status { message: String::from_utf8_lossy(&bytes).trim().to_owned(), ..Status::default() });
     status.code = code.as_u16();
     // API Priority and Fairness rejects requests with a plain-text body, so the delay is only in the header.
-    if let Some(seconds) = retry_after.filter(|_| status.details.is_null()) {
+    if let Some(seconds) = retry_after
+        && status.details.is_null()
+    {
         status.details = serde_json::json!({"retryAfterSeconds": seconds});
     }
     if status.message.is_empty() {
@@ -473,7 +476,7 @@ fn list_path(resource: Resource<'_>, namespace: Option<&str>, params: &ListParam
 /// Takes `items` if it is an array of objects. The check is needed because an aggregated API server may send any JSON.
 fn take_items(list: &mut Value) -> Option<Vec<Value>> {
     let Value::Array(items) = list.get_mut("items")?.take() else { return None };
-    items.iter().all(Value::is_object).then_some(items)
+    if items.iter().all(Value::is_object) { Some(items) } else { None }
 }
 
 /// The wire form of a [`List`].

@@ -112,7 +112,7 @@ enum ParseError {
 
 fn parse<T>(line: &[u8], decode: &dyn Fn(&[u8]) -> serde_json::Result<T>) -> Result<WatchEvent<T>, ParseError> {
     let malformed = |e: serde_json::Error| ParseError::Malformed(e.to_string());
-    let event = |kind: &[u8], object: &[u8]| {
+    let build_event = |kind: &[u8], object: &[u8]| {
         let kind = match kind {
             b"ADDED" => WatchKind::Added,
             b"MODIFIED" => WatchKind::Modified,
@@ -124,19 +124,23 @@ fn parse<T>(line: &[u8], decode: &dyn Fn(&[u8]) -> serde_json::Result<T>) -> Res
         Ok(WatchEvent { kind, object: decode(object).map_err(malformed)? })
     };
     // Try the fast path first. Errors, and lines with any other layout, go through the full JSON parser.
-    if let Some(Ok(event)) = split(line).map(|(kind, object)| event(kind, object)) {
+    if let Some((kind, object)) = split(line)
+        && let Ok(event) = build_event(kind, object)
+    {
         return Ok(event);
     }
     let line: Line<'_> = serde_json::from_slice(line).map_err(malformed)?;
-    event(line.kind.as_bytes(), line.object.get().as_bytes())
+    build_event(line.kind.as_bytes(), line.object.get().as_bytes())
 }
 
 /// Finds the type and the object in a line of the exact form `{"type":"…","object":…}`, which API servers write. This
 /// avoids parsing the object twice.
 fn split(line: &[u8]) -> Option<(&[u8], &[u8])> {
     let rest = line.strip_prefix(br#"{"type":""#)?.strip_suffix(b"}")?;
-    let (kind, rest) = rest.split_at(memchr::memchr(b'"', rest)?);
-    Some((kind, rest.strip_prefix(br#"","object":"#)?))
+    let kind_end = memchr::memchr(b'"', rest)?;
+    let (kind, rest) = rest.split_at(kind_end);
+    let object = rest.strip_prefix(br#"","object":"#)?;
+    Some((kind, object))
 }
 
 #[cfg(test)]

@@ -44,7 +44,8 @@ impl Component {
     pub fn judge_flag(self, name: &str, values: &[String]) -> Result<Verdict, Error> {
         let known = self.settings().filter_map(|(_, setting)| setting.flag);
         let (support, setting) = self.flag(name).ok_or_else(|| Error::unknown("flag".into(), name, known))?;
-        setting.judge(support, &setting.kind.parse(values)?)
+        let value = setting.kind.parse(values)?;
+        setting.judge(support, &value)
     }
 
     /// Validates the field at a path such as `authorization.mode`. Returns `None` for a mapping whose fields have their

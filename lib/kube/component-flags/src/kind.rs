@@ -52,14 +52,19 @@ impl Kind {
         let checked_list = |check: &dyn Fn(&str) -> Result<(), Error>| -> Result<Value, Error> {
             items(&all, ',').map(|item| check(item).map(|()| item)).collect()
         };
+        // `None` stands for a malformed value. The kinds that have a more specific error return it with `?`.
         let value = match self {
             Kind::Bool => strconv::parse_bool(last).map(Value::from),
             Kind::Int => integer(last).map(Value::from),
             Kind::Float => last.parse::<f64>().ok().filter(|number| number.is_finite()).map(Value::from),
-            Kind::Duration => duration::parse_signed(last).is_ok().then(|| last.into()),
-            Kind::Ip => (last.is_empty() || last.parse::<IpAddr>().is_ok()).then(|| last.into()),
+            Kind::Duration => duration::parse_signed(last).ok().map(|_| last.into()),
+            Kind::Ip if last.is_empty() || last.parse::<IpAddr>().is_ok() => Some(last.into()),
+            Kind::Ip => None,
             Kind::Text | Kind::Any => Some(last.into()),
-            Kind::OneOf(supported) => Some(one_of(last, supported).map(|()| last.into())?),
+            Kind::OneOf(supported) => {
+                one_of(last, supported)?;
+                Some(last.into())
+            }
             Kind::Repeated => Some(texts.into()),
             Kind::List => Some(items(&all, ',').collect()),
             Kind::ListOf(supported) => Some(checked_list(&|item| one_of(item, supported))?),
@@ -67,8 +72,14 @@ impl Kind {
             Kind::Map => pairs(&all, '='),
             Kind::Thresholds => pairs(&all, '<'),
             Kind::ReservedMemory => items(&texts.join(";"), ';').map(reservation).collect(),
-            Kind::FeatureGates => Some(all.parse::<FeatureGates>().map(|_| all.as_str().into())?),
-            Kind::RuntimeConfig => Some(all.parse::<RuntimeConfig>().map(|_| all.as_str().into())?),
+            Kind::FeatureGates => {
+                let _valid: FeatureGates = all.parse()?;
+                Some(all.as_str().into())
+            }
+            Kind::RuntimeConfig => {
+                let _valid: RuntimeConfig = all.parse()?;
+                Some(all.as_str().into())
+            }
             Kind::EnabledPlugins => Some(checked_list(&admission::check_enabled)?),
             Kind::DisabledPlugins => Some(checked_list(&admission::check_disabled)?),
         };
@@ -154,9 +165,13 @@ fn one_of(text: &str, supported: &'static [&'static str]) -> Result<(), Error> {
 fn integer(text: &str) -> Option<i64> {
     let text = text.replace('_', "").to_ascii_lowercase();
     let (sign, number) = if text.starts_with(['-', '+']) { text.split_at(1) } else { ("", text.as_str()) };
-    let mut bases = [("0x", 16), ("0o", 8), ("0b", 2), ("0", 8), ("", 10)].into_iter();
-    // A prefix counts only if a digit follows. A lone `0` is therefore decimal, and `0x-1` is invalid.
-    let digits_after = |prefix| number.strip_prefix(prefix).filter(|rest| rest.starts_with(char::is_alphanumeric));
-    let (digits, base) = bases.find_map(|(prefix, base)| Some((digits_after(prefix)?, base)))?;
-    i64::from_str_radix(&format!("{sign}{digits}"), base).ok()
+    for (prefix, base) in [("0x", 16), ("0o", 8), ("0b", 2), ("0", 8), ("", 10)] {
+        // A prefix counts only if a digit follows. A lone `0` is therefore decimal, and `0x-1` is invalid.
+        if let Some(digits) = number.strip_prefix(prefix)
+            && digits.starts_with(char::is_alphanumeric)
+        {
+            return i64::from_str_radix(&format!("{sign}{digits}"), base).ok();
+        }
+    }
+    None
 }

@@ -17,8 +17,12 @@ fn no_flag_or_field_has_two_rows() {
     for component in COMPONENTS {
         let mut seen = BTreeSet::new();
         for (_, setting) in component.settings() {
-            assert!(setting.flag.is_none_or(|name| seen.insert(("flag", name))), "{setting:?}");
-            assert!(setting.field.is_none_or(|path| seen.insert(("field", path))), "{setting:?}");
+            if let Some(name) = setting.flag {
+                assert!(seen.insert(("flag", name)), "{setting:?}");
+            }
+            if let Some(path) = setting.field {
+                assert!(seen.insert(("field", path)), "{setting:?}");
+            }
         }
     }
 }

@@ -8,7 +8,8 @@ pub const CLASS_RESOURCE_PREFIX: &str = "deviceclass.resource.kubernetes.io/";
 /// Annotation of the claim that the scheduler creates for a pod's extended resources.
 pub const EXTENDED_CLAIM: &str = "resource.kubernetes.io/extended-resource-claim";
 
-/// Returns whether the `deviceSelector` of a DeviceTaintRule selects a device, given as `[driver, pool, name]`.
+/// Returns whether the `deviceSelector` of a DeviceTaintRule selects a device, given as `[driver, pool, name]`. A
+/// missing selector selects no device, and an empty selector selects all devices.
 pub fn is_selected(selector: &Value, device: [&str; 3]) -> bool {
     let mut fields = ["driver", "pool", "device"].into_iter().zip(device);
     selector.is_object() && fields.all(|(field, actual)| selector[field].as_str().is_none_or(|wanted| wanted == actual))
@@ -20,7 +21,8 @@ pub fn is_selected(selector: &Value, device: [&str; 3]) -> bool {
 pub fn extended_claim_name(pod_name: &str, pod_uid: &str) -> String {
     // As with `generateName`, a base of at most 58 characters and a suffix of 5 give a name of at most 63.
     let base: String = pod_name.chars().chain("-extended-resources-".chars()).take(58).collect();
-    base + pod_uid.get(pod_uid.len().saturating_sub(5)..).unwrap_or_default()
+    let suffix = pod_uid.get(pod_uid.len().saturating_sub(5)..).unwrap_or_default();
+    base + suffix
 }
 
 #[cfg(test)]

@@ -20,7 +20,11 @@ impl NodeSelectorTerm {
     pub fn read(term: &Value) -> Self {
         let labels: Option<_> = tree::items(term, &["matchExpressions"]).iter().map(requirement).collect();
         let fields: Option<_> = tree::items(term, &["matchFields"]).iter().map(NameRequirement::read).collect();
-        labels.zip(fields).map(|(labels, fields)| Self { labels, fields }).unwrap_or_default()
+        match (labels, fields) {
+            (Some(labels), Some(fields)) => Self { labels, fields },
+            // One invalid requirement makes the whole term invalid. It becomes the empty term, which matches no node.
+            _ => Self::default(),
+        }
     }
 
     fn is_empty(&self) -> bool {
@@ -30,7 +34,7 @@ impl NodeSelectorTerm {
     /// Matches the node with this name and these labels.
     pub fn matches(&self, name: &str, labels: &Map) -> bool {
         !self.is_empty()
-            && self.fields.iter().all(|field| (field.name == name) == field.is_in)
+            && self.fields.iter().all(|field| field.matches(name))
             && self.labels.iter().all(|requirement| requirement.matches(Some(labels)))
     }
 
@@ -76,6 +80,10 @@ impl NameRequirement {
             _ => None,
         }
     }
+
+    fn matches(&self, node_name: &str) -> bool {
+        if self.is_in { self.name == node_name } else { self.name != node_name }
+    }
 }
 
 /// A NodeSelector: terms of which one must match.
@@ -87,8 +95,11 @@ pub struct NodeSelector {
 impl NodeSelector {
     /// Returns `None` if the field is unset. A selector without terms matches no node.
     pub fn read(selector: &Value) -> Option<Self> {
+        if !selector.is_object() {
+            return None;
+        }
         let terms = tree::items(selector, &["nodeSelectorTerms"]).iter().map(NodeSelectorTerm::read);
-        selector.is_object().then(|| Self { terms: terms.collect() })
+        Some(Self { terms: terms.collect() })
     }
 
     pub fn matches(&self, name: &str, labels: &Map) -> bool {
@@ -121,7 +132,8 @@ impl RequiredNodeAffinity {
     pub fn keys(&self) -> impl Iterator<Item = &str> {
         let terms = || self.selector.iter().flat_map(|selector| &selector.terms);
         let labels = self.labels.requirements().into_iter().flatten().chain(terms().flat_map(|term| &term.labels));
-        labels.map(Requirement::key).chain(terms().flat_map(|term| &term.fields).map(|_| NAME_FIELD))
+        let field_keys = terms().flat_map(|term| &term.fields).map(|_| NAME_FIELD);
+        labels.map(Requirement::key).chain(field_keys)
     }
 
     /// Returns true if there are no requirements, so that every node matches.
@@ -147,6 +159,7 @@ mod tests {
     fn terms_match_labels_and_names() {
         let labels = json!({"zone": "a", "cores": "8"});
         let labels = labels.as_object().unwrap();
+        // Columns: a term, and whether it matches the node `n1` with the labels above.
         let cases = [
             (json!({}), false),
             (json!({"matchExpressions": [{"key": "zone", "operator": "In", "values": ["a", "b"]}]}), true),

@@ -1,7 +1,5 @@
 //! The classes of PersistentVolumes and their claims; upstream's `component-helpers/storage/volume`.
 
-use std::cmp::Reverse;
-
 use apimachinery::{Map, meta, tree};
 use serde_json::{Value, json};
 
@@ -37,7 +35,11 @@ pub fn is_default_class(class: &Value) -> bool {
 /// Returns the name of the effective default class if several are marked: the newest, then the first by name
 /// (upstream's `GetDefaultClass`).
 pub fn newest_class<'a>(defaults: impl Iterator<Item = &'a Value>) -> Option<&'a str> {
-    defaults.min_by_key(|&class| (Reverse(meta::creation_timestamp(class)), meta::name(class))).map(meta::name)
+    let preferred = defaults.min_by(|a, b| {
+        let newest_first = meta::creation_timestamp(b).cmp(meta::creation_timestamp(a));
+        newest_first.then_with(|| meta::name(a).cmp(meta::name(b)))
+    });
+    preferred.map(meta::name)
 }
 
 /// Returns the desired, current and target VolumeAttributesClass of a claim or volume. Unset ones are empty.
@@ -101,7 +103,8 @@ mod tests {
         ] {
             let annotations = json!({CLASS_ANNOTATION: annotation});
             let claim = json!({"metadata": {"annotations": annotations}, "spec": {"storageClassName": field}});
-            assert_eq!(has_class(&claim).then(|| class_of(&claim)), expected, "{claim}");
+            let class = if has_class(&claim) { Some(class_of(&claim)) } else { None };
+            assert_eq!(class, expected, "{claim}");
         }
     }
 }

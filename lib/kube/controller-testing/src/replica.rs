@@ -70,7 +70,8 @@ impl Replica {
     }
 
     async fn lead(&self, client: Client) {
-        assert!(!self.has_leader.swap(true, Ordering::Relaxed), "two replicas are leading at the same time");
+        let had_leader = self.has_leader.swap(true, Ordering::Relaxed);
+        assert!(!had_leader, "two replicas are leading at the same time");
         let _term = Term(&self.has_leader);
         (self.work)(client).await;
     }

@@ -158,11 +158,17 @@ impl CrdInstaller {
         let is_from_this_release = written_by == this_release
             && self.annotation(crd, DIGEST).is_some()
             && self.recorded_generation(crd) == crd.generation;
+        let is_from_later_release = match (&written_by, &this_release) {
+            (Some(theirs), Some(ours)) => theirs > ours,
+            // A missing or invalid version counts as older than any valid version.
+            (Some(_), None) => true,
+            (None, _) => false,
+        };
         if crd.is_terminating() {
             Decision::Leave("it is being deleted, and will be created again")
         } else if !self.manages(crd) {
             Decision::Leave("someone else has installed or changed it")
-        } else if written_by > this_release {
+        } else if is_from_later_release {
             Decision::Leave("a later release has installed it")
         } else if is_from_this_release && self.annotation(crd, DIGEST) == Some(digest) {
             Decision::UpToDate

@@ -27,18 +27,23 @@ pub struct Budgets(BTreeMap<String, usize>);
 
 impl Budgets {
     pub fn new<'a>(namespaces: impl IntoIterator<Item = &'a Value>) -> Budgets {
-        let read = |namespace| {
-            let factor = Factor::parse(meta::label(namespace, LABEL)?)?;
-            Some((meta::name(namespace).to_owned(), factor.times(DEFAULT_BYTES)))
-        };
-        Budgets(namespaces.into_iter().filter_map(read).collect())
+        let mut budgets = BTreeMap::new();
+        for namespace in namespaces {
+            if let Some(label) = meta::label(namespace, LABEL)
+                && let Some(factor) = Factor::parse(label)
+            {
+                budgets.insert(meta::name(namespace).to_owned(), factor.times(DEFAULT_BYTES));
+            }
+        }
+        Budgets(budgets)
     }
 
     pub fn of(&self, namespace: &str) -> usize {
         self.0.get(namespace).copied().unwrap_or(DEFAULT_BYTES)
     }
 
-    /// Returns the most that the objects of a kind may [`weigh`] together. Other kinds have no limit.
+    /// Returns the bytes that all objects of a kind may use in a namespace, as estimated by [`weigh`]. Returns `None`
+    /// for a kind that has no limit.
     pub fn of_kind(&self, namespace: &str, kind: &str) -> Option<usize> {
         KINDS.iter().find(|(name, _)| *name == kind).map(|(_, divisor)| self.of(namespace) / divisor)
     }

@@ -100,8 +100,13 @@ pub fn record(new: &Value, old: Option<&Value>, others: impl Iterator<Item = Val
         }
     }
     let default_time = claims.values().min()?;
-    let listed = claims.iter().filter(|(_, time)| *time != default_time).map(|(name, time)| format!(" {name}={time}Z"));
-    Some([format!("{default_time}Z")].into_iter().chain(listed).collect())
+    let mut entries = vec![format!("{default_time}Z")];
+    for (name, time) in &claims {
+        if time != default_time {
+            entries.push(format!("{name}={time}Z"));
+        }
+    }
+    Some(entries.join(" "))
 }
 
 #[cfg(test)]

@@ -33,6 +33,7 @@ pub struct Owners {
     allowed: BTreeMap<String, Names>,
 }
 
+/// A namespace's claim to a host name. Claims are ordered by time, and then by namespace.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Claim {
     /// The time of the claim. It is empty for a name that an administrator has assigned with [`OWNED`], so that it

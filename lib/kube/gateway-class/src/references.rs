@@ -50,5 +50,5 @@ impl Referent {
 /// Returns the name in `NAME` or `NAMESPACE/NAME`, unless the namespace is not that of the Ingress.
 pub fn local_name<'a>(ingress: &Value, reference: &'a str) -> Option<&'a str> {
     let (namespace, name) = meta::split_key(reference.trim());
-    (namespace.is_empty() || namespace == meta::namespace(ingress)).then_some(name)
+    if namespace.is_empty() || namespace == meta::namespace(ingress) { Some(name) } else { None }
 }

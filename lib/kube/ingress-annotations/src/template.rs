@@ -34,9 +34,13 @@ pub enum Part {
 impl Template {
     /// Reads `$NAME` and `${NAME}`. Returns `None` for an unsupported variable, a control character or too many parts.
     pub fn parse(text: &str) -> Option<Template> {
-        let literal = |text: &str| (!text.is_empty()).then(|| Part::Text(text.to_owned()));
+        let mut parts = Vec::new();
+        // The first piece is literal text. Every later piece starts with the name of a variable.
         let mut pieces = text.split('$');
-        let mut parts = Vec::from_iter(pieces.next().and_then(literal));
+        let leading_text = pieces.next().unwrap_or_default();
+        if !leading_text.is_empty() {
+            parts.push(Part::Text(leading_text.to_owned()));
+        }
         for piece in pieces {
             let end = piece.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(piece.len());
             let (name, rest) = match piece.as_bytes().first()? {
@@ -49,7 +53,10 @@ impl Template {
                 parts.push(Part::Text(rest.to_owned()));
             }
         }
-        (parts.len() <= MAX_PARTS && !text.contains(char::is_control)).then_some(Template(parts))
+        if parts.len() > MAX_PARTS || text.contains(char::is_control) {
+            return None;
+        }
+        Some(Template(parts))
     }
 }
 

@@ -64,7 +64,7 @@ impl Node {
 
     /// Drops what the methods above do not read, since every machine caches all Nodes.
     pub fn trim(&mut self) {
-        // An emptied map would keep its allocation, so a new one is built.
+        // Keep only `EXCLUDE_LABEL`. The label is moved to a new map, because the old map would keep its allocation.
         self.metadata.labels = self.metadata.labels.remove_entry(EXCLUDE_LABEL).into_iter().collect();
         self.metadata.annotations = BTreeMap::new();
         self.spec = NodeSpec::default();

@@ -61,7 +61,9 @@ impl Cache {
                 zones.entry(info.node.zone()).or_default().push_back((&info.node.name, slot));
             }
             // Sort each zone by node name, so that the order does not depend on when the nodes were added.
-            zones.values_mut().for_each(|zone| zone.make_contiguous().sort_unstable());
+            for zone in zones.values_mut() {
+                zone.make_contiguous().sort_unstable();
+            }
             let mut order = Vec::new();
             // Each round takes one node from every zone, and drops the zones that have run out.
             while !zones.is_empty() {

@@ -73,7 +73,9 @@ impl FitError {
     fn add_status(&mut self, (plugin, status): &(&'static str, Status), nodes: usize) {
         if nodes > 0 {
             self.unschedulable_plugins.insert(plugin);
-            status.reasons.iter().for_each(|reason| self.add_reason(reason.clone(), nodes));
+            for reason in &status.reasons {
+                self.add_reason(reason.clone(), nodes);
+            }
         }
     }
 }
@@ -160,9 +162,13 @@ impl<'t> Attempt<'t> {
             return run_filters(cache);
         }
         let with_nominated = cache.simulate(slot, |cache| {
-            nominated.iter().for_each(|pod| cache.add_pod(pod.clone()));
+            for pod in &nominated {
+                cache.add_pod(pod.clone());
+            }
             let outcome = run_filters(cache);
-            nominated.iter().for_each(|pod| drop(cache.remove_pod(&pod.uid)));
+            for pod in &nominated {
+                cache.remove_pod(&pod.uid);
+            }
             outcome
         });
         with_nominated.and_then(|()| run_filters(cache))
@@ -215,7 +221,9 @@ pub fn find_nodes_that_fit(
         rotation.next_start_node_index = (rotation.next_start_node_index + evaluated) % slots.len();
     }
     if feasible.is_empty() {
-        rejected.iter().enumerate().for_each(|(index, nodes)| fit_error.add_status(results.status(index), *nodes));
+        for (index, nodes) in rejected.iter().enumerate() {
+            fit_error.add_status(results.status(index), *nodes);
+        }
         fit_error.resolvable = resolvable;
     }
     cache.equivalence_cache = results;
@@ -299,14 +307,17 @@ impl Search<'_, '_> {
 /// Returns the slots of the nodes to search. A pre-filter plugin may restrict the pod to a set of node names. The
 /// result is the intersection of these sets, or all nodes if there is no set. Excluded nodes are added to `fit_error`.
 fn nodes_to_evaluate(attempt: &Attempt<'_>, cache: &mut Cache, fit_error: &mut FitError) -> Vec<usize> {
-    let plugins = attempt.profile.filter_plugins();
-    let named: Vec<_> = plugins.filter_map(|p| Some((p.name(), p.pre_filter_nodes(attempt.pod)?))).collect();
-    if named.is_empty() {
-        return cache.order().to_vec();
+    let mut plugins: Vec<&'static str> = Vec::new();
+    let mut name_sets: Vec<BTreeSet<String>> = Vec::new();
+    for plugin in attempt.profile.filter_plugins() {
+        if let Some(names) = plugin.pre_filter_nodes(attempt.pod) {
+            plugins.push(plugin.name());
+            name_sets.push(names);
+        }
     }
-    let names = named.iter().map(|(_, names)| names.clone()).reduce(|a, b| &a & &b).unwrap_or_default();
+    let intersection = name_sets.into_iter().reduce(|a, b| &a & &b);
+    let Some(names) = intersection else { return cache.order().to_vec() };
     let slots: Vec<usize> = names.iter().filter_map(|name| cache.slot(name)).collect();
-    let plugins: Vec<&'static str> = named.iter().map(|(plugin, _)| *plugin).collect();
     let reason = format!("node(s) didn't satisfy plugin(s) [{}]", plugins.join(" "));
     fit_error.add_reason(reason, cache.order().len() - slots.len());
     fit_error.unschedulable_plugins.extend(plugins);
@@ -358,7 +369,9 @@ pub fn prioritize_nodes(attempt: &Attempt<'_>, cache: &Cache, feasible: &[usize]
             *total += score * enabled.weight;
         }
     }
-    totals.iter_mut().zip(extender_scores).for_each(|(total, score)| *total += score);
+    for (total, score) in totals.iter_mut().zip(extender_scores) {
+        *total += score;
+    }
     totals
 }
 

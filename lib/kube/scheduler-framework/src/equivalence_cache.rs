@@ -38,7 +38,7 @@ pub struct EquivalenceCache {
     /// result there.
     nominated_slot: Option<usize>,
     results: Vec<Versioned<Option<FilterResult>>>,
-    /// Valid only for one version of the disruption budgets.
+    /// The dry runs by slot. They are valid only while the disruption budgets have the version `budgets_version`.
     dry_runs: HashMap<usize, Versioned<Arc<DryRun>>>,
     budgets_version: u64,
     /// The distinct rejections, each with the name of its plugin. Most nodes are rejected for the same few reasons.
@@ -64,7 +64,7 @@ impl EquivalenceCache {
 
     pub fn get(&self, slot: usize, info: &NodeInfo) -> Option<FilterResult> {
         let (generation, result) = self.results.get(slot)?;
-        result.filter(|_| *generation == info.generation && self.is_cacheable(slot))
+        if *generation == info.generation && self.is_cacheable(slot) { *result } else { None }
     }
 
     /// Stores the outcome of the filters and returns it as a [`FilterResult`].
@@ -89,11 +89,11 @@ impl EquivalenceCache {
 
     /// Returns the index of a rejection in `statuses`, and adds the rejection if it is new.
     fn intern(&mut self, rejection: (&'static str, Status)) -> usize {
-        let known = self.statuses.iter().position(|known| *known == rejection);
-        known.unwrap_or_else(|| {
-            self.statuses.push(rejection);
-            self.statuses.len() - 1
-        })
+        if let Some(index) = self.statuses.iter().position(|known| *known == rejection) {
+            return index;
+        }
+        self.statuses.push(rejection);
+        self.statuses.len() - 1
     }
 
     /// The plugin and the status behind a [`FilterResult::Rejected`].
@@ -104,7 +104,7 @@ impl EquivalenceCache {
     pub fn dry_run(&self, slot: usize, info: &NodeInfo, budgets_version: u64) -> Option<Arc<DryRun>> {
         let (generation, dry_run) = self.dry_runs.get(&slot)?;
         let is_valid = *generation == info.generation && self.budgets_version == budgets_version;
-        (is_valid && self.is_cacheable(slot)).then(|| Arc::clone(dry_run))
+        if is_valid && self.is_cacheable(slot) { Some(Arc::clone(dry_run)) } else { None }
     }
 
     pub fn insert_dry_run(&mut self, slot: usize, info: &NodeInfo, budgets_version: u64, dry_run: &Arc<DryRun>) {

@@ -149,8 +149,8 @@ type Terms = HashMap<(TermKind, Arc<str>), ExistingTerm>;
 impl ExistingTerms {
     /// Returns the terms of one kind that may select pods of this namespace.
     pub fn of_kind(&self, kind: TermKind, namespace: &str) -> impl Iterator<Item = &ExistingTerm> {
-        let terms = [self.0.get(namespace), self.0.get("")].into_iter().flatten().flatten();
-        terms.filter(move |((k, _), _)| *k == kind).map(|(_, existing)| existing)
+        let term_maps = [self.0.get(namespace), self.0.get("")].into_iter().flatten();
+        term_maps.flatten().filter(move |((term_kind, _id), _)| *term_kind == kind).map(|(_, existing)| existing)
     }
 
     fn update_pod(&mut self, pod: &Pod, node: &Node, sign: i64) {
@@ -286,7 +286,9 @@ impl TopologyIndex {
         // Queries have the same `domains_id` if they differ only in which pods they count.
         if let Some(other) = self.counts.values().find(|other| other.query.domains_id == query.domains_id) {
             counts.domains.clone_from(&other.domains);
-            counts.domains.values_mut().for_each(|tally| tally.pods = 0);
+            for tally in counts.domains.values_mut() {
+                tally.pods = 0;
+            }
             if other.num_domains() > 0 {
                 // All domains have 0 pods.
                 counts.domains_by_pods.insert(0, other.num_domains());
@@ -308,7 +310,9 @@ impl TopologyIndex {
             let idle = self.counts.iter().filter(|(_, counts)| counts.last_used < self.clock);
             let mut idle: Vec<(u64, Arc<str>)> = idle.map(|(id, c)| (c.last_used, Arc::clone(id))).collect();
             idle.sort();
-            idle.iter().take(excess).for_each(|(_, id)| drop(self.counts.remove(id)));
+            for (_, id) in idle.iter().take(excess) {
+                self.counts.remove(id);
+            }
         }
     }
 
@@ -317,7 +321,9 @@ impl TopologyIndex {
         if !info.exists {
             return;
         }
-        self.counts.values_mut().for_each(|counts| counts.update_node(info, sign, namespace_labels));
+        for counts in self.counts.values_mut() {
+            counts.update_node(info, sign, namespace_labels);
+        }
         for pod in info.pods.iter().filter(|pod| pod.spec.has_affinity_terms()) {
             self.terms.update_pod(pod, &info.node, sign);
         }

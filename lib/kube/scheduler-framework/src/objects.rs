@@ -103,7 +103,7 @@ pub struct ResourceRequirements {
     pub limits: Map<String, Value>,
 }
 
-/// A port of a container. Only those with a host port are kept.
+/// A port of a container. The scheduler ignores ports that have no host port.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Port {

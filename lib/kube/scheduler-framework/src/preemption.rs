@@ -4,7 +4,7 @@
 //! A *dry run* removes the victims from one node in the cache, runs the same filters as the scheduling cycle, and puts
 //! the pods back. A *slot* is the index of a node in the cache.
 
-use std::cmp::Reverse;
+use std::cmp::{Ordering, Reverse};
 use std::sync::Arc;
 
 use crate::cache::Cache;
@@ -63,11 +63,15 @@ pub fn find_candidate(
             }
             Err(reasons) => {
                 not_simulated -= 1;
-                reasons.iter().for_each(|reason| failure.add_reason(reason.clone(), 1));
+                for reason in reasons {
+                    failure.add_reason(reason.clone(), 1);
+                }
             }
         }
     }
-    let Some(best) = select_candidate(dry_runs.iter().filter_map(|dry_run| dry_run.as_ref().as_ref().ok())) else {
+    // `dry_runs` holds only successful runs, so each of them yields a candidate.
+    let candidates = dry_runs.iter().filter_map(|dry_run| DryRun::as_ref(dry_run).ok());
+    let Some(best) = select_candidate(candidates) else {
         failure.add_reason("Preemption is not helpful for scheduling", not_simulated);
         return Err(NoCandidate { message: failure.message(), clear_nomination: true });
     };
@@ -124,11 +128,14 @@ fn select_victims_on_node(attempt: &Attempt<'_>, cache: &mut Cache, slot: usize)
         return Err(vec!["No preemption victims found for incoming pod".into()]);
     }
     // The most important pod comes first. The UID makes the order deterministic.
-    potential_victims
-        .sort_by(|a, b| b.is_more_important_than(a).cmp(&a.is_more_important_than(b)).then(a.uid.cmp(&b.uid)));
-    potential_victims.iter().for_each(|pod| drop(cache.remove_pod(&pod.uid)));
+    potential_victims.sort_by(|a, b| most_important_first(a, b).then(a.uid.cmp(&b.uid)));
+    for pod in &potential_victims {
+        cache.remove_pod(&pod.uid);
+    }
     if let Err((_, status)) = attempt.run_filters_with_nominated_pods(cache, slot) {
-        potential_victims.into_iter().for_each(|pod| cache.add_pod(pod));
+        for pod in potential_victims {
+            cache.add_pod(pod);
+        }
         return Err(status.reasons);
     }
     let violations = cache.budgets.violations(potential_victims.iter().map(|pod| &**pod));
@@ -145,10 +152,22 @@ fn select_victims_on_node(attempt: &Attempt<'_>, cache: &mut Cache, slot: usize)
         }
     }
     // Restore the cache.
-    candidate.victims.iter().for_each(|pod| cache.add_pod(Arc::clone(pod)));
+    for pod in &candidate.victims {
+        cache.add_pod(Arc::clone(pod));
+    }
     // `select_candidate` expects the most important victim first.
-    candidate.victims.sort_by(|a, b| b.is_more_important_than(a).cmp(&a.is_more_important_than(b)));
+    candidate.victims.sort_by(|a, b| most_important_first(a, b));
     Ok(candidate)
+}
+
+fn most_important_first(a: &Pod, b: &Pod) -> Ordering {
+    if a.is_more_important_than(b) {
+        Ordering::Less
+    } else if b.is_more_important_than(a) {
+        Ordering::Greater
+    } else {
+        Ordering::Equal
+    }
 }
 
 /// Selects the best candidate by upstream's criteria, in this order: fewest violated disruption budgets, lowest

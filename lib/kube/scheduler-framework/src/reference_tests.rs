@@ -422,7 +422,9 @@ impl Both {
         let mut profile = profile();
         // The model has only these two scores.
         let is_modelled = |name: &str| matches!(name, "PodTopologySpread" | "InterPodAffinity");
-        profile.plugins.iter_mut().for_each(|enabled| enabled.scores = is_modelled(enabled.plugin.name()));
+        for enabled in &mut profile.plugins {
+            enabled.scores = is_modelled(enabled.plugin.name());
+        }
         profile.percentage_of_nodes_to_score = 100;
         let pod = self.read(object);
         let attempt = Attempt { pod: &pod, profile: &profile, default_constraints: &[] };

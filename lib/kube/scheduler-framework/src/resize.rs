@@ -11,7 +11,9 @@ use crate::objects::{ContainerStatus, PodSpec, PodStatus};
 pub fn apply_resizes(spec: &mut PodSpec, status: &PodStatus) {
     let is_infeasible = status.conditions.iter().any(|c| &*c.kind == "PodResizePending" && &*c.reason == "Infeasible");
     // Pod-level requests are raised only if the spec has any. Container-level requests follow below.
-    if let Some(actual) = status.resources.as_ref().filter(|_| !spec.resources.requests.is_empty()) {
+    if let Some(actual) = &status.resources
+        && !spec.resources.requests.is_empty()
+    {
         let requests = &mut spec.resources.requests;
         apply_resize(requests, [&actual.requests, &status.allocated_resources], is_infeasible);
         // The status also has totals of resources that cannot be set at pod level, so remove those again.
@@ -34,14 +36,17 @@ fn apply_resize(requests: &mut Map<String, Value>, held: [&Map<String, Value>; 2
         // This node will never grant the desired requests.
         requests.clear();
     }
-    held.into_iter().for_each(|others| raise(requests, others));
+    for others in held {
+        raise(requests, others);
+    }
 }
 
 /// Raises each request to the quantity in `others`. An equal quantity keeps its spelling ("1" or "1000m"), because
 /// replicas share a cached spec only if their text is identical.
 fn raise(requests: &mut Map<String, Value>, others: &Map<String, Value>) {
     for (name, value) in others {
-        if requests.get(name).and_then(quantity) < quantity(value) {
+        let Some(other) = quantity(value) else { continue };
+        if requests.get(name).and_then(quantity).is_none_or(|request| request < other) {
             requests.insert(name.clone(), value.clone());
         }
     }
@@ -81,7 +86,7 @@ mod tests {
                 1000,
             ),
             (
-                "growing, not promised yet",
+                "growing, not allocated yet",
                 "3",
                 json!({"allocatedResources": {"cpu": "1"}, "resources": {"requests": {"cpu": "1"}}}),
                 3000,
@@ -93,7 +98,7 @@ mod tests {
                 2000,
             ),
             (
-                "shrinking, still promised",
+                "shrinking, still allocated",
                 "1",
                 json!({"allocatedResources": {"cpu": "4"}, "resources": {"requests": {"cpu": "2"}}}),
                 4000,

@@ -8,8 +8,9 @@ use serde_json::{Map, Value};
 
 use crate::objects::{Container, PodSpec};
 
-/// The requests that scoring assumes for containers without requests, so that such pods are spread over nodes too.
+/// The CPU request that scoring assumes for a container without one, so that such pods are spread over nodes too.
 const DEFAULT_MILLI_CPU_REQUEST: i64 = 100;
+/// The memory request in bytes that scoring assumes for a container without one.
 const DEFAULT_MEMORY_REQUEST: i64 = 200 * 1024 * 1024;
 
 /// Amounts of compute resources; upstream's `framework.Resource`. Memory and storage are in bytes.
@@ -35,7 +36,9 @@ impl Resource {
                 // The number of pods is not a compute resource.
                 "pods" => {}
                 _ if quantity.is_zero() => {}
-                _ => drop(resource.scalar_resources.insert(name.as_str().into(), quantity.value())),
+                _ => {
+                    resource.scalar_resources.insert(name.as_str().into(), quantity.value());
+                }
             }
         }
         resource
@@ -49,7 +52,9 @@ impl Resource {
         for (name, amount) in &other.scalar_resources {
             match self.scalar_resources.get_mut(name) {
                 Some(own) => *own = combine(*own, *amount),
-                None => drop(self.scalar_resources.insert(name.clone(), combine(0, *amount))),
+                None => {
+                    self.scalar_resources.insert(name.clone(), combine(0, *amount));
+                }
             }
         }
     }

@@ -71,7 +71,11 @@ impl Spec {
         let required_node_affinity = Arc::new(read_required_node_affinity(spec));
         let containers = || spec.init_containers.iter().chain(&spec.containers);
         let mut images: Vec<Box<str>> = containers().map(|c| c.image.clone()).filter(|i| !i.is_empty()).collect();
-        images.extend(spec.volumes.iter().filter_map(|v| Some(v.image.as_ref()?["reference"].as_str()?.into())));
+        for source in spec.volumes.iter().filter_map(|volume| volume.image.as_ref()) {
+            if let Some(reference) = source["reference"].as_str() {
+                images.push(reference.into());
+            }
+        }
         images.shrink_to_fit();
         let has_name = !spec.scheduler_name.is_empty();
         Spec {

@@ -208,8 +208,8 @@ pub struct PodAffinityTerm {
     namespace_selector: Option<LabelSelector>,
     /// Identifies the term: equal terms of different pods are indexed once.
     pub id: Arc<str>,
-    /// The query for the matching pods per domain. That query contains a copy of this term, and only in that copy is
-    /// this field `None`, which ends the recursion.
+    /// The query that counts the matching pods per domain. The query contains a copy of this term. To end the
+    /// recursion, `count` is `None` in the copy. It is `Some` everywhere else.
     pub count: Option<Arc<CountQuery>>,
 }
 

@@ -209,18 +209,18 @@ impl Volumes {
     pub fn set_class(&mut self, name: &str, class: Option<ClassObject>) {
         self.version += 1;
         match class {
-            Some(class) => drop(self.classes.insert(name.into(), class)),
-            None => drop(self.classes.remove(name)),
-        }
+            Some(class) => self.classes.insert(name.into(), class),
+            None => self.classes.remove(name),
+        };
     }
 
     /// Stores a CSIDriver; `None` deletes it.
     pub fn set_driver(&mut self, name: &str, driver: Option<CsiDriverSpec>) {
         self.version += 1;
         match driver {
-            Some(driver) => drop(self.drivers.insert(name.into(), driver)),
-            None => drop(self.drivers.remove(name)),
-        }
+            Some(driver) => self.drivers.insert(name.into(), driver),
+            None => self.drivers.remove(name),
+        };
     }
 
     /// Adds or updates a CSIStorageCapacity. Returns true if a volume may fit now that did not before.
@@ -242,9 +242,9 @@ impl Volumes {
             counts.collect()
         });
         match limits {
-            Some(limits) => drop(self.limits.insert(node.into(), limits)),
-            None => drop(self.limits.remove(node)),
-        }
+            Some(limits) => self.limits.insert(node.into(), limits),
+            None => self.limits.remove(node),
+        };
     }
 
     /// Number of volumes that a CSI driver can attach to a node, if it is limited.
@@ -398,8 +398,11 @@ impl Volumes {
             }
         }
         // A class without any capacity counts as full.
-        let percent = |usage: ClassUsage| i64::try_from((usage.requested * 100).checked_div(usage.capacity)?).ok();
-        classes.into_values().map(|usage| percent(usage).unwrap_or(100).min(100)).collect()
+        let percent = |usage: ClassUsage| {
+            let percent = (usage.requested * 100).checked_div(usage.capacity).unwrap_or(100);
+            i64::try_from(percent).unwrap_or(100).min(100)
+        };
+        classes.into_values().map(percent).collect()
     }
 
     /// Tells whether the class's CSI driver reports its free space, which must then be checked before provisioning.

@@ -90,16 +90,16 @@ impl Channels {
             (channel::STDERR, "stderr", streams.stderr && !streams.tty),
             (channel::RESIZE, "resize", streams.tty),
         ];
-        let open = kinds.into_iter().filter(|(_, _, open)| *open);
+        let mut all = Vec::new();
         // Streams that a SPDY client opens have odd IDs.
-        let all = open.zip((1..).step_by(2)).map(|((number, kind, _), stream)| Channel {
-            number,
-            kind,
-            stream,
-            accepted: false,
-            ended: false,
-        });
-        Self { all: all.collect(), status_received: false }
+        let mut stream = 1;
+        for (number, kind, is_opened) in kinds {
+            if is_opened {
+                all.push(Channel { number, kind, stream, accepted: false, ended: false });
+                stream += 2;
+            }
+        }
+        Self { all, status_received: false }
     }
 
     /// Encodes a SYN_STREAM frame for each channel.
@@ -283,7 +283,10 @@ where
             let _ = accepted.send(());
         }
     }
-    (!channels.status_received).then(|| "the backend closed the connection before the command had ended".to_owned())
+    if channels.status_received {
+        return None;
+    }
+    Some("the backend closed the connection before the command had ended".to_owned())
 }
 
 /// Closes the WebSocket. An error message in `failure` is first sent to the client as a Status.

@@ -15,7 +15,7 @@ use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Message, Role, WebSoc
 
 /// Maximum size of a client message in bytes.
 const MESSAGE_LIMIT: usize = 4 * 1024 * 1024;
-/// Prefix of the pseudo-subprotocol that carries a bearer token. It is never selected.
+/// Prefix of the pseudo-subprotocol that carries a bearer token. [`offered`] omits it, so a server never selects it.
 pub const BEARER_PREFIX: &str = "base64url.bearer.authorization.k8s.io.";
 
 pub type Socket = WebSocketStream<TokioIo<Upgraded>>;

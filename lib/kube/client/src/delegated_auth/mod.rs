@@ -57,7 +57,8 @@ impl DelegatedAuth {
         if let Some(identity) = certificate.identity() {
             return Some(User::from_certificate(identity));
         }
-        match self.review_token(token?).await {
+        let token = token?;
+        match self.review_token(token).await {
             Ok(user) => user,
             Err(error) => {
                 tracing::warn!(%error, "TokenReview failed");
@@ -77,7 +78,7 @@ impl DelegatedAuth {
             return Ok(user);
         }
         let status = self.review(TOKENREVIEWS, json!({"token": token})).await?;
-        let user = (status["authenticated"] == true).then(|| User::from_user_info(&status["user"]));
+        let user = if status["authenticated"] == true { Some(User::from_user_info(&status["user"])) } else { None };
         let longest = self.ttls.authenticated;
         let ttl = if user.is_some() { longest } else { longest.min(UNAUTHENTICATED_TTL) };
         self.users.lock().insert(digest, user.clone(), Instant::now(), ttl);

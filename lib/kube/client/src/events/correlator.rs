@@ -80,7 +80,8 @@ impl Correlator {
             None => Series { id: rand::random(), count: 1, first: now, combined },
         };
         self.series.put(key, series);
-        self.take_token(self.hasher.hash_one(object), now).then_some(series)
+        let passes_spam_filter = self.take_token(self.hasher.hash_one(object), now);
+        if passes_spam_filter { Some(series) } else { None }
     }
 
     /// Remembers a message's hash, and returns true if `key` (an object and reason) has had too many distinct messages.
@@ -100,7 +101,8 @@ impl Correlator {
         is_full
     }
 
-    /// Takes a token, so that a permanently failing object cannot flood the server with events.
+    /// Takes a token from the object's bucket, and returns false if the bucket is empty. This keeps a permanently
+    /// failing object from flooding the server with events.
     fn take_token(&mut self, object: u64, now: Timestamp) -> bool {
         let TokenBucket { left, since } = self.buckets.get(object).unwrap_or(TokenBucket { left: BURST, since: now });
         let refills = now.duration_since(since).as_secs().max(0) / REFILL.as_secs();

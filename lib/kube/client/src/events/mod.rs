@@ -55,7 +55,7 @@ struct Event {
 impl EventQueue {
     /// Spawns the workers, which run until the last clone of the queue is dropped.
     pub fn start() -> Self {
-        let queue = |_| {
+        let start_worker = |_| {
             let (sender, mut waiting) = mpsc::channel::<QueuedEvent>(QUEUE_CAPACITY / WORKERS);
             tokio::spawn(task::finite("events", async move {
                 while let Some(QueuedEvent { recorder, event }) = waiting.recv().await {
@@ -64,7 +64,7 @@ impl EventQueue {
             }));
             sender
         };
-        EventQueue((0..WORKERS).map(queue).collect())
+        EventQueue((0..WORKERS).map(start_worker).collect())
     }
 
     /// Enqueues an event about `object`. `kind` is `Normal` or `Warning`. Reads only the identifying fields and an
@@ -72,9 +72,9 @@ impl EventQueue {
     pub fn note(&self, recorder: &EventRecorder, object: &Value, kind: &'static str, reason: &str, message: String) {
         let mut hasher = DefaultHasher::new();
         object["metadata"]["name"].as_str().hash(&mut hasher);
-        let queue = usize::try_from(hasher.finish() % WORKERS as u64).unwrap_or(0);
+        let shard = usize::try_from(hasher.finish() % WORKERS as u64).unwrap_or(0);
         let event = Event::now(object, kind, reason, message);
-        if let Err(error) = self.0[queue].try_send(QueuedEvent { recorder: recorder.clone(), event }) {
+        if let Err(error) = self.0[shard].try_send(QueuedEvent { recorder: recorder.clone(), event }) {
             debug!(reason, %error, "dropping event");
         }
     }

@@ -12,6 +12,7 @@ use crate::devices::{CLASS_RESOURCE_PREFIX, EXTENDED_CLAIM, extended_claim_name}
 use crate::resource::{Amount as _, ResourceList, is_native_resource, pod_totals, quantity, resource_list};
 use crate::storage::class_of;
 
+/// Follows the StorageClass name in a quota's resource name.
 const CLASS_SUFFIX: &str = "storageclass.storage.k8s.io";
 /// Resources that are also counted under their plain name, which predates `count/`.
 const LEGACY_COUNT_NAMES: [&str; 7] =
@@ -33,7 +34,8 @@ pub fn counted_resource(name: &str) -> Option<(&str, &str)> {
         _ if LEGACY_COUNT_NAMES.contains(&name) => Some(("", name)),
         _ if name == "requests.storage" || name.contains(CLASS_SUFFIX) => Some(("", "persistentvolumeclaims")),
         _ if name.ends_with(DEVICE_CLASS_SUFFIX) => Some(("resource.k8s.io", "resourceclaims")),
-        _ => is_pod_resource(name).then_some(("", "pods")),
+        _ if is_pod_resource(name) => Some(("", "pods")),
+        _ => None,
     }
 }
 
@@ -126,7 +128,8 @@ pub fn extended_usage<'a>(
     let mut used: ResourceList =
         devices.iter().map(|(class, count)| (format!("requests.{CLASS_RESOURCE_PREFIX}{class}"), *count)).collect();
     for class in classes {
-        if let Some((name, count)) = class["spec"]["extendedResourceName"].as_str().zip(devices.get(meta::name(class)))
+        if let Some(name) = class["spec"]["extendedResourceName"].as_str()
+            && let Some(count) = devices.get(meta::name(class))
         {
             used.add(&ResourceList::from([(format!("requests.{name}"), *count)]));
         }
@@ -166,7 +169,11 @@ fn add_service_usage(used: &mut ResourceList, svc: &Value) {
 fn add_pvc_usage(used: &mut ResourceList, claim: &Value) {
     let class = class_of(claim);
     let requested = at(claim, &["spec", "resources", "requests", "storage"]).and_then(quantity);
-    let size = requested.max(at(claim, &["status", "allocatedResources", "storage"]).and_then(quantity));
+    let allocated = at(claim, &["status", "allocatedResources", "storage"]).and_then(quantity);
+    let size = match (requested, allocated) {
+        (Some(requested), Some(allocated)) => Some(requested.max(allocated)),
+        _ => requested.or(allocated),
+    };
     if let Some(size) = size {
         used.insert("requests.storage".into(), size);
     }

@@ -68,8 +68,10 @@ impl ApiRequest {
 
     /// Returns true if an object is in the request's namespace and matches its selectors.
     pub fn selects(&self, object: &Value) -> bool {
-        let read_field =
-            |path: &str| Some(path.split('.').fold(object, |value, name| &value[name]).as_str().unwrap_or(""));
+        let read_field = |path: &str| {
+            let field = path.split('.').fold(object, |value, name| &value[name]);
+            Some(field.as_str().unwrap_or(""))
+        };
         (self.key.namespace.is_empty() || self.key.namespace == object.namespace())
             && self.labels.matches(meta::labels(object))
             && self.fields.matches(read_field)

@@ -39,7 +39,7 @@ impl ObjectKey {
     }
 
     /// Converts a key of a [`Snapshot`]. The version stays empty, since storing an object does not need it.
-    fn at((resource, namespace, name): &(String, String, String)) -> Self {
+    fn from_snapshot((resource, namespace, name): &(String, String, String)) -> Self {
         let (plural, group) = resource.split_once('.').unwrap_or_default();
         ObjectKey::new(Resource::new(group, "", plural, "", false), namespace, name)
     }
@@ -112,23 +112,24 @@ impl Objects {
                 objects.insert((resource.clone(), namespace.clone(), name.clone()), Arc::clone(object));
             }
         }
-        objects.retain(|place, _| !ObjectKey::at(place).is_background());
+        objects.retain(|entry, _| !ObjectKey::from_snapshot(entry).is_background());
         Snapshot(objects)
     }
 
     pub(crate) fn restore(&mut self, Snapshot(wanted): &Snapshot) {
         let Snapshot(present) = self.snapshot();
-        let is_same_object = |place, object: &Value| wanted.get(place).is_some_and(|old| old.uid() == object.uid());
-        for (place, object) in &present {
-            // A definition only changes, because removing it would remove its objects too.
-            let key = ObjectKey::at(place);
-            if !is_same_object(place, object) && key.plural != CUSTOMRESOURCEDEFINITIONS.plural {
+        let is_same_object = |entry, object: &Value| wanted.get(entry).is_some_and(|old| old.uid() == object.uid());
+        for (entry, object) in &present {
+            // Remove the objects that the snapshot lacks. CustomResourceDefinitions are never removed, because that
+            // would remove their custom resources too.
+            let key = ObjectKey::from_snapshot(entry);
+            if !is_same_object(entry, object) && key.plural != CUSTOMRESOURCEDEFINITIONS.plural {
                 self.remove(&key);
             }
         }
-        for (place, object) in wanted {
-            if present.get(place) != Some(object) {
-                self.store(&ObjectKey::at(place), Value::clone(object));
+        for (entry, object) in wanted {
+            if present.get(entry) != Some(object) {
+                self.store(&ObjectKey::from_snapshot(entry), Value::clone(object));
             }
         }
     }

@@ -50,7 +50,8 @@ fn an_object_from_a_later_release_is_reported_and_holds_up_no_other() {
         let unreadable = || Vec::from_iter(widgets.unreadable().into_iter().map(|(object, _)| object.name));
         widgets.synced().await;
         assert_eq!((widgets.count(), unreadable()), (1, vec!["listed".to_owned()]));
-        assert!(widgets.unreadable()[0].1.contains("Blue"));
+        let (_, error) = widgets.unreadable().remove(0);
+        assert!(error.contains("Blue"));
 
         // To subscribers, an object that becomes unreadable looks deleted.
         let mut changes = widgets.subscribe_from_now();

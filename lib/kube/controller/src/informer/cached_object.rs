@@ -97,8 +97,10 @@ impl<T> TextStorage<T> {
         }
         objects.push_back((Arc::clone(object), size));
         *total_bytes += size;
-        while let Some((_, size)) = objects.pop_front_if(|_| *total_bytes > RECENT_BYTES) {
-            *total_bytes -= size;
+        while *total_bytes > RECENT_BYTES
+            && let Some((_, evicted_size)) = objects.pop_front()
+        {
+            *total_bytes -= evicted_size;
         }
     }
 
@@ -107,7 +109,8 @@ impl<T> TextStorage<T> {
         loop {
             self.added.notified().await;
             tokio::time::sleep(RECENT_DURATION).await;
-            let _freed_without_the_lock = std::mem::take(&mut *self.recent.lock());
+            // The objects are moved out, so that they are freed after the lock has been released.
+            let _expired = std::mem::take(&mut *self.recent.lock());
         }
     }
 }

@@ -122,8 +122,10 @@ impl Candidate {
 
     /// Writes the record that client-go leaves behind: no holder, and a duration of one second.
     async fn clear_holder(&mut self) -> Result<(), Error> {
-        let ours = self.read().await?.filter(|lease| lease["spec"]["holderIdentity"] == self.identity.as_str());
-        let Some(mut lease) = ours else { return Ok(()) };
+        let Some(mut lease) = self.read().await? else { return Ok(()) };
+        if lease["spec"]["holderIdentity"] != self.identity.as_str() {
+            return Ok(());
+        }
         lease["spec"]["holderIdentity"] = "".into();
         lease["spec"]["leaseDurationSeconds"] = 1.into();
         self.client.update(LEASES, Some(&self.namespace), &self.name, &lease).await.map(drop)

@@ -17,8 +17,7 @@ pub(super) struct Timers<K> {
 
 /// A delayed add to the queue. Dropping it cancels the add.
 struct Timer {
-    /// The time at which the requeue that the last successful reconciliation requested is due. A retry must not come
-    /// later than this.
+    /// The due time of the last `Action::Requeue` for this key. A retry after a failure must not come later than this.
     requested: Option<Instant>,
     task: AbortHandle,
 }

@@ -16,7 +16,7 @@ use crate::{Error, Key, WorkQueue};
 
 /// After a reconciliation that took this much CPU time, its key is held back for a while. Reconciling a large DaemonSet
 /// reads all its pods, so without that pause every change of a single pod would read all the pods again.
-const COSTLY: Duration = Duration::from_millis(2);
+const COOLDOWN_THRESHOLD: Duration = Duration::from_millis(2);
 
 /// A reconcile function whose type has been erased.
 pub(super) type Reconcile<'a, K> = dyn Fn(K) -> BoxFuture<'a, Result<Action, Error>> + Sync + 'a;
@@ -25,7 +25,7 @@ pub(super) struct Workers<'r, 'a, K> {
     pub controller: &'static str,
     pub queue: WorkQueue<K>,
     pub backoff: Backoff,
-    /// Whether a key is held back after a reconciliation that took at least [`COSTLY`].
+    /// Whether a key is held back after a reconciliation that took at least [`COOLDOWN_THRESHOLD`].
     pub has_cooldown: bool,
     pub reconcile: &'r Reconcile<'a, K>,
     pub timers: Timers<K>,
@@ -45,7 +45,7 @@ impl<K: Key> Workers<'_, '_, K> {
             tokio::task::yield_now().await;
             let (result, cpu_time) = measure_cpu_time((self.reconcile)(key.clone())).await;
             self.schedule_next_attempt(&key, result);
-            if cpu_time < COSTLY || !self.has_cooldown {
+            if cpu_time < COOLDOWN_THRESHOLD || !self.has_cooldown {
                 self.queue.done(&key);
             } else {
                 // Until the key is marked as done, the queue collects its events without handing it out.

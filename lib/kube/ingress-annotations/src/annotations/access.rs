@@ -128,10 +128,14 @@ struct AuthUrl {
 }
 
 fn split_url(url: &str) -> Option<AuthUrl> {
-    let (scheme, rest) = url.split_once("://").filter(|(scheme, _)| matches!(*scheme, "http" | "https"))?;
+    let (scheme, rest) = url.split_once("://")?;
+    if !matches!(scheme, "http" | "https") {
+        return None;
+    }
     // `$request_uri` expands to a path, so it ends the authority as a slash does.
-    let end = rest.find(['/', '?']).into_iter().chain(rest.find("$request_uri")).min();
-    let (authority, target) = rest.split_at(end.unwrap_or(rest.len()));
+    let path_start = rest.find(['/', '?']).unwrap_or(rest.len());
+    let variable_start = rest.find("$request_uri").unwrap_or(rest.len());
+    let (authority, target) = rest.split_at(path_start.min(variable_start));
     let authority: Authority = authority.parse().ok()?;
     let host = match authority.host() {
         "$host" | "$http_host" | "$best_http_host" => None,
@@ -153,8 +157,8 @@ fn signin(url: &str, parameter: &str) -> Option<Template> {
     if url.split(['?', '&']).any(|pair| pair.split_once('=').is_some_and(|(name, _)| name == parameter)) {
         return Template::parse(url);
     }
-    let mark = if url.contains('?') { '&' } else { '?' };
-    Template::parse(&format!("{url}{mark}{parameter}=$scheme://$http_host$escaped_request_uri"))
+    let separator = if url.contains('?') { '&' } else { '?' };
+    Template::parse(&format!("{url}{separator}{parameter}=$scheme://$http_host$escaped_request_uri"))
 }
 
 /// The limits for each client of an Ingress (see ingress-nginx's `buildRateLimit`). Zero means no limit.

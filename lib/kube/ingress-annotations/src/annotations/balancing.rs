@@ -73,6 +73,7 @@ pub struct Affinity {
 
 impl Affinity {
     pub(super) fn read(reader: &mut Reader<'_>) -> Option<Affinity> {
+        // Affinity is off unless this annotation is set, and `cookie` is its only valid value.
         reader.choice("affinity", &["cookie"])?;
         let is_word = |text: &str| text.bytes().all(|byte| byte.is_ascii_graphic() && !b";=".contains(&byte));
         let mut word = |name| reader.parse(name, "one word", |text| is_word(text).then(|| text.to_owned()));

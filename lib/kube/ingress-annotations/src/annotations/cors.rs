@@ -40,7 +40,8 @@ impl Cors {
         }
         let origin = |text: &str| (!text.contains('$')).then(|| text.to_ascii_lowercase());
         let origins = reader.list("cors-allow-origin", "a list of origins without variables", origin);
-        Some(Cors { origins: origins.filter(|origins| origins.iter().all(|origin| origin != "*")), headers })
+        let allows_all = origins.iter().flatten().any(|origin| origin == "*");
+        Some(Cors { origins: if allows_all { None } else { origins }, headers })
     }
 
     /// Returns `Access-Control-Allow-Origin` for a request's `Origin`, or `None` if the origin is not allowed. This

@@ -55,10 +55,10 @@ impl<'a> Reader<'a> {
                 Some(Support::Ignored) => {
                     reader.findings.insert(Finding::ignored("IgnoredAnnotation", &format!("{key} is not supported")));
                 }
-                Some(closing) => {
+                Some(level) => {
                     let fault = format!("{key} is not supported and may restrict access");
                     reader.findings.insert(Finding::closed("UnsupportedAnnotation", &fault));
-                    if closing == Support::HostFailsClosed {
+                    if level == Support::HostFailsClosed {
                         reader.closes_host = Some(key.clone());
                     }
                 }

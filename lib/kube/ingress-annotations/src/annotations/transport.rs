@@ -38,11 +38,13 @@ impl Transport {
         let mut timeout = |name, default_seconds| {
             let positive = |text: &str| text.parse::<u32>().ok().filter(|seconds| *seconds > 0);
             let seconds = reader.parse(name, "a positive number of seconds without a unit", positive);
-            seconds.or(has_nginx_class.then_some(default_seconds)).map(|seconds| Duration::from_secs(seconds.into()))
+            let default = has_nginx_class.then_some(default_seconds);
+            seconds.or(default).map(|seconds| Duration::from_secs(seconds.into()))
         };
+        let default_body_size = has_nginx_class.then_some(1 << 20);
         Transport {
             // The default is 1 MiB. A size of 0 means no limit.
-            max_body_size: body_size.or(has_nginx_class.then_some(1 << 20)).filter(|size| *size > 0),
+            max_body_size: body_size.or(default_body_size).filter(|size| *size > 0),
             connect_timeout: timeout("proxy-connect-timeout", 5),
             read_timeout: timeout("proxy-read-timeout", 60),
             send_timeout: timeout("proxy-send-timeout", 60),
@@ -70,6 +72,7 @@ impl ProxySsl {
     }
 }
 
+/// Reads an annotation that is `on` or `off`, like a switch in nginx. `true` and `false` are accepted too.
 fn switch(reader: &mut Reader<'_>, name: &str) -> Option<bool> {
     reader.choice(name, &["on", "off", "true", "false"]).map(|choice| matches!(choice, "on" | "true"))
 }

@@ -17,9 +17,11 @@ use regex_automata::util::syntax;
 use super::throttle::{Overloaded, Throttle};
 use crate::memo::Memo;
 
-/// Size limits in bytes: of an expression's text, of its NFA, and of each of its DFAs.
+/// The maximum length of an expression's text.
 const MAX_TEXT_BYTES: usize = 4 << 10;
+/// The maximum size of an expression's nondeterministic finite automaton (NFA).
 const MAX_NFA_BYTES: usize = 64 << 10;
+/// The maximum size of each of an expression's deterministic finite automata (DFAs).
 const MAX_DFA_BYTES: usize = 16 << 10;
 /// The maximum number of capture groups. A search keeps their positions for every state.
 const MAX_GROUPS: usize = 64;

@@ -18,12 +18,13 @@ pub(super) struct Throttle(Mutex<Option<Instant>>);
 
 impl Throttle {
     pub(super) fn has_capacity(&self, now: Instant) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).is_none_or(|drained| drained <= now + BURST * SHARE)
+        let empty_at = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        empty_at.is_none_or(|empty_at| empty_at <= now + BURST * SHARE)
     }
 
     pub(super) fn charge(&self, started: Instant, spent: Duration) {
-        let mut drained = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        *drained = Some(drained.unwrap_or(started).max(started) + spent * SHARE);
+        let mut empty_at = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        *empty_at = Some(empty_at.unwrap_or(started).max(started) + spent * SHARE);
     }
 }
 

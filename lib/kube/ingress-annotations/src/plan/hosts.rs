@@ -39,15 +39,16 @@ impl<'a> Plan<'a> {
         let is_regex_host = entries.iter().any(|entry| self.ingresses[entry.ingress].uses_regex(entry.path));
         // An unsupported annotation of one Ingress may be meant to restrict access to the whole host.
         let restriction = members().find_map(|(_, ingress)| {
-            Some(format!("{} of Ingress {}", ingress.annotations.closes_host.as_ref()?, meta::key(ingress.object)))
+            let annotation = ingress.annotations.closes_host.as_ref()?;
+            Some(format!("{annotation} of Ingress {}", meta::key(ingress.object)))
         });
         let app_root = members().filter(|(_, ingress)| !ingress.is_closed).find_map(|(index, ingress)| {
-            let action = Action::Redirect(ingress.annotations.routing.app_root.clone()?);
+            let redirect = ingress.annotations.routing.app_root.clone()?;
             Some(Location {
                 ingress: index,
                 path: "/",
                 matcher: Matcher::Exact("/".to_owned()),
-                action,
+                action: Action::Redirect(redirect),
                 precedence: Precedence::First,
             })
         });

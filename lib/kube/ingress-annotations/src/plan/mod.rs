@@ -127,7 +127,7 @@ struct Entry<'a> {
     backend: &'a Value,
 }
 
-/// Everything that Ingresses say about one host.
+/// The Ingresses that name one host, with the paths and default backends that they declare for that host.
 #[derive(Default)]
 struct Claims<'a> {
     /// The indexes of the Ingresses that name the host, including those whose rule has no paths.
@@ -220,10 +220,10 @@ impl<'a> Ingress<'a> {
 
     /// Adds a finding for each host of the Ingress that belongs to another namespace.
     fn report_lost_hosts(&mut self, owners: &Owners) {
-        let listed = tree::items(self.object, &["spec", "tls"]).iter().flat_map(|tls| tree::items(tls, &["hosts"]));
+        let tls_hosts = tree::items(self.object, &["spec", "tls"]).iter().flat_map(|tls| tree::items(tls, &["hosts"]));
         // Wildcards under `tls` are no conflict, because the certificate still serves the namespace's own names.
-        let listed = listed.filter_map(Value::as_str).filter(|host| !host.starts_with('*')).take(MAX_ENTRIES);
-        for host in claims::names(self.object).iter().map(String::as_str).chain(listed) {
+        let tls_hosts = tls_hosts.filter_map(Value::as_str).filter(|host| !host.starts_with('*')).take(MAX_ENTRIES);
+        for host in claims::names(self.object).iter().map(String::as_str).chain(tls_hosts) {
             if let Some(fault) = owners.ownership_conflict(host, meta::namespace(self.object)) {
                 self.findings.insert(Finding::ignored(HOST_CLAIMED, &fault));
             }

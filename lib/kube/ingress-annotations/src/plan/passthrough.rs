@@ -20,7 +20,8 @@ impl<'a> Plan<'a> {
         let locations = || host.locations.iter().chain(&host.default_backend);
         let members: BTreeSet<usize> = locations().map(|location| location.ingress).collect();
         // The Ingresses are ordered by age, so the lowest index is the oldest Ingress.
-        let owner_namespace = meta::namespace(self.ingresses[*members.first()?].object);
+        let oldest = *members.first()?;
+        let owner_namespace = meta::namespace(self.ingresses[oldest].object);
         let is_restricted = members
             .iter()
             .map(|index| &self.ingresses[*index])

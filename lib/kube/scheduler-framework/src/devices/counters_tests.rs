@@ -32,13 +32,13 @@ fn counters(amounts: &[u32]) -> Value {
 
 /// Builds the spec of a slice that defines the counters.
 fn shared(amounts: &[u32]) -> Value {
-    json!({"nodeName": "a", "sharedCounters": [{"name": "card", "counters": counters(amounts)}]})
+    json!({"nodeName": "a", "sharedCounters": [{"name": "gpu-0", "counters": counters(amounts)}]})
 }
 
 /// Builds a device that consumes these amounts of the counters.
 fn partition(name: &str, kind: &str, amounts: &[u32]) -> Value {
     json!({"name": name, "attributes": {"kind": {"string": kind}},
-           "consumesCounters": [{"counterSet": "card", "counters": counters(amounts)}]})
+           "consumesCounters": [{"counterSet": "gpu-0", "counters": counters(amounts)}]})
 }
 
 /// Builds a pool with its counters, the devices of node `a`, and those of node `b`.
@@ -52,7 +52,7 @@ fn pool(amounts: &[u32], of_a: &[Value], of_b: &[Value]) -> Cache {
 }
 
 /// Builds a GPU with 8 GiB that can be allocated whole or in halves, or as a quarter on another node.
-fn card() -> Cache {
+fn partitioned_gpu() -> Cache {
     let of_a = [partition("whole", "whole", &[8]), partition("h0", "half", &[4]), partition("h1", "half", &[4])];
     pool(&[8], &of_a, &[partition("far", "quarter", &[2])])
 }
@@ -89,7 +89,7 @@ fn partitions_exclude_each_other() {
         ("backtracking within a claim", "", vec![request("", 2)], Some("h0 h1")),
         ("backtracking across claims", "", vec![request("", 1), request("half", 1)], Some("h0 h1")),
         ("backtracking across equal claims", "", vec![request("", 1), request("", 1)], Some("h0 h1")),
-        ("more than the card has", "", vec![request("whole", 1), request("half", 1)], None),
+        ("more than the GPU has", "", vec![request("whole", 1), request("half", 1)], None),
         ("a half is allocated", "h0", vec![request("", 1)], Some("h1")),
         ("the whole is allocated", "whole", vec![request("", 1)], None),
         ("another node has a part", "far", vec![request("", 1)], Some("h0")),
@@ -99,7 +99,7 @@ fn partitions_exclude_each_other() {
         ("admin access consumes none", "", vec![all_as_admin, request("", 1)], Some("whole h0 h1 whole")),
     ];
     for (case, held, claims, expected) in cases {
-        let mut cache = card();
+        let mut cache = partitioned_gpu();
         hold(&mut cache, "old", held);
         assert_eq!(granted(&mut cache, &claims).as_deref(), expected, "{case}");
     }
@@ -107,7 +107,7 @@ fn partitions_exclude_each_other() {
 
 #[test]
 fn counters_come_from_the_newest_complete_generation() {
-    let mut cache = card();
+    let mut cache = partitioned_gpu();
     let one = [request("", 1)];
     publish(&mut cache, "shared-2", 2, shared(&[4]));
     assert_eq!(granted(&mut cache, &one), None, "the new generation is incomplete");
@@ -151,8 +151,9 @@ impl Model {
     }
 
     /// Tells whether these devices stay within both counters and no device is allocated twice.
-    fn is_sound(&self, held: &[usize]) -> bool {
-        let used = |counter: usize| held.iter().map(|index| self.devices[*index].1[counter]).sum::<u32>();
+    fn is_valid(&self, held: &[usize]) -> bool {
+        let amounts = held.iter().map(|index| self.devices[*index]).map(|(_kind, amounts)| amounts);
+        let used = |counter: usize| amounts.clone().map(|amounts| amounts[counter]).sum::<u32>();
         (0..2).all(|counter| used(counter) <= self.limits[counter])
             && held.iter().enumerate().all(|(at, index)| !held[..at].contains(index))
     }
@@ -161,7 +162,7 @@ impl Model {
     fn has_room(&self, held: &[usize], kinds: &[&str]) -> bool {
         let Some((kind, rest)) = kinds.split_first() else { return true };
         let suitable = (0..self.devices.len()).filter(|index| self.devices[*index].0.starts_with(kind));
-        suitable.map(|index| [held, &[index]].concat()).any(|held| self.is_sound(&held) && self.has_room(&held, rest))
+        suitable.map(|index| [held, &[index]].concat()).any(|held| self.is_valid(&held) && self.has_room(&held, rest))
     }
 
     /// Schedules a pod with random claims, which must succeed exactly if there is room.
@@ -205,10 +206,12 @@ fn no_counter_is_ever_overdrawn() {
             let some_pod = model.pods.keys().copied().nth(random.random_range(0..3));
             match (random.random_range(0..5), some_pod) {
                 // The informer confirms the allocations.
-                (0, Some(pod)) => model.pods[&pod].iter().for_each(|reservation| {
-                    let status = json!({"allocation": reservation.allocation.as_ref().unwrap().status});
-                    cache.devices.set_claim(claim(&reservation.key.1, request("", 1), status));
-                }),
+                (0, Some(pod)) => {
+                    for reservation in &model.pods[&pod] {
+                        let status = json!({"allocation": reservation.allocation.as_ref().unwrap().status});
+                        cache.devices.set_claim(claim(&reservation.key.1, request("", 1), status));
+                    }
+                }
                 // The binding fails, or the claims are deallocated.
                 (1, Some(pod)) => {
                     let reservations = model.pods.remove(&pod).unwrap();
@@ -219,13 +222,15 @@ fn no_counter_is_ever_overdrawn() {
                 }
                 // The claims are deleted.
                 (2, Some(pod)) => {
-                    model.pods.remove(&pod).unwrap().iter().for_each(|r| cache.devices.remove_claim("n", &r.key.1));
+                    for reservation in model.pods.remove(&pod).unwrap() {
+                        cache.devices.remove_claim("n", &reservation.key.1);
+                    }
                 }
                 _ => model.add_pod(&mut cache, step, &mut random),
             }
             // A new pod is numbered by its step, so this counts the steps that have scheduled a pod.
             scheduled += usize::from(model.pods.contains_key(&step));
-            assert!(model.is_sound(&model.held()), "step {step}: {:?}", model.held());
+            assert!(model.is_valid(&model.held()), "step {step}: {:?}", model.held());
         }
     }
     assert!(scheduled > 100, "only {scheduled} pods were scheduled");

@@ -70,6 +70,7 @@ impl Devices {
     pub fn extended_claim(&self, pod: &Pod, node: &Node) -> Option<(ResourceClaim, ExtendedClaim)> {
         let containers = pod.container_requests();
         let (mut requests, mut mappings) = (Vec::new(), Vec::new());
+        // A resource that the node lists as allocatable does not come from a claim.
         for resource in pod.spec.requests.scalar_resources.keys().filter(|name| node.allocatable.get(name) == 0) {
             let Some(class) = self.class_of(resource) else { continue };
             let (resource_requests, users) = plan(containers, resource);
@@ -104,6 +105,7 @@ impl Devices {
 /// An init container reuses the devices of the containers that start after it. Any devices that it needs beyond those
 /// come from one extra request, which all init containers share.
 fn plan<'a>(containers: &'a [ContainerRequests], resource: &str) -> (Vec<Request>, Vec<(&'a str, String)>) {
+    // Builds the request of one container, or returns `None` if the container does not request the resource.
     let request = |(position, container): (usize, &ContainerRequests)| {
         let count = container.requests.get(resource).and_then(quantity).map(|q| q.value()).filter(|n| *n > 0)?;
         // The request is named after the position of the resource among the sorted resource names of the container.
@@ -129,7 +131,8 @@ fn plan<'a>(containers: &'a [ContainerRequests], resource: &str) -> (Vec<Request
             unsatisfied.push(init);
         }
     }
-    // Init containers run one at a time, so the largest remaining request is enough for all of them.
+    // Init containers run one at a time, so the largest remaining request is enough for all of them. `min_by_key` with
+    // `Reverse` picks the first of several equally large requests, whereas `max_by_key` would pick the last.
     if let Some(largest) = unsatisfied.iter().min_by_key(|request| Reverse(request.count)) {
         users.extend(unsatisfied.iter().map(|request| (name_of(request), largest.name.clone())));
         requests.insert(0, largest.clone());

@@ -199,9 +199,9 @@ impl Devices {
     pub fn set_class(&mut self, name: &str, class: Option<DeviceClassObject>) {
         self.version += 1;
         match class {
-            Some(class) => drop(self.classes.insert(name.into(), class)),
-            None => drop(self.classes.remove(name)),
-        }
+            Some(class) => self.classes.insert(name.into(), class),
+            None => self.classes.remove(name),
+        };
         self.index_extended_resources();
     }
 
@@ -209,10 +209,10 @@ impl Devices {
     pub fn set_rule(&mut self, name: &str, rule: Option<TaintRuleSpec>) {
         self.version += 1;
         let rule = rule.map(|rule| (rule.device_selector, Taint::read(&rule.taint)));
-        match rule.filter(|(_, taint)| taint.prevents_scheduling()) {
-            Some(rule) => drop(self.rules.insert(name.into(), rule)),
-            None => drop(self.rules.remove(name)),
-        }
+        match rule {
+            Some((selector, taint)) if taint.prevents_scheduling() => self.rules.insert(name.into(), (selector, taint)),
+            _ => self.rules.remove(name),
+        };
     }
 
     /// Adds or updates a ResourceClaim.
@@ -305,13 +305,17 @@ impl Devices {
         let unallocated: Vec<_> = claims.iter().copied().filter(|c| self.allocation(c).is_none()).collect();
         let mut allocations = self.allocate(&unallocated, node).ok()?.into_iter();
         // `allocations` has the order of `unallocated`. Only the reservation of the generated claim gets `extended`.
-        let reservation = |claim: &ResourceClaim| Reservation {
-            key: claim.key(),
-            uid: claim.object.metadata.uid.clone(),
-            allocation: if self.allocation(claim).is_none() { allocations.next() } else { None },
-            extended: extended.take_if(|_| generated.as_ref().is_some_and(|new| std::ptr::eq(new, claim))),
-        };
-        Some(claims.into_iter().map(reservation).collect())
+        let mut reservations = Vec::new();
+        for claim in claims {
+            let is_generated = generated.as_ref().is_some_and(|generated| std::ptr::eq(generated, claim));
+            reservations.push(Reservation {
+                key: claim.key(),
+                uid: claim.object.metadata.uid.clone(),
+                allocation: if self.allocation(claim).is_none() { allocations.next() } else { None },
+                extended: if is_generated { extended.take() } else { None },
+            });
+        }
+        Some(reservations)
     }
 
     /// Treats new allocations as in effect until the informers confirm them.
@@ -345,10 +349,10 @@ impl Devices {
         let accessible = self.accessible_devices(node);
         // Check each later claim alone first. Otherwise a claim that can never be satisfied would be retried with every
         // choice for the earlier claims.
-        let is_hopeless = |claim: &&ResourceClaim| {
+        let is_unsatisfiable = |claim: &&ResourceClaim| {
             matches!(Search::run(self, &[claim], &accessible), Err(AllocationError::Insufficient))
         };
-        if claims.iter().skip(1).any(is_hopeless) {
+        if claims.iter().skip(1).any(is_unsatisfiable) {
             return Err(AllocationError::Insufficient);
         }
         let chosen = Search::run(self, claims, &accessible)?;
@@ -407,11 +411,12 @@ impl Devices {
             })
         };
         let slices = names.into_iter().filter_map(|name| self.slices.get(name)).filter(is_complete);
-        let devices = |indexed: &'a IndexedSlice| {
+        let mut accessible: Vec<AccessibleDevice<'a>> = Vec::new();
+        for indexed in slices {
             let indexes = 0..indexed.slice.spec.devices.len();
-            indexes.filter_map(move |index| AccessibleDevice::new(indexed, index, node))
-        };
-        let mut accessible: Vec<_> = slices.flat_map(devices).collect();
+            accessible.extend(indexes.filter_map(|index| AccessibleDevice::new(indexed, index, node)));
+        }
+        // `false` sorts first, and the stable sort keeps the order within both groups.
         accessible.sort_by_key(|entry| !entry.device.binding_conditions.is_empty());
         accessible
     }

@@ -71,15 +71,10 @@ impl<'a> AccessibleDevice<'a> {
         let node_selector = (!all_nodes && !is_local).then_some(node_selector);
         let version = (indexed.serial, index);
         let is_accessible = is_local || all_nodes || is_matched();
-        is_accessible.then_some(AccessibleDevice {
-            slice,
-            device,
-            version,
-            cel_value,
-            consumption,
-            node_selector,
-            is_local,
-        })
+        if !is_accessible {
+            return None;
+        }
+        Some(AccessibleDevice { slice, device, version, cel_value, consumption, node_selector, is_local })
     }
 
     fn id(&self) -> DeviceId {
@@ -89,11 +84,11 @@ impl<'a> AccessibleDevice<'a> {
     /// Looks up an attribute by its qualified name. Drivers may publish their own attributes without the domain.
     fn attribute(&self, qualified: &str) -> Option<&'a Value> {
         let attributes = self.device.attributes.as_object()?;
-        let unqualified = || {
-            let (domain, name) = qualified.split_once('/')?;
-            (*domain == *self.slice.spec.driver).then_some(name)
-        };
-        attributes.get(qualified).or_else(|| attributes.get(unqualified()?))
+        if let Some(value) = attributes.get(qualified) {
+            return Some(value);
+        }
+        let (domain, name) = qualified.split_once('/')?;
+        if *domain == *self.slice.spec.driver { attributes.get(name) } else { None }
     }
 
     /// Tells whether all taints that prevent an allocation are tolerated: the device's own taints and those that
@@ -118,7 +113,7 @@ pub struct ChosenDevice<'a> {
     /// Position of the claim among those of the search.
     claim: usize,
     subrequest: &'a Value,
-    /// The capacity that it consumes, if it is a share.
+    /// The capacity that this allocation consumes. Empty if the device is allocated as a whole.
     share: ResourceList,
     admin_access: bool,
 }
@@ -233,8 +228,8 @@ impl<'a, 'c> Search<'a, 'c> {
             };
             let chosen = self.chosen.iter().filter(|chosen| chosen.claim == claim);
             let remaining = MAX_RESULTS - chosen.count() as u64;
-            let count = count.filter(|count| *count <= remaining);
-            count.is_some_and(|count| self.choose_devices(&request, count, self.first_candidate(&request), rest))
+            let Some(count) = count else { return false };
+            count <= remaining && self.choose_devices(&request, count, self.first_candidate(&request), rest)
         })
     }
 
@@ -310,12 +305,13 @@ impl<'a, 'c> Search<'a, 'c> {
         }
         // A device in use can give another share if it allows shares, is not allocated as a whole, and has enough
         // capacity left.
-        own.device.allow_multiple_allocations && {
-            let id = own.id();
-            let allocated = self.devices.shares.get(&id).into_iter().flatten();
-            let taken = allocated.chain(self.takers(index).map(|chosen| &chosen.share));
-            !self.devices.allocated.contains_key(&id) && capacity::covers(own.device, share, taken)
+        if !own.device.allow_multiple_allocations {
+            return false;
         }
+        let id = own.id();
+        let allocated = self.devices.shares.get(&id).into_iter().flatten();
+        let taken = allocated.chain(self.takers(index).map(|chosen| &chosen.share));
+        !self.devices.allocated.contains_key(&id) && capacity::covers(own.device, share, taken)
     }
 
     /// Counts the devices for allocation mode All. `None` if there are none or one of them is not free.

@@ -45,14 +45,20 @@ pub struct NamedSelector {
 impl SelectorCache {
     /// Returns all selectors that a device must match: those of the class, then those of the request.
     pub fn of_request(&self, class: Option<&DeviceClassObject>, claim: &str, request: &Value) -> Vec<NamedSelector> {
-        let of_class = class.into_iter().flat_map(|class| {
-            let name = &class.metadata.name;
-            class.spec.selectors.iter().enumerate().map(move |(i, s)| (format!("class {name}: selector #{i}"), s))
-        });
-        let of_claim = tree::items(request, &["selectors"]).iter().enumerate();
-        let of_claim = of_claim.map(|(i, s)| (format!("claim {claim}: selector #{i}"), s));
-        let named = |(name, s)| NamedSelector { name, cached: self.compile(tree::str_at(s, &["cel", "expression"])) };
-        of_class.chain(of_claim).map(named).collect()
+        let named = |name: String, selector: &Value| {
+            let expression = tree::str_at(selector, &["cel", "expression"]);
+            NamedSelector { name, cached: self.compile(expression) }
+        };
+        let mut selectors = Vec::new();
+        if let Some(class) = class {
+            for (index, selector) in class.spec.selectors.iter().enumerate() {
+                selectors.push(named(format!("class {}: selector #{index}", class.metadata.name), selector));
+            }
+        }
+        for (index, selector) in tree::items(request, &["selectors"]).iter().enumerate() {
+            selectors.push(named(format!("claim {claim}: selector #{index}"), selector));
+        }
+        selectors
     }
 
     fn compile(&self, expression: &str) -> Arc<CachedSelector> {

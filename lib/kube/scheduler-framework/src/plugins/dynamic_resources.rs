@@ -27,7 +27,9 @@ impl DynamicResources {
             let reason = "filterTimeout: not supported: the search for devices is limited in steps, not in time";
             return Err(FieldError::new(reason));
         }
-        binding_timeout(args).map(|_| DynamicResources)
+        // The timeout is only validated here. The scheduler keeps its value in the profile.
+        binding_timeout(args)?;
+        Ok(DynamicResources)
     }
 }
 

@@ -37,7 +37,9 @@ impl Plugin for NodeVolumeLimits {
                 return None;
             }
             let mut attached = new_volumes.clone();
-            info.pods.iter().for_each(|pod| add_volumes(&mut attached, pod, volumes));
+            for pod in &info.pods {
+                add_volumes(&mut attached, pod, volumes);
+            }
             let exceeds_limit = |driver: &&str| {
                 let count = i64::try_from(attached[driver].len()).unwrap_or(i64::MAX);
                 limit(driver).is_some_and(|limit| count > limit)

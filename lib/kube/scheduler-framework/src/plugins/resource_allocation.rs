@@ -17,5 +17,9 @@ pub fn allocatable_and_requested(name: &str, non_zero: bool, spec: &Spec, info: 
     };
     let request = requests.get(name);
     let is_native = matches!(name, "cpu" | "memory" | "ephemeral-storage");
-    (allocatable > 0 && (request > 0 || is_native)).then(|| (allocatable, requested.get(name).saturating_add(request)))
+    let affects_score = allocatable > 0 && (request > 0 || is_native);
+    if !affects_score {
+        return None;
+    }
+    Some((allocatable, requested.get(name).saturating_add(request)))
 }

@@ -14,10 +14,11 @@ pub fn interpolate(shape: &[(i64, i64)], utilization: i64) -> i64 {
         return shape.last().map_or(0, |(_, score)| *score);
     };
     let (x1, y1) = shape[after];
-    match after.checked_sub(1).map(|before| shape[before]) {
-        None => y1,
-        Some((x0, y0)) => y0 + (y1 - y0) * (utilization - x0) / (x1 - x0),
+    if after == 0 {
+        return y1;
     }
+    let (x0, y0) = shape[after - 1];
+    y0 + (y1 - y0) * (utilization - x0) / (x1 - x0)
 }
 
 /// Reads the points of a shape. Scores are configured from 0 to 10 and returned from 0 to 100.

@@ -113,11 +113,14 @@ impl Plugin for PodTopologySpread {
         let node_affinity = &pod.spec.required_node_affinity;
         let constraint = |default: &DefaultConstraint| {
             // With `require_all_topologies`, a hard constraint counts a node only if the node has the topology labels
-            // of all hard constraints, and likewise for soft constraints. Otherwise, `required` is empty.
-            let same_kind = self.default_constraints.iter().filter(|other| other.is_hard == default.is_hard);
-            let required = same_kind.filter(|_| self.require_all_topologies);
+            // of all hard constraints, and likewise for soft constraints. Otherwise, no label is required.
+            let mut required_keys: Vec<String> = Vec::new();
+            if self.require_all_topologies {
+                let same_kind = self.default_constraints.iter().filter(|other| other.is_hard == default.is_hard);
+                required_keys.extend(same_kind.map(|other| other.topology_key.clone()));
+            }
             let nodes = NodeMatcher {
-                topology_keys: required.map(|other| other.topology_key.clone()).collect(),
+                topology_keys: required_keys.into(),
                 node_affinity: (!node_affinity.is_empty()).then(|| Arc::clone(node_affinity)),
                 tolerations: None,
             };

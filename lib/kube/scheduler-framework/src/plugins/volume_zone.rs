@@ -23,12 +23,16 @@ impl Plugin for VolumeZone {
 
     fn filter<'a>(&'a self, cycle: &Cycle<'a>) -> Option<Filter<'a>> {
         let volumes = &cycle.cache.volumes;
-        let topology_labels = |(name, _): (String, bool)| -> Option<&'a Labels> {
-            let claim = volumes.claim(&cycle.pod.spec.namespace, &name)?;
-            let labels = &volumes.volume(&claim.spec.volume_name)?.object.metadata.labels;
-            TOPOLOGY_LABELS.iter().any(|key| labels.contains_key(*key)).then_some(labels)
-        };
-        let volume_labels: Vec<&'a Labels> = cycle.pod.volume_claims().filter_map(topology_labels).collect();
+        // Collect the labels of those volumes of the pod that have a topology label.
+        let mut volume_labels: Vec<&'a Labels> = Vec::new();
+        for (name, _) in cycle.pod.volume_claims() {
+            let Some(claim) = volumes.claim(&cycle.pod.spec.namespace, &name) else { continue };
+            let Some(volume) = volumes.volume(&claim.spec.volume_name) else { continue };
+            let labels = &volume.object.metadata.labels;
+            if TOPOLOGY_LABELS.iter().any(|key| labels.contains_key(*key)) {
+                volume_labels.push(labels);
+            }
+        }
         if volume_labels.is_empty() {
             return None;
         }

@@ -11,7 +11,7 @@ use bytes::{Buf, Bytes, BytesMut};
 
 const VERSION: u16 = 3;
 /// Size of the frame header in bytes.
-const HEAD: usize = 8;
+const HEADER_BYTES: usize = 8;
 /// The flag that marks the sender's last frame on a stream.
 const FIN: u8 = 1;
 /// Selects the 31 bits of a stream ID.
@@ -92,7 +92,7 @@ impl Encoder {
 
     /// Encodes data in as many frames as needed; `fin` half-closes the stream.
     pub fn data(stream: u32, mut data: &[u8], fin: bool) -> Bytes {
-        let mut out = Vec::with_capacity(data.len() + HEAD);
+        let mut out = Vec::with_capacity(data.len() + HEADER_BYTES);
         loop {
             let (chunk, rest) = data.split_at(data.len().min(DATA_LIMIT));
             data = rest;
@@ -108,7 +108,7 @@ impl Encoder {
 }
 
 fn control(kind: u16, body: &[u8]) -> Bytes {
-    let mut out = Vec::with_capacity(body.len() + HEAD);
+    let mut out = Vec::with_capacity(body.len() + HEADER_BYTES);
     // The first bit marks a control frame.
     out.extend_from_slice(&(0x8000 | VERSION).to_be_bytes());
     out.extend_from_slice(&kind.to_be_bytes());
@@ -145,11 +145,11 @@ impl Decoder {
         if let Some(rest) = self.rest {
             return Ok(self.data(rest));
         }
-        let Some(head) = self.input.first_chunk::<HEAD>().copied() else { return Ok(None) };
+        let Some(head) = self.input.first_chunk::<HEADER_BYTES>().copied() else { return Ok(None) };
         let length = u32::from_be_bytes([0, head[5], head[6], head[7]]) as usize;
         // The first bit is clear in a data frame.
         if head[0] & 0x80 == 0 {
-            self.input.advance(HEAD);
+            self.input.advance(HEADER_BYTES);
             let stream = u32::from_be_bytes([head[0], head[1], head[2], head[3]]);
             return Ok(self.data(Rest { stream, fin: head[4] & FIN != 0, length }));
         }
@@ -160,11 +160,11 @@ impl Decoder {
         if length > CONTROL_LIMIT {
             return Err(Error::TooLong(length));
         }
-        if self.input.len() < HEAD + length {
+        if self.input.len() < HEADER_BYTES + length {
             return Ok(None);
         }
-        let frame = self.input.split_to(HEAD + length);
-        self.control(u16::from_be_bytes([head[2], head[3]]), &frame[HEAD..]).map(Some)
+        let frame = self.input.split_to(HEADER_BYTES + length);
+        self.control(u16::from_be_bytes([head[2], head[3]]), &frame[HEADER_BYTES..]).map(Some)
     }
 
     /// Returns as much of a data frame's payload as has arrived, and remembers how much is still missing.
@@ -190,17 +190,19 @@ impl Decoder {
         Ok(match kind {
             kind::SYN_STREAM => {
                 // The headers follow the stream ID (4 bytes), the associated stream ID (4), priority (1) and slot (1).
-                let block = body.get(10..).ok_or(Error::Short)?;
-                Frame::SynStream { stream: stream()?, headers: self.headers.read(block)? }
+                let header_block = body.get(10..).ok_or(Error::Short)?;
+                Frame::SynStream { stream: stream()?, headers: self.headers.read(header_block)? }
             }
             kind::SYN_REPLY => {
                 // The headers follow the 4-byte stream ID.
-                let block = body.get(4..).ok_or(Error::Short)?;
-                Frame::SynReply { stream: stream()?, headers: self.headers.read(block)? }
+                let header_block = body.get(4..).ok_or(Error::Short)?;
+                Frame::SynReply { stream: stream()?, headers: self.headers.read(header_block)? }
             }
             kind::HEADERS => {
-                // The frame is ignored, but its headers must be decompressed because later blocks may refer to them.
-                self.headers.read(body.get(4..).ok_or(Error::Short)?)?;
+                // The frame is ignored, but its headers must be decompressed, because the compressed headers of later
+                // frames may refer to them.
+                let header_block = body.get(4..).ok_or(Error::Short)?;
+                self.headers.read(header_block)?;
                 Frame::Other(kind)
             }
             kind::RST_STREAM => Frame::Reset { stream: stream()?, status: number(4)? },

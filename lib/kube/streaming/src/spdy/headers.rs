@@ -1,6 +1,8 @@
 //! Encodes and decodes SPDY header blocks, the lists of names and values that frames such as SYN_STREAM carry. All
 //! blocks in one direction of a connection form a single zlib stream, which uses the preset dictionary of the SPDY
 //! specification. A connection therefore needs one [`Writer`] and one [`Reader`] for its whole lifetime.
+//!
+//! A header block is not the same as a *deflate block*, which is the unit of the compressed stream (RFC 1951).
 
 use super::Error;
 use flate2::{Decompress, FlushDecompress, Status};
@@ -8,7 +10,7 @@ use flate2::{Decompress, FlushDecompress, Status};
 /// Names and values in order.
 pub type Headers = Vec<(String, String)>;
 
-/// Maximum decompressed size of a block in bytes.
+/// Maximum decompressed size of a header block in bytes.
 const LIMIT: usize = 64 * 1024;
 
 /// First half of the dictionary. Each word gets a four-byte length prefix.
@@ -92,7 +94,7 @@ charset=utf-8charset=iso-8859-1,utf-,*,enq=0.";
 const DICTIONARY_ID: [u8; 4] = [0xe3, 0xc6, 0xa7, 0xc2];
 /// RFC 1950: deflate with a window of 32 KiB, fastest level, a dictionary follows.
 const ZLIB_HEADER: [u8; 2] = [0x78, 0x20];
-/// The empty block that zlib's Z_SYNC_FLUSH writes. Without this block, Go's decompressor withholds its output and
+/// The empty deflate block that zlib's Z_SYNC_FLUSH writes. Without it, Go's decompressor withholds its output and
 /// treats the end of the frame as a truncated stream.
 const FLUSH: [u8; 5] = [0, 0, 0, 0xff, 0xff];
 /// The FDICT bit in the second byte of a zlib header.
@@ -115,10 +117,10 @@ fn put(out: &mut Vec<u8>, text: &str) {
 }
 
 /// Appends uncompressed deflate blocks (RFC 1951, 3.2.4).
-fn stored(out: &mut Vec<u8>, data: &[u8]) {
+fn put_uncompressed(out: &mut Vec<u8>, data: &[u8]) {
     for chunk in data.chunks(usize::from(u16::MAX)) {
         let length = u16::try_from(chunk.len()).unwrap_or(u16::MAX);
-        // The block header (not final, not compressed) is followed by the length and its one's complement.
+        // The first byte means "not final, not compressed". The length and its one's complement follow.
         out.push(0);
         out.extend_from_slice(&length.to_le_bytes());
         out.extend_from_slice(&(!length).to_le_bytes());
@@ -129,15 +131,15 @@ fn stored(out: &mut Vec<u8>, data: &[u8]) {
 /// Writes header blocks uncompressed, since a stream has at most three short headers.
 #[derive(Debug, Default)]
 pub struct Writer {
-    begun: bool,
+    has_written_zlib_header: bool,
 }
 
 impl Writer {
     pub fn write(&mut self, headers: &[(&str, &str)], out: &mut Vec<u8>) {
-        if !self.begun {
+        if !self.has_written_zlib_header {
             out.extend_from_slice(&ZLIB_HEADER);
             out.extend_from_slice(&DICTIONARY_ID);
-            self.begun = true;
+            self.has_written_zlib_header = true;
         }
         let mut plain = Vec::new();
         plain.extend_from_slice(&u32::try_from(headers.len()).unwrap_or(u32::MAX).to_be_bytes());
@@ -145,7 +147,7 @@ impl Writer {
             put(&mut plain, &name.to_ascii_lowercase());
             put(&mut plain, value);
         }
-        stored(out, &plain);
+        put_uncompressed(out, &plain);
         out.extend_from_slice(&FLUSH);
     }
 }
@@ -157,23 +159,24 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// Reads the block of one frame.
-    pub fn read(&mut self, mut block: &[u8]) -> Result<Headers, Error> {
+    /// Reads the header block of one frame.
+    pub fn read(&mut self, mut header_block: &[u8]) -> Result<Headers, Error> {
         let inflate = match &mut self.inflate {
             Some(inflate) => inflate,
-            none => {
-                let (begun, rest) = begin(block)?;
-                block = rest;
-                none.insert(begun)
+            unset => {
+                // The first header block of a connection starts with the zlib header.
+                let (inflate, rest) = start_stream(header_block)?;
+                header_block = rest;
+                unset.insert(inflate)
             }
         };
-        parse(&inflate_block(inflate, block)?)
+        parse(&inflate_all(inflate, header_block)?)
     }
 }
 
 /// Parses the zlib header and returns a decompressor primed with the dictionary.
-fn begin(block: &[u8]) -> Result<(Decompress, &[u8]), Error> {
-    let [method, flags, rest @ ..] = block else { return Err(Error::Headers("the zlib header is missing")) };
+fn start_stream(input: &[u8]) -> Result<(Decompress, &[u8]), Error> {
+    let [method, flags, rest @ ..] = input else { return Err(Error::Headers("the zlib header is missing")) };
     // RFC 1950: method 8 is deflate, and the two header bytes must form a multiple of 31.
     if method & 0x0f != 8 || u16::from_be_bytes([*method, *flags]) % 31 != 0 {
         return Err(Error::Headers("not a zlib stream"));
@@ -187,14 +190,14 @@ fn begin(block: &[u8]) -> Result<(Decompress, &[u8]), Error> {
     let Some(rest) = rest.strip_prefix(&DICTIONARY_ID) else {
         return Err(Error::Headers("unknown dictionary"));
     };
-    // Emulate a preset dictionary by inflating it as a first block and discarding the output.
+    // Emulate a preset dictionary by inflating it as a first deflate block and discarding the output.
     let mut primer = Vec::new();
-    stored(&mut primer, &dictionary());
-    inflate_block(&mut inflate, &primer)?;
+    put_uncompressed(&mut primer, &dictionary());
+    inflate_all(&mut inflate, &primer)?;
     Ok((inflate, rest))
 }
 
-fn inflate_block(inflate: &mut Decompress, block: &[u8]) -> Result<Vec<u8>, Error> {
+fn inflate_all(inflate: &mut Decompress, input: &[u8]) -> Result<Vec<u8>, Error> {
     let mut out = Vec::new();
     let mut chunk = [0; 4096];
     let mut read = 0;
@@ -202,7 +205,7 @@ fn inflate_block(inflate: &mut Decompress, block: &[u8]) -> Result<Vec<u8>, Erro
         let before_in = inflate.total_in();
         let before_out = inflate.total_out();
         let status = inflate
-            .decompress(&block[read..], &mut chunk, FlushDecompress::Sync)
+            .decompress(&input[read..], &mut chunk, FlushDecompress::Sync)
             .map_err(|_| Error::Headers("cannot be decompressed"))?;
         let consumed = usize::try_from(inflate.total_in() - before_in).unwrap_or(usize::MAX);
         let produced = usize::try_from(inflate.total_out() - before_out).unwrap_or(usize::MAX);
@@ -214,14 +217,14 @@ fn inflate_block(inflate: &mut Decompress, block: &[u8]) -> Result<Vec<u8>, Erro
         if status == Status::StreamEnd {
             return Err(Error::Headers("the compressed stream has ended"));
         }
-        // The block is done when no output is pending and no more input can be consumed.
-        if produced < chunk.len() && (read == block.len() || consumed == 0) {
+        // Decompression is done when no output is pending and no more input can be consumed.
+        if produced < chunk.len() && (read == input.len() || consumed == 0) {
             return Ok(out);
         }
     }
 }
 
-/// Parses a decompressed block: the number of headers, followed by length-prefixed names and values.
+/// Parses a decompressed header block: the number of headers, followed by length-prefixed names and values.
 fn parse(plain: &[u8]) -> Result<Headers, Error> {
     let mut rest = plain;
     let count = number(&mut rest)?;
@@ -301,7 +304,7 @@ mod tests {
     fn malformed_input_is_an_error() {
         let stored_block = |plain: &[u8]| {
             let mut out = vec![0x78, 0x01];
-            stored(&mut out, plain);
+            put_uncompressed(&mut out, plain);
             out
         };
         for bad in [
