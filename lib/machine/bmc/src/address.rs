@@ -34,7 +34,8 @@ impl Address {
 
     pub(crate) async fn connect_udp(&self) -> Result<UdpSocket, Error> {
         // Many BMCs have an IPv6 address, but serve IPMI only on IPv4, so prefer an IPv4 address.
-        let peer = lookup_host(&self.authority).await?.min_by_key(std::net::SocketAddr::is_ipv6);
+        let addresses: Vec<_> = lookup_host(&self.authority).await?.collect();
+        let peer = addresses.iter().find(|address| address.is_ipv4()).or(addresses.first()).copied();
         let peer =
             peer.ok_or_else(|| Error::Unreachable("its host name does not resolve to an IP address".to_owned()))?;
         let socket = UdpSocket::bind(if peer.is_ipv6() { "[::]:0" } else { "0.0.0.0:0" }).await?;

@@ -75,10 +75,14 @@ mod tests {
         // `CODE_ONLY` excludes these files, so changing them must not make the version dirty.
         let others = ["tests/long-runs.tsv", "tests/README.md"].map(|name| checkout.join(name));
         fs::create_dir(checkout.join("tests")).unwrap();
-        others.iter().for_each(|path| fs::write(path, "").unwrap());
+        for path in &others {
+            fs::write(path, "").unwrap();
+        }
         run("add file tests");
         run("commit -m first");
-        others.iter().for_each(|path| fs::write(path, "changed").unwrap());
+        for path in &others {
+            fs::write(path, "changed").unwrap();
+        }
         assert!(!metadata().ends_with(".dirty"));
 
         // Commit on an ordinary branch (`status` changes nothing), on a packed branch, and with a detached HEAD.

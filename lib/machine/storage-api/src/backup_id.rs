@@ -9,7 +9,7 @@ use jiff::civil::DateTime;
 use jiff::tz::Offset;
 use serde::{Deserialize, Serialize};
 
-/// Stands for the cluster of a backup that names none, as those of earlier releases.
+/// The cluster ID for a backup that does not name its cluster. The backups of earlier releases do not.
 pub const UNKNOWN_CLUSTER: &str = "unknown";
 
 /// Returns the ID by which backups name their cluster, such as `production.1a2b3c4d`, from `cluster.name` and the UID

@@ -1,4 +1,4 @@
-//! What it takes to create a PersistentVolumeClaim again after it is gone.
+//! Defines [`ClaimTemplate`], the data that is needed to create a deleted PersistentVolumeClaim again.
 //!
 //! The doc comments of the fields are the descriptions that `kubectl explain` shows.
 
@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The annotations that describe one incarnation of a claim, such as its binding and its node. They would be wrong on a
-/// new claim.
+/// The key prefixes of annotations that apply only to the original claim, such as its binding and its node. These
+/// annotations would be wrong on a new claim.
 const TRANSIENT_ANNOTATIONS: [&str; 5] = [
     "kubectl.kubernetes.io/last-applied-configuration",
     "pv.kubernetes.io/",
@@ -65,6 +65,8 @@ mod tests {
 
     #[test]
     fn transient_and_oversized_annotations_are_removed() {
+        // Each row has an annotation's key, the length of its value, whether it is kept, and what `sanitize` returns.
+        // The small annotation `z` comes after it, and must always be kept.
         for (key, bytes, is_kept, is_complete) in [
             ("meta.helm.sh/release-name", 3, true, true),
             ("pv.kubernetes.io/bind-completed", 3, false, true),

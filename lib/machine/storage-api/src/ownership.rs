@@ -1,9 +1,9 @@
-//! The rule by which a node's disks outrank the cluster's store.
+//! Decides when the record on a node's disk takes precedence over (outranks) a LocalVolume in the cluster's store.
 //!
-//! Restoring a snapshot of the store brings back old objects, and with them old orders: to erase a volume, to replace
-//! it, or to give it to a claim. Every change of a volume's owner therefore raises its *generation*, and the node keeps
-//! the highest generation in the record on its disk. A spec with a lower generation is *outdated*, and the node does
-//! not follow it. The generation is a fencing token, and is unrelated to `metadata.generation`.
+//! Restoring a snapshot of the store brings back old objects, whose specs may ask to erase a volume, to replace it, or
+//! to give it to a claim. Every change of a volume's owner therefore raises the volume's *generation*, and the node
+//! keeps the highest generation in the record on its disk. A spec with a lower generation is *outdated*, and the node
+//! does not follow it. The generation is a fencing token, and is unrelated to `metadata.generation`.
 //!
 //! The doc comments of the fields are the descriptions that `kubectl explain` shows.
 
@@ -29,7 +29,7 @@ pub struct Ownership {
 }
 
 impl Ownership {
-    /// Returns true if `spec` comes from an older state of the cluster than this ownership, which is that on the disk.
+    /// Returns true if `spec` comes from an older state of the cluster than `self`, the ownership on the disk.
     ///
     /// After a store restore, the control plane can reach the same generation a second time by a different change.
     /// Generation 0 is exempt, because earlier releases change the claim without raising the generation.
@@ -82,7 +82,8 @@ impl Orphan {
         }
     }
 
-    /// Builds the spec of the object that the data gets back on `node`. The spec asks for no change of the data.
+    /// Builds the spec of a new LocalVolume or LocalSnapshot for this orphan on `node`. The spec describes the data as
+    /// it is, so the node changes nothing.
     pub fn spec(&self, node: &str) -> Spec {
         let Ownership { generation, claim_ref, replaced_by } = self.ownership.clone();
         Spec {
@@ -187,7 +188,9 @@ impl LocalVolume {
                 String::new()
             };
             Some(format!("the volume {name} of {claim} has since been replaced; {remedy}{rest}"))
-        } else if let Some(problem) = self.status.problem.as_ref().filter(|_| self.is_lost()) {
+        } else if let Some(problem) = &self.status.problem
+            && self.is_lost()
+        {
             let remedy = format!("`cortenctl volumes restore {claim}`, or delete the claim and LocalVolume {name}");
             Some(format!("the volume of {claim} is lost: {}; otherwise run {remedy}", problem.message))
         } else if let Some(Ownership { claim_ref: owner, .. }) = newer
@@ -236,6 +239,8 @@ mod tests {
         let claim = |name: &str| json!({"namespace": "shop", "name": name, "uid": name});
         let on_disk = |name, replaced_by: Option<&str>| json!({"ownership": {"generation": 2, "claimRef": claim(name), "replacedBy": replaced_by}});
         let lost = json!({"problem": {"reason": "Lost", "message": "gone"}});
+        // The volume is named `old`, and its spec names the claim `shop/data`. Each row has the other fields of the
+        // spec, the status, and the command that the message must contain (`None` if there is no disagreement).
         for (mut spec, status, expected) in [
             (json!({"generation": 2}), on_disk("data", None), None),
             (json!({"generation": 1}), on_disk("data", Some("new")), Some("volumes bind shop/data --volume new")),

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Settings {
-    /// The value of `cluster.name`, for the origin of backups.
+    /// The value of `cluster.name`. Backups use it to name the cluster that they are from.
     pub cluster_name: String,
     /// The names of the entries of `machine.volumes`. Each is a disk that can hold volumes, in addition to DATA.
     pub user_volumes: Vec<String>,
@@ -57,7 +57,7 @@ pub struct Backups {
 pub struct Retention {
     /// The number of newest backups.
     pub last: u32,
-    /// The number of hours of which the newest backup is kept. Only hours that have a backup count.
+    /// Keeps the newest backup of each of the last `hourly` hours. Only hours that have a backup count.
     pub hourly: u32,
     /// The same for days, in UTC.
     pub daily: u32,

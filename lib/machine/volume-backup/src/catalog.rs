@@ -1,8 +1,11 @@
 //! Lists the backups in the bucket, with the cluster that each is from and whether it is pinned.
 //!
 //! These facts are in the names of small objects beside each manifest, so one listing shows them for all backups. The
-//! names are no valid backup IDs, so earlier releases ignore them. They are below `manifests/NODE/`, where a bucket
-//! policy lets the node write already.
+//! names are not valid backup IDs, so earlier releases ignore these objects. The objects are below `manifests/NODE/`,
+//! where a bucket policy already lets the node write.
+//!
+//! The *manifest* is the object that lists the data of one backup. An *origin* object names the backup's cluster and
+//! holds the template of its claim. A *pin* object keeps the backup from being pruned.
 
 use std::collections::HashMap;
 
@@ -14,7 +17,7 @@ use crate::repository::Repository;
 
 const ORIGIN_INFIX: &str = ".from.";
 const PIN_SUFFIX: &str = ".pin";
-/// Far more than the largest [`ClaimTemplate`] takes.
+/// The size limit for reading an origin object. It is far above the size of the largest [`ClaimTemplate`].
 const MAX_ORIGIN_BYTES: usize = 1 << 20;
 
 /// Where a new backup is from.
@@ -71,7 +74,7 @@ impl Object {
 }
 
 /// Combines the objects of each backup. The result is sorted from old to new. An origin or a pin without a manifest is
-/// no backup.
+/// ignored.
 pub(crate) fn backups(objects: &[Object]) -> Vec<Backup> {
     let mut by_id = HashMap::new();
     for Object { id, .. } in objects.iter().filter(|object| object.kind == Kind::Manifest) {
@@ -97,8 +100,8 @@ impl Repository {
     /// # Errors
     /// Fails if the request to the bucket fails.
     pub async fn list(&self) -> Result<Vec<Backup>, Error> {
-        let impatient = Repository { bucket: self.bucket.clone().with_retries(1), ..self.clone() };
-        Ok(backups(&impatient.objects_in("").await?))
+        let with_one_retry = Repository { bucket: self.bucket.clone().with_retries(1), ..self.clone() };
+        Ok(backups(&with_one_retry.objects_in("").await?))
     }
 
     /// Reads the template of the claim that was backed up. Backups of earlier releases have none.
@@ -121,11 +124,12 @@ impl Repository {
     pub async fn pin(&self, id: &BackupId) -> Result<(), Error> {
         self.check_writable()?;
         let name = Object { id: id.clone(), kind: Kind::Pin }.name();
-        // Some servers delete an object if a second upload of its name breaks off.
+        // Do not upload a pin that exists already. Some servers delete an object if an upload of the same name fails
+        // midway.
         if !self.backup(id).await?.is_pinned {
             self.bucket.put(&name, &self.keys.seal(&name, &[])?).await?;
         }
-        // The backup may have been pruned just before the pin arrived.
+        // Check again that the backup exists, because it may have been pruned just before the pin arrived.
         self.backup(id).await.map(drop)
     }
 

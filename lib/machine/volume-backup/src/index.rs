@@ -61,7 +61,7 @@ impl Index {
         Some(Segment {
             // Unused places for layers are filled with zeros, and so have no entries.
             layers: layers.as_chunks().0.iter().map(layer).filter(|layer| layer.entries > 0).collect(),
-            owners: owners.iter().map(|owner| Some(*owner).filter(|owner| *owner != NO_OWNER)).collect(),
+            owners: owners.iter().map(|&owner| if owner == NO_OWNER { None } else { Some(owner) }).collect(),
             hashes: hashes.as_chunks().0.to_vec(),
         })
     }

@@ -26,7 +26,7 @@ pub(crate) struct Keys {
     object: hmac::Key,
     block: hmac::Key,
     index: hmac::Key,
-    /// The keys from earlier encryption keys, which only open objects.
+    /// The keys from earlier encryption keys, which are used only to decrypt objects.
     previous: Vec<Keys>,
 }
 

@@ -27,12 +27,13 @@ impl Repository {
         }
         let expired = retention::expired(&all, newest, retention, in_use);
         let kept: Vec<&BackupId> = all.iter().map(|backup| &backup.id).filter(|id| !expired.contains(id)).collect();
-        // A manifest lists the packs of a backup. Delete the manifests first, so that an interruption never leaves a
-        // backup whose packs or origin are gone.
+        // A backup exists as long as its manifest, the list of its packs, does. Delete the manifests first, so that an
+        // interruption never leaves a backup whose other objects are gone.
         for id in expired {
             self.bucket.delete(&manifest::name(id)).await?;
         }
-        // This includes what a failed backup, or the pruning of an earlier release, has left behind.
+        // Delete the metadata objects (claim templates and pins) that belong to no kept backup. A failed backup, or the
+        // pruning of an earlier release, may have left such objects behind too.
         for object in objects.iter().filter(|object| object.kind != Kind::Manifest && !kept.contains(&&object.id)) {
             self.bucket.delete(&object.name()).await?;
         }

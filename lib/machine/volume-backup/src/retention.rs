@@ -24,7 +24,8 @@ pub(crate) fn expired<'a>(
     candidates.reverse();
     let mut is_kept: Vec<bool> =
         candidates.iter().map(|backup| backup.is_pinned || in_use.contains(&backup.id)).collect();
-    // No two backups of a volume are from the same second, so the last backups are those of the last seconds.
+    // Each rule keeps the newest backup in each of the most recent periods that have a backup. The rule `last` uses
+    // periods of one second, which works because no two backups of a volume are from the same second.
     let Retention { last, hourly, daily, weekly } = retention;
     for (seconds, mut remaining) in [(1, last.max(1)), (HOUR, hourly), (DAY, daily), (WEEK, weekly)] {
         let mut previous_period = None;

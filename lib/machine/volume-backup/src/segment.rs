@@ -169,7 +169,9 @@ mod tests {
             bucket.insert(run, pack);
             let mut restored = vec![ZEROS; BLOCKS];
             let all: Vec<_> = segment.layers.iter().flat_map(|layer| &bucket[&layer.pack.run]).collect();
-            all.iter().for_each(|(block, hash)| restored[*block] = *hash);
+            for (block, hash) in &all {
+                restored[*block] = *hash;
+            }
             assert!(restored == hashes, "{run}");
             // At least half of each kept layer is live, so a restore reads at most twice the segment.
             assert!(segment.layers.len() <= MAX_PACKS && all.len() <= 2 * BLOCKS, "{run}");

@@ -110,7 +110,9 @@ impl Task {
             || matches!(error, Error::PeerAs { .. } | Error::Sent(_) | Error::Received(_))
         {
             *cause = Some(text.clone());
-        } else if let Some(cause) = cause.as_ref().filter(|cause| **cause != text) {
+        } else if let Some(cause) = cause
+            && *cause != text
+        {
             text = format!("{text}; before that, {cause}");
         }
         status.fail(text);

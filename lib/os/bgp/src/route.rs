@@ -93,5 +93,7 @@ impl Table {
 
 /// Looks up a prefix, and returns the index of its list of communities.
 fn find<P: Ord>(sorted: &[(P, u32)], prefix: P) -> Option<u32> {
-    Some(sorted[sorted.binary_search_by(|(other, _)| other.cmp(&prefix)).ok()?].1)
+    let position = sorted.binary_search_by(|(other, _)| other.cmp(&prefix)).ok()?;
+    let (_, index) = &sorted[position];
+    Some(*index)
 }

@@ -127,8 +127,9 @@ mod tests {
             let call = move || start(sleep(seconds), Vec::new(), on_start, move |output| drop(sender.send(output)));
             std::thread::spawn(call).join().unwrap().unwrap();
             let handle = started.recv().unwrap().unwrap();
-            // If `is_kept` is false, `then_some` drops the handle right here.
-            let _kept = is_kept.then_some(handle);
+            if !is_kept {
+                drop(handle);
+            }
             assert_eq!(receiver.recv().unwrap().unwrap().status.signal(), signal);
         }
     }

@@ -216,7 +216,9 @@ mod tests {
         page.sample("a_total", &[("x", "1\"\\\n"), ("y", "")], 2);
         page.single("b", Kind::Gauge, "More.", 0.5);
         let mut sizes = Histogram::exponential(1.0, 10.0, 2);
-        [0.5, 1.0, 2.5, 20.0].into_iter().for_each(|size| sizes.observe(size));
+        for size in [0.5, 1.0, 2.5, 20.0] {
+            sizes.observe(size);
+        }
         page.family("c", Kind::Histogram, "Sizes.");
         page.histogram("c", &[("x", "y")], &sizes);
         let expected = [

@@ -96,9 +96,10 @@ impl<const N: usize> SecureServing<N> {
                 stream.get_ref().0.pre_auth_limits().lift();
             } else {
                 // A CA file that lacks the issuer only reports "unknown authority", so any other error is more
-                // informative. `false` sorts first, so `min_by_key` prefers such an error.
-                let errors = certificates.iter().filter_map(ClientCertificate::verify_error);
-                if let Some(reason) = errors.min_by_key(|error| **error == VerifyError::UnknownAuthority) {
+                // informative.
+                let errors = || certificates.iter().filter_map(ClientCertificate::verify_error);
+                let informative = errors().find(|error| **error != VerifyError::UnknownAuthority);
+                if let Some(reason) = informative.or_else(|| errors().next()) {
                     tracing::warn!(%peer, %reason, "client certificate refused");
                 }
             }
@@ -112,9 +113,8 @@ impl<const N: usize> SecureServing<N> {
 /// when a valid certificate expires, or when a certificate that is not yet valid becomes valid.
 fn verify_client(roots: Option<&Roots>, stream: &mut Connection) -> ClientCertificate {
     let (socket, session) = stream.get_mut();
-    let Some((roots, chain @ [leaf, ..])) = roots.zip(session.peer_certificates()) else {
-        return ClientCertificate::Absent;
-    };
+    let Some(roots) = roots else { return ClientCertificate::Absent };
+    let Some(chain @ [leaf, ..]) = session.peer_certificates() else { return ClientCertificate::Absent };
     match roots.verify(chain, Purpose::Client, pki::now()) {
         Ok(expiry) => {
             socket.expire_at(expiry);

@@ -57,7 +57,7 @@ impl Block {
         self.unwritten.iter().map(|frame| frame.bytes.len() as u64).sum()
     }
 
-    /// Returns the space that the block takes. A file occupies whole file system blocks of 4 KiB.
+    /// Returns the space that the block takes. The file system allocates a file's space in units of 4 KiB.
     fn bytes(&self) -> u64 {
         self.written.next_multiple_of(4096) + self.unwritten_bytes()
     }

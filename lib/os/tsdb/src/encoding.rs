@@ -67,7 +67,8 @@ pub fn put_cells(out: &mut Vec<u8>, values: impl Iterator<Item = (f64, f64)>) {
     }
 }
 
-/// Returns the first of the [`SCALES`] at which `value` is an integer without loss, with its tag.
+/// Finds the first of the [`SCALES`] at which `value` is an integer without loss. Returns the tag of that scale, which
+/// counts from 1, and the scale.
 fn exact_scale(value: f64) -> Option<(u64, f64)> {
     (1..).zip(SCALES).find(|(_, scale)| scaled(value, *scale) as f64 / scale == value)
 }

@@ -16,8 +16,9 @@ use crate::target::Target;
 pub const MINUTE: i64 = 60_000;
 /// How long a sample counts as the current value of its series, as in Prometheus.
 pub const LOOKBACK: i64 = 5 * MINUTE;
-/// A frame is written after this time or this many bytes. A power cut loses at most this much history.
+/// A frame is written once its rows span this time, so a power cut loses at most this much history.
 const FRAME_DURATION: i64 = MINUTE;
+/// A frame is written early once its rows take this many bytes.
 const FRAME_BYTES: usize = 256 << 10;
 
 pub struct Head {
@@ -120,7 +121,10 @@ impl Head {
         });
         // The time range of `Summary::EMPTY` is inverted, so this is false if nothing has been appended.
         let has_scrapes = summary.earliest <= summary.latest;
-        has_scrapes.then(|| (summary, frame::encode(&[&payload])))
+        if !has_scrapes {
+            return None;
+        }
+        Some((summary, frame::encode(&[&payload])))
     }
 
     /// Returns the pending rows of the `wanted` targets as the payload of a frame, without removing them.
@@ -130,8 +134,8 @@ impl Head {
         let targets = self.targets.iter().filter(|(labels, _)| wanted(labels));
         // A target without a number gets a temporary number that no other target has.
         for ((labels, target), unused) in targets.zip(self.numbered_targets..) {
-            let new_labels = target.number.is_none().then_some(labels);
-            // The rows are not compressed, which a reader recognizes by their stored length being their full length.
+            let new_labels = if target.number.is_none() { Some(labels) } else { None };
+            // The rows are not compressed. A reader can tell, because their stored length equals their full length.
             Section::put(&mut payload, target.number.unwrap_or(unused), new_labels, target.rows.len(), &target.rows);
         }
         payload

@@ -75,13 +75,14 @@ impl Quota {
         if let Some(namespace) = target.get("namespace") {
             return self.own_series.take(namespace, bytes);
         }
-        let namespace = exposition::labels(series).find(|(name, _)| *name == "namespace").unwrap_or_default().1;
+        let (_, namespace) = exposition::labels(series).find(|(name, _)| *name == "namespace").unwrap_or_default();
         self.other_series.take(&namespace, bytes)
     }
 
     /// Refunds the series of a pod that is gone, so that a rollout does not use up the quota.
     pub fn release(&mut self, target: &Labels, bytes: usize) {
-        if let Some(account) = target.get("namespace").and_then(|namespace| self.own_series.accounts.get_mut(namespace))
+        if let Some(namespace) = target.get("namespace")
+            && let Some(account) = self.own_series.accounts.get_mut(namespace)
         {
             account.used -= bytes;
         }

@@ -22,7 +22,7 @@ impl Symbols {
     }
 
     pub fn get(&self, symbol: u32) -> &str {
-        let start = symbol.checked_sub(1).map_or(0, |before| self.ends[before as usize]);
+        let start = if symbol == 0 { 0 } else { self.ends[symbol as usize - 1] };
         &self.text[start as usize..self.ends[symbol as usize] as usize]
     }
 

@@ -15,8 +15,9 @@ pub const RMCP: &[u8] = &[6, 0, 0xff, 7];
 const RMCP_PLUS: u8 = 6;
 /// The payload type of a message that is encrypted and authenticated.
 const SEALED: u8 = 0xc0;
-/// The addresses of the BMC and of us, the "remote console", in a message.
+/// The address of the BMC in a message.
 const BMC: u8 = 0x20;
+/// Our address in a message. The specification calls our side the "remote console".
 const CONSOLE: u8 = 0x81;
 
 /// An IPMI command, which is identified by its network function (a group of commands) and its number in that group.
@@ -50,9 +51,10 @@ impl Command {
         // The skipped bytes are our address, the first checksum, the BMC's address and the last checksum.
         let [_, function, _, _, their_sequence, command, code, data @ .., _] = message else { return None };
         // The network function of a response is that of the request plus one.
-        let is_ours =
-            (function >> 2, their_sequence >> 2, *command) == (self.network_function + 1, sequence, self.number);
-        is_ours.then(|| Response { code: *code, data: data.to_vec() })
+        if function >> 2 != self.network_function + 1 || their_sequence >> 2 != sequence || *command != self.number {
+            return None;
+        }
+        Some(Response { code: *code, data: data.to_vec() })
     }
 }
 
@@ -136,7 +138,8 @@ impl Keys {
 
     /// Returns the message of a datagram that was sealed with these keys.
     pub fn unseal(&self, datagram: &[u8]) -> Option<Vec<u8>> {
-        let (signed, code) = datagram.split_at(datagram.len().checked_sub(self.auth_code_length)?);
+        let signed_length = datagram.len().checked_sub(self.auth_code_length)?;
+        let (signed, code) = datagram.split_at(signed_length);
         let expected = hmac::sign(&self.integrity, signed.strip_prefix(RMCP)?);
         verify_slices_are_equal(&expected.as_ref()[..self.auth_code_length], code).ok()?;
         let (iv, text) = payload(SEALED, signed)?.split_first_chunk::<16>()?;

@@ -13,8 +13,8 @@ use crate::Error;
 const TARGET: &str = "BootSourceOverrideTarget";
 const ENABLED: &str = "BootSourceOverrideEnabled";
 const MODE: &str = "BootSourceOverrideMode";
-/// The properties to set. `Continuous` is never used: some BMCs lack it, and it would stay in effect after the
-/// installation.
+/// The properties to set. We ask for `Once` rather than `Continuous`, because some BMCs lack `Continuous`, and because
+/// a continuous override would stay in effect after the installation.
 const WANTED: [(&str, &str); 3] = [(TARGET, "Pxe"), (ENABLED, "Once"), (MODE, "UEFI")];
 
 pub async fn from_network(connection: &Connection<'_>, system: &Value) -> Result<(), Error> {
@@ -22,8 +22,8 @@ pub async fn from_network(connection: &Connection<'_>, system: &Value) -> Result
     let outcome = set(connection, path).await;
     // If the system itself rejects the change, try its settings resource. AMI's firmware has that resource at `…/SD`,
     // but does not always link to it.
-    let unlinked = format!("{}/SD", path.trim_end_matches('/'));
-    let settings = resource::link(&system["@Redfish.Settings"]["SettingsObject"]).unwrap_or(&unlinked);
+    let ami_path = format!("{}/SD", path.trim_end_matches('/'));
+    let settings = resource::link(&system["@Redfish.Settings"]["SettingsObject"]).unwrap_or(&ami_path);
     match outcome {
         Err(Error::Refused(_)) => set(connection, settings).await.or(outcome),
         _ => outcome,

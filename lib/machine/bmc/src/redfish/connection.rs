@@ -99,7 +99,8 @@ impl<'a> Connection<'a> {
         let method = request.method().clone();
         let send = |request: Request<Bytes>| {
             // Reject redirects that change the method. If a POST became a GET, it would seem to succeed without effect.
-            let response = (request.method() == method).then(|| self.client.send(request.map(web::body)));
+            let has_same_method = request.method() == method;
+            let response = if has_same_method { Some(self.client.send(request.map(web::body))) } else { None };
             async { response.ok_or(web::Error::Url)?.await }
         };
         let response =

@@ -45,8 +45,9 @@ async fn set(writable_path: &'static str, before: &str, quirk: Quirk) -> Result<
         }
         // A request without a body is a GET.
         if request.body.is_null() {
-            let boot: Value =
-                PROPERTIES.into_iter().zip(stored.clone()).filter(|_| request.path == writable_path).collect();
+            // Only the writable resource shows the properties.
+            let values = if request.path == writable_path { stored.clone() } else { Vec::new() };
+            let boot: Value = PROPERTIES.into_iter().zip(values).collect();
             let link = json!({"SettingsObject": {"@odata.id": (writable_path == SETTINGS).then_some(SETTINGS)}});
             let body = json!({"@odata.id": request.path, "Boot": boot, "@Redfish.Settings": link});
             return Some(("200 OK\r\nETag: W/\"1\"", body));

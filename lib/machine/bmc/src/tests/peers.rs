@@ -51,14 +51,14 @@ impl Peer {
     }
 
     /// Returns the commands that the emulator has logged. Consecutive duplicates count once, because IPMI retransmits.
-    fn orders(&self) -> Vec<String> {
-        let mut orders = Vec::from_iter(self.file("orders").lines().map(str::to_owned));
-        orders.dedup();
-        orders
+    fn commands(&self) -> Vec<String> {
+        let mut commands = Vec::from_iter(self.file("orders").lines().map(str::to_owned));
+        commands.dedup();
+        commands
     }
 
     /// Polls until the server has the power state `wanted`.
-    async fn reaches(&mut self, bmc: &Bmc, wanted: Power) {
+    async fn wait_for_power(&mut self, bmc: &Bmc, wanted: Power) {
         let start = Instant::now();
         let mut ticks = tokio::time::interval(Duration::from_millis(250));
         loop {
@@ -77,12 +77,12 @@ impl Peer {
     async fn exercise(&mut self, settings: &Settings, offs: &[Action]) -> Vec<String> {
         let unauthorized = bmc(&Settings { password: "wrong".into(), ..settings.clone() });
         let bmc = bmc(settings);
-        self.reaches(&bmc, Power::Off).await;
+        self.wait_for_power(&bmc, Power::Off).await;
         assert_eq!(unauthorized.set_power(Action::On).await, Err(Error::Unauthorized));
         bmc.boot_from_network().await.unwrap();
         for (action, power) in offs.iter().flat_map(|off| [(Action::On, Power::On), (*off, Power::Off)]) {
             bmc.set_power(action).await.unwrap();
-            self.reaches(&bmc, power).await;
+            self.wait_for_power(&bmc, power).await;
         }
         let identity = bmc.identity().await.unwrap();
         assert!(identity.uuids.contains(&UUID.to_owned()), "{identity:?}");
@@ -148,7 +148,7 @@ async fn pyghmi() {
     peer.exercise(&settings(&format!("ipmi://{}", peer.address)), &[Action::ForceOff, Action::SoftOff]).await;
     // No emulator reports the UEFI bit or expires the boot flags, so check the raw bytes of both boot options.
     // `03 08` keeps the boot flags from expiring, and `05 a0 04 ...` selects a UEFI network boot.
-    assert_eq!(peer.orders(), ["03 08", "05 a0 04 00 00 00", "network"]);
+    assert_eq!(peer.commands(), ["03 08", "05 a0 04 00 00 00", "network"]);
     // pyghmi supports suite 3 too. Drop the responses that accept it, to prove that suite 17 is used.
     let (settings, offers) = peer
         .relay(|answer| {
@@ -166,7 +166,7 @@ async fn ipmi_sim() {
     let settings = settings(&format!("ipmi://{}", peer.address));
     peer.exercise(&settings, &[Action::ForceOff, Action::SoftOff]).await;
     // After the boot option, the server is powered on and forced off, and then powered on and shut down gracefully.
-    assert_eq!(peer.orders(), ["boot pxe", "power 1", "power 0", "power 1", "shutdown 1"]);
+    assert_eq!(peer.commands(), ["boot pxe", "power 1", "power 0", "power 1", "shutdown 1"]);
     let unauthorized = bmc(&Settings { username: "nobody".into(), ..settings.clone() });
     assert_eq!(unauthorized.power().await, Err(Error::Unauthorized));
     // `ipmi_sim` allows 63 sessions, so 70 calls succeed only if each session is closed.
@@ -179,7 +179,7 @@ async fn ipmi_sim() {
 #[ignore = "needs the emulators that cargo verify unpacks"]
 async fn ipmi_sim_with_lost_answers() {
     let mut peer = Peer::start("ipmi_sim", "");
-    peer.reaches(&bmc(&settings(&format!("ipmi://{}", peer.address))), Power::Off).await;
+    peer.wait_for_power(&bmc(&settings(&format!("ipmi://{}", peer.address))), Power::Off).await;
     let mut seen_types = std::collections::BTreeSet::new();
     // Drop every refusal of suite 17, and the first response of each payload type.
     let (settings, offers) = peer

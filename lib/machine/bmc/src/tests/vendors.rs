@@ -65,7 +65,7 @@ async fn error_replies_count_as_success_if_the_power_state_is_reached() {
 async fn power_on_is_retried_after_a_conflict() {
     // Just after a power-off, iDRAC 10 rejects the first request to power on.
     let mut error_reply = Some(("409 Conflict", Value::Null));
-    let fake = Fake::start(system("Off"), move |request| error_reply.take_if(|_| request.path == RESET));
+    let fake = Fake::start(system("Off"), move |request| if request.path == RESET { error_reply.take() } else { None });
     assert_eq!(bmc(&fake.settings).set_power(Action::On).await, Ok(()));
     assert_eq!(fake.reset_types(), ["On", "On"]);
 }
@@ -137,17 +137,18 @@ async fn the_identity_has_the_uuid_and_macs_that_the_bmc_reports() {
     for (nics, macs) in [
         (("404 Not Found", Value::Null), Some("")),
         (("200 OK", json!({"Members": null})), Some("")),
-        (("200 OK", collection(&["/gone", "/card"])), Some(MAC)),
-        (("200 OK", collection(&["/card"; 1000])), Some(MAC)),
+        (("200 OK", collection(&["/gone", "/nic"])), Some(MAC)),
+        (("200 OK", collection(&["/nic"; 1000])), Some(MAC)),
         // If a transient failure counted as an empty list, it could hide that this is the wrong machine.
         (("503 Busy", Value::Null), None),
     ] {
-        let system = json!({"UUID": UUID.to_uppercase(), "EthernetInterfaces": {"@odata.id": "/cards"}});
+        let system = json!({"UUID": UUID.to_uppercase(), "EthernetInterfaces": {"@odata.id": "/nics"}});
         // The current address is all zeros, so only the permanent address counts. It is `MAC` in another notation.
         let nic = json!({"MACAddress": "00:00:00:00:00:00", "PermanentMACAddress": "52-54-00-AB-CD-EF"});
         let fake = Fake::start(system, move |request| match request.path.as_str() {
-            "/cards" => Some(nics.clone()),
-            path => (path == "/card").then(|| ("200 OK", nic.clone())),
+            "/nics" => Some(nics.clone()),
+            "/nic" => Some(("200 OK", nic.clone())),
+            _ => None,
         });
         let identity = bmc(&fake.settings).identity().await.ok();
         assert!(identity.iter().all(|identity| identity.uuids[0] == UUID));

@@ -156,15 +156,15 @@ impl Header {
     /// # Errors
     /// Neither copy is intact.
     pub fn read(device: File) -> io::Result<Header> {
-        let intact = |(offset, magic): (u64, &[u8])| {
+        let read_if_intact = |(offset, magic): (u64, &[u8])| {
             let mut copy = vec![0; COPY_BYTES];
             device.read_exact_at(&mut copy, offset).ok()?;
             let text = copy[BINARY_BYTES..].split(|byte| *byte == 0).next()?;
             let json = serde_json::from_slice(text).ok().filter(Value::is_object)?;
             let is_intact = copy.starts_with(magic) && copy[CHECKSUM..].starts_with(&checksum(&copy));
-            is_intact.then(|| (copy[..BINARY_BYTES].to_vec(), json))
+            if is_intact { Some((copy[..BINARY_BYTES].to_vec(), json)) } else { None }
         };
-        let newest = COPIES.into_iter().filter_map(intact).max_by_key(|(binary, _)| sequence(binary));
+        let newest = COPIES.into_iter().filter_map(read_if_intact).max_by_key(|(binary, _)| sequence(binary));
         let (binary, json) = newest.ok_or_else(|| io::Error::other("both copies of the LUKS2 header are damaged"))?;
         Ok(Header { device, binary, json })
     }
@@ -224,8 +224,10 @@ impl Header {
 
     fn decrypt(&self, slot: &Value, secret: &[u8]) -> Option<VolumeKey> {
         let mut stripes = Secret::zeroed(STRIPES * KEY_BYTES);
-        self.device.read_exact_at(&mut stripes, slot["area"]["offset"].as_str()?.parse().ok()?).ok()?;
-        xts(&derive(&slot["kdf"], secret, KEY_BYTES)?, Direction::Decrypt, &mut stripes).ok()?;
+        let offset: u64 = slot["area"]["offset"].as_str()?.parse().ok()?;
+        self.device.read_exact_at(&mut stripes, offset).ok()?;
+        let slot_key = derive(&slot["kdf"], secret, KEY_BYTES)?;
+        xts(&slot_key, Direction::Decrypt, &mut stripes).ok()?;
         Some(merge(&stripes))
     }
 

@@ -110,7 +110,8 @@ fn fuzz_luks_header() {
         let Ok(header) = read(&device) else { return false };
         assert_eq!(header.open(Some("test"), b"secret"), None);
         // The key is verified only if that is quick, since a header may ask for enough iterations to take seconds.
-        let is_quick = header.json["digests"]["0"]["iterations"].as_u64() <= Some(MIN_ITERATIONS.into());
+        let iterations = header.json["digests"]["0"]["iterations"].as_u64().unwrap_or(0);
+        let is_quick = iterations <= u64::from(MIN_ITERATIONS);
         is_quick && header.is_volume_key(&key()) && header.token("test").is_some()
     });
 }

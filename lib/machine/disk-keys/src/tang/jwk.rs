@@ -16,7 +16,8 @@ pub(super) fn parse(jwk: &Value) -> Option<PublicKey> {
     }
     let coordinate = |name: &str| {
         let bytes = decode(&jwk[name])?;
-        Some([vec![0; COORDINATE_BYTES.checked_sub(bytes.len())?], bytes].concat())
+        let padding = COORDINATE_BYTES.checked_sub(bytes.len())?;
+        Some([vec![0; padding], bytes].concat())
     };
     // In SEC 1, the byte 4 marks an uncompressed point. The coordinates are padded with leading zeros.
     let uncompressed = [vec![4], coordinate("x")?, coordinate("y")?].concat();

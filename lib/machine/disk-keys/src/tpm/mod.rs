@@ -137,7 +137,9 @@ impl<T: Read + Write> Tpm<T> {
         let rest = [&public, NO_CREATION_DATA].concat();
         let created = self.send_secret(CREATE, &parent.object, session, sensitive, &rest)?;
         let mut created = Reader(&created);
-        Ok([sized(&[created.sized()?]), sized(&[created.sized()?])].concat())
+        let sealed_private = created.sized()?;
+        let sealed_public = created.sized()?;
+        Ok([sized(&[sealed_private]), sized(&[sealed_public])].concat())
     }
 
     /// Recovers the secret from the result of [`Tpm::seal`].

@@ -36,7 +36,7 @@ impl Swtpm {
     fn connect(&mut self) -> Tpm<Bus<'_>> {
         self.tool("flushcontext -l");
         let stream = UnixStream::connect(self.folder.path().join("tpm")).unwrap();
-        Tpm(Bus { stream, traffic: &mut self.traffic, is_noisy: false })
+        Tpm(Bus { stream, traffic: &mut self.traffic, alters_secret: false })
     }
 }
 
@@ -51,7 +51,7 @@ struct Bus<'a> {
     stream: UnixStream,
     traffic: &'a mut Vec<Vec<u8>>,
     /// If true, a bit of the secret is flipped in the response to Unseal.
-    is_noisy: bool,
+    alters_secret: bool,
 }
 
 fn is_command(message: &[u8], (_, code): wire::Command) -> bool {
@@ -63,7 +63,7 @@ impl Read for Bus<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = self.stream.read(buffer)?;
         // The secret follows the header (10 bytes), the size of the parameters (4) and its own size (2).
-        if self.is_noisy && is_command(self.traffic.last().unwrap(), UNSEAL) {
+        if self.alters_secret && is_command(self.traffic.last().unwrap(), UNSEAL) {
             buffer[16] ^= 1;
         }
         self.traffic.push(buffer[..length].to_vec());
@@ -138,7 +138,7 @@ fn unsealing_fails_with_an_altered_response_after_locking_and_on_another_tpm() {
         let error = tpm.unseal(&blob).unwrap_err().to_string();
         assert!(error.contains(reason), "{error}");
     };
-    refuses(Tpm(Bus { is_noisy: true, ..tpm.connect().0 }), "altered");
+    refuses(Tpm(Bus { alters_secret: true, ..tpm.connect().0 }), "altered");
     tpm.connect().lock().unwrap();
     // 0x99d is TPM_RC_POLICY_FAIL.
     refuses(tpm.connect(), "Unseal with code 0x99d");

@@ -7,8 +7,9 @@ use super::{Error, Tpm};
 
 /// The header of a command or response: a tag (2 bytes), the total size (4), and the command or response code (4).
 const HEADER_BYTES: usize = 10;
-/// The tags of a command without and with an authorization.
+/// The tag of a command without an authorization.
 const TAG_NO_SESSIONS: u16 = 0x8001;
+/// The tag of a command with an authorization.
 const TAG_SESSIONS: u16 = 0x8002;
 
 /// The name and code of a command.

@@ -1,4 +1,8 @@
 //! Tests of the origins and pins of backups, of previous keys, and of a read-only repository.
+//!
+//! A backup's *origin* is an object that names its cluster and holds its claim's template. A *pin* protects a backup
+//! from pruning. The tests identify each backup by its time in seconds. `round_trip(second, bytes)` makes a backup,
+//! and checks that it uploads about that many bytes and can be restored. A new volume has `2 * PART` bytes of data.
 
 use storage_api::UNKNOWN_CLUSTER;
 
@@ -20,7 +24,8 @@ async fn a_backup_names_its_cluster_and_claim_unless_an_earlier_release_has_made
     assert_eq!(volume.repository.claim_template(&id(1)).await.unwrap(), None);
     assert_eq!(volume.repository.claim_template(&id(2)).await.unwrap(), origin().claim);
     assert!(volume.restore(1).await.unwrap() == volume.content());
-    // An earlier release prunes only the manifest. The origin is then no backup, and the next pruning removes it.
+    // An earlier release prunes only the manifest. The leftover origin is not listed as a backup, and the next pruning
+    // removes it.
     bucket.delete(&format!("manifests/{}", id(2))).await.unwrap();
     assert_eq!(volume.times().await, [1]);
     volume.prune(1, 1).await.unwrap();

@@ -89,7 +89,7 @@ impl Session {
             (Down, Init) | (Init, Init | Up) => self.enter(Up, NONE),
             _ => {}
         }
-        (packet.flags & POLL != 0).then(|| self.packet(FINAL))
+        if packet.flags & POLL != 0 { Some(self.packet(FINAL)) } else { None }
     }
 
     /// Handles a timeout of the peer, and returns the periodic packet if it is due. `random` must be between 0 and 1.
@@ -99,7 +99,8 @@ impl Session {
             self.has_failed |= self.state == Up;
             self.enter(Down, TIME_EXPIRED);
         }
-        if self.next_packet()? > now {
+        let due = self.next_packet()?;
+        if due > now {
             return None;
         }
         self.last_sent = now;

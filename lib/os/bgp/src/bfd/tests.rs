@@ -57,7 +57,9 @@ fn states_follow_the_peer() {
         (vec![Init, AdminDown], Down, [false, false]),
     ] {
         let mut session = Session::new(CONFIG, 1, now);
-        heard.iter().for_each(|state| assert_eq!(session.receive(packet(*state, 0), now), None));
+        for peer_state in &heard {
+            assert_eq!(session.receive(packet(*peer_state, 0), now), None);
+        }
         // A packet for another session changes nothing.
         session.receive(Packet { your_discriminator: 2, ..packet(Down, 0) }, now);
         assert_eq!((session.state, session.has_failed), (state, failed_before), "{heard:?}");

@@ -76,11 +76,11 @@ impl Open {
         let capabilities = capabilities(parameters)?;
         let values = |wanted: u8| capabilities.iter().filter(move |(code, _)| *code == wanted).map(|(_, value)| *value);
         // A peer without any multiprotocol capability supports only IPv4.
-        let is_offered = |family: &Family| match values(MULTIPROTOCOL).next() {
-            Some(_) => {
-                values(MULTIPROTOCOL).any(|value| matches!(value, [0, afi, _, UNICAST] if *afi == *family as u8))
+        let is_offered = |family: &Family| {
+            if values(MULTIPROTOCOL).next().is_none() {
+                return *family == Family::IPv4;
             }
-            None => *family == Family::IPv4,
+            values(MULTIPROTOCOL).any(|value| matches!(value, [0, afi, _, UNICAST] if *afi == *family as u8))
         };
         let long_asn = values(FOUR_BYTE_AS).next().map(<[u8; 4]>::try_from).transpose();
         let long_asn = long_asn.map_err(|_| Notification::MALFORMED_OPEN)?;

@@ -63,7 +63,7 @@ impl Export {
 /// `scope` is the interface index if `local` is link-local, because VLANs share one link-local address. For other
 /// addresses, `scope` is 0.
 pub fn other_address(local: IpAddr, scope: u32, all: &[AddressEntry]) -> Option<IpAddr> {
-    let own = all.iter().find(|entry| entry.address.addr() == local && [0, entry.interface].contains(&scope))?;
+    let own = all.iter().find(|entry| entry.address.addr() == local && (scope == 0 || scope == entry.interface))?;
     let usable = all.iter().filter(|entry| entry.interface == own.interface && entry.global && !entry.tentative);
     let others = usable.map(|entry| entry.address).filter(|net| net.addr().is_ipv4() != local.is_ipv4());
     // Choose the lowest address, but rank /32 and /128 addresses last: they may be virtual IPs, which move between

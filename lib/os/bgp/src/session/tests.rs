@@ -26,7 +26,9 @@ fn session(local: &str, now: Instant) -> Session {
 /// Returns a session that has completed the handshake. The handshake arrives byte by byte, to test reassembly.
 fn established(now: Instant) -> Session {
     let mut session = session("10.9.0.2", now);
-    framed(HANDSHAKE).chunks(1).for_each(|byte| session.receive(byte, now).unwrap());
+    for byte in framed(HANDSHAKE) {
+        session.receive(&[byte], now).unwrap();
+    }
     session.output.clear();
     session
 }

@@ -58,9 +58,15 @@ impl Lab {
         let config = Config { asn, router_id: [10, 9, 0, 2].into(), peers: vec![peer] };
         let root = TempDir::new().unwrap();
         let path = |name: &str| root.path().join(name);
-        DIRECTORIES.split(' ').for_each(|name| fs::create_dir_all(path(name)).unwrap());
-        ["bin", "lib", "lib64"].iter().for_each(|name| symlink(format!("usr/{name}"), path(name)).unwrap());
-        FILES.iter().for_each(|(name, text)| fs::write(path(name), text).unwrap());
+        for name in DIRECTORIES.split(' ') {
+            fs::create_dir_all(path(name)).unwrap();
+        }
+        for name in ["bin", "lib", "lib64"] {
+            symlink(format!("usr/{name}"), path(name)).unwrap();
+        }
+        for (name, text) in FILES {
+            fs::write(path(name), text).unwrap();
+        }
         fs::write(path("conf"), router.configuration(&config)).unwrap();
         let log = File::options().create(true).append(true).open(path("log")).unwrap();
         let mut lab =

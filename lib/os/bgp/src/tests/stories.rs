@@ -28,7 +28,8 @@ const DOWN: bool = false;
 /// use for IPv4 and IPv6.
 async fn run_life_cycle(router: Router, asn: u32, remote: &str, next_hops: [&str; 2]) {
     // The multiplier is so high that BFD does not fail on an overloaded host.
-    let bfd = (router != OpenBgpd).then_some(Bfd { interval: Duration::from_millis(300), multiplier: 250 });
+    let tolerant_bfd = Bfd { interval: Duration::from_millis(300), multiplier: 250 };
+    let bfd = if router == OpenBgpd { None } else { Some(tolerant_bfd) };
     let mut lab = Lab::new(router, asn, Peer { bfd, password: Some("secret".into()), ..peer(remote) }).await;
     lab.start_speaker().await;
     let communities = [Community::Standard(64512, 7), Community::Large(EXTERNAL, 8, 9)];

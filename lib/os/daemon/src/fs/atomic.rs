@@ -85,8 +85,13 @@ fn create(path: &Path, options: WriteOptions) -> io::Result<File> {
 fn create_directories(path: &Path, options: WriteOptions) -> io::Result<()> {
     let missing = path.ancestors().take_while(|directory| !directory.exists()).count();
     DirBuilder::new().recursive(true).mode(options.directory_mode).create(path)?;
-    // Each new directory is durable only once its parent has been synced.
-    if options.durable { path.ancestors().take(missing).try_for_each(sync_parent) } else { Ok(()) }
+    if options.durable {
+        // Each new directory is durable only once its parent has been synced.
+        for directory in path.ancestors().take(missing) {
+            sync_parent(directory)?;
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -58,8 +58,9 @@ pub fn accepts_gzip(request_headers: &HeaderMap) -> bool {
     let lists = request_headers.get_all(header::ACCEPT_ENCODING).iter().filter_map(|value| value.to_str().ok());
     lists.flat_map(|list| list.split(',')).any(|clause| {
         let mut parts = clause.split(';').map(str::trim);
-        parts.next().is_some_and(|coding| coding.eq_ignore_ascii_case("gzip"))
-            && parts.filter_map(|part| part.strip_prefix("q=")?.parse::<f32>().ok()).all(|weight| weight > 0.0)
+        let is_gzip = parts.next().is_some_and(|coding| coding.eq_ignore_ascii_case("gzip"));
+        let mut weights = parts.filter_map(|part| part.strip_prefix("q=")?.parse::<f32>().ok());
+        is_gzip && weights.all(|weight| weight > 0.0)
     })
 }
 

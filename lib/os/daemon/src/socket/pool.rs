@@ -79,7 +79,9 @@ impl PreAuthPool {
     }
 
     pub(super) fn remove(&mut self, id: u64) {
-        self.bytes -= self.connections.remove(&id).map_or(0, |connection| connection.bytes);
+        if let Some(connection) = self.connections.remove(&id) {
+            self.bytes -= connection.bytes;
+        }
     }
 
     fn evict(&mut self, id: u64) {
@@ -94,10 +96,11 @@ impl PreAuthPool {
         for connection in self.connections.values() {
             *totals.entry(connection.source).or_default() += cost(connection);
         }
-        let (id, connection) = self
-            .connections
-            .iter()
-            .max_by_key(|(id, connection)| (totals[&connection.source], cost(connection), Reverse(**id)))?;
+        let (id, connection) = self.connections.iter().max_by_key(|(id, connection)| {
+            let cost_of_address = totals[&connection.source];
+            let age = Reverse(**id);
+            (cost_of_address, cost(connection), age)
+        })?;
         Some((*id, totals[&connection.source]))
     }
 }

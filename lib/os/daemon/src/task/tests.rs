@@ -79,7 +79,8 @@ fn only_failures_end_the_process() {
         command.args(["only_failures_end_the_process", case]).env_remove("RUST_LOG").env_remove("RUST_BACKTRACE");
         let output = command.stdin(Stdio::null()).output().unwrap();
         let log = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(output.status.code(), Some(error.map_or(0, |_| EXIT_CODE)), "{case}: {log}");
+        let expected_code = if error.is_some() { EXIT_CODE } else { 0 };
+        assert_eq!(output.status.code(), Some(expected_code), "{case}: {log}");
         assert!(log.contains(error.unwrap_or_default()), "{case}: {log}");
     }
 }

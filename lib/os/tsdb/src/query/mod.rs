@@ -47,7 +47,8 @@ pub fn wants_target(query: &Query, target: &Labels) -> bool {
 fn select(query: &Query, target: &Labels, own: &str) -> Option<Labels> {
     let all = labels_with_target(own, target);
     let has = |name, value: &String| all.get(name).map_or("", String::as_str) == value;
-    query.labels.iter().all(|(name, values)| values.iter().any(|value| has(name, value))).then_some(all)
+    let is_match = query.labels.iter().all(|(name, values)| values.iter().any(|value| has(name, value)));
+    if is_match { Some(all) } else { None }
 }
 
 /// Returns the labels of the result series that this series contributes to, according to `sum_by`.

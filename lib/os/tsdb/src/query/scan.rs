@@ -98,7 +98,9 @@ impl<'a> Scan<'a> {
         while !reader.0.is_empty() {
             let mut section = Section::read(&mut reader).ok_or_else(malformed)?;
             // Only a target's first section in a block has its labels.
-            if let Some(labels) = section.labels.take().filter(|labels| wants_target(self.matches.query, labels)) {
+            if let Some(labels) = section.labels.take()
+                && wants_target(self.matches.query, &labels)
+            {
                 self.targets.insert(section.target, Decoder { labels, ..Decoder::default() });
             }
             let Some(decoder) = self.targets.get_mut(&section.target) else {
@@ -187,7 +189,8 @@ impl Decoder {
 
     /// Reads a symbol that is written as its difference from `previous`.
     fn next_symbol(&self, row: &mut Reader, previous: u32) -> Option<u32> {
-        let symbol = previous.checked_add_signed(row.signed()?.try_into().ok()?)?;
+        let difference = i32::try_from(row.signed()?).ok()?;
+        let symbol = previous.checked_add_signed(difference)?;
         (symbol < self.symbols.len()).then_some(symbol)
     }
 

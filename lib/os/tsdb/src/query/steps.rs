@@ -78,7 +78,7 @@ impl Steps {
         let mut next =
             LastSample { time, value, stale_at: time + LOOKBACK, rate: f64::NAN, anchor: time, increase: 0.0 };
         match &mut self.last {
-            // A page has listed the same series twice, with its labels in different orders.
+            // The scraped page has listed the same series twice, with its labels in different orders.
             Some(last) if last.time == time => return,
             // The series has ended, so its last sample goes stale now.
             Some(last) if value.is_nan() => {
