@@ -131,7 +131,8 @@ pub(crate) async fn first_reachable(
             credentials.open(endpoint).await.map(|client| (endpoint.clone(), client))
         })
     });
-    Ok(futures_util::future::select_ok(attempts).await?.0)
+    let (connected, _other_attempts) = futures_util::future::select_ok(attempts).await?;
+    Ok(connected)
 }
 
 /// Builds the TLS settings of a context, and warns once if its certificate is about to expire.
@@ -151,9 +152,14 @@ pub(crate) fn credentials(context: &Context) -> anyhow::Result<Credentials> {
 /// in Unix seconds.
 fn expiry_warning(validity: Range<i64>, now: i64) -> Option<String> {
     let remaining = validity.end - now;
+    if remaining < 0 {
+        return Some("your certificate has expired: ask an administrator for new credentials".to_owned());
+    }
+    let lifetime = validity.end - validity.start;
+    if remaining >= (lifetime / 3).min(30 * DAY) {
+        return None;
+    }
     let time = match remaining {
-        ..0 => return Some("your certificate has expired: ask an administrator for new credentials".to_owned()),
-        _ if remaining >= ((validity.end - validity.start) / 3).min(30 * DAY) => return None,
         0..DAY => format!("{}h{}m", remaining / 3600, remaining % 3600 / 60),
         _ => format!("{}d", remaining / DAY),
     };

@@ -60,13 +60,15 @@ pub(crate) fn load(global: &Global) -> anyhow::Result<Context> {
 
 /// Returns the name of the selected context, which is the cluster's name unless the user has changed it.
 pub(crate) fn name(global: &Global) -> anyhow::Result<String> {
-    Ok(select(&read(global)?.1, global.context.as_deref())?.0)
+    let (_, text) = read(global)?;
+    let (name, _) = select(&text, global.context.as_deref())?;
+    Ok(name)
 }
 
 /// Renders a file with the machines of the selected context and someone else's credentials.
 pub(crate) fn for_another(global: &Global, ca: &str, identity: &pki::Issued) -> anyhow::Result<String> {
-    let (name, Entry { endpoints, nodes, server_names, dashboard, .. }) =
-        select(&read(global)?.1, global.context.as_deref())?;
+    let (_, text) = read(global)?;
+    let (name, Entry { endpoints, nodes, server_names, dashboard, .. }) = select(&text, global.context.as_deref())?;
     let dashboard = dashboard.map(|url| format!("\n    dashboard: {url:?}")).unwrap_or_default();
     let machines =
         format!("endpoints: {endpoints:?}\n    nodes: {nodes:?}\n    serverNames: {server_names:?}{dashboard}");
@@ -158,7 +160,10 @@ pub(crate) fn render(name: &str, endpoints: &[String], ca: &str, identity: &pki:
 /// the form that [`render`] gives it.
 pub(crate) fn with_endpoints(text: &str, old: &[String], new: &[String]) -> Option<String> {
     let line = |endpoints: &[String]| format!("endpoints: {endpoints:?}");
-    (text.matches(&line(old)).count() == 1).then(|| text.replace(&line(old), &line(new)))
+    if text.matches(&line(old)).count() != 1 {
+        return None;
+    }
+    Some(text.replace(&line(old), &line(new)))
 }
 
 /// Renders a file with one context. `machines` is the YAML of the context's fields other than the credentials.

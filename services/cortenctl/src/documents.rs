@@ -20,8 +20,10 @@ pub(crate) fn load(file: &Path, patches: &[ConfigPatch]) -> anyhow::Result<Docum
 }
 
 /// Applies patches in order and validates the result.
-pub(crate) fn checked(document: Document, patches: &[ConfigPatch]) -> anyhow::Result<Document> {
-    let document = patches.iter().try_fold(document, |document, patch| document.patch(&patch.name, &patch.text))?;
+pub(crate) fn checked(mut document: Document, patches: &[ConfigPatch]) -> anyhow::Result<Document> {
+    for patch in patches {
+        document = document.patch(&patch.name, &patch.text)?;
+    }
     document.check()?;
     Ok(document)
 }

@@ -19,8 +19,11 @@ pub(crate) async fn print(
 pub(crate) fn show(output: Output, heading: &[&str], results: Results<Rows>) -> anyhow::Result<()> {
     let (answers, outcome) = results.split();
     if !answers.is_empty() {
-        let rows = answers.into_iter().flat_map(|(node, rows)| rows.into_iter().map(move |row| of_node(&node, row)));
-        output::print(output, &with_node(heading), &rows.collect::<Rows>())?;
+        let mut table = Rows::new();
+        for (node, rows) in answers {
+            table.extend(rows.into_iter().map(|row| of_node(&node, row)));
+        }
+        output::print(output, &with_node(heading), &table)?;
     }
     outcome
 }

@@ -127,8 +127,9 @@ impl Machines {
     pub(crate) fn of_control_plane(global: &Global) -> anyhow::Result<Self> {
         let context = context::load(global)?;
         let credentials = connect::credentials(&context)?;
-        let given = [&global.nodes, &global.endpoints].into_iter().find(|list| !list.is_empty());
-        Ok(Self::known(given.unwrap_or(&context.endpoints), &credentials, Selection::Explicit))
+        let endpoints = if global.endpoints.is_empty() { &context.endpoints } else { &global.endpoints };
+        let addresses = if global.nodes.is_empty() { endpoints } else { &global.nodes };
+        Ok(Self::known(addresses, &credentials, Selection::Explicit))
     }
 
     /// Selects the machines at `addresses`, without discovery.
@@ -392,7 +393,6 @@ mod tests {
 
     #[test]
     fn flags_override_context_and_nodes_override_endpoints() {
-        let pem = String::new;
         // `flags` and `context` are pairs of (nodes, endpoints). `expected` is the `Source` with its addresses.
         for (flags, context, expected) in [
             (("a b", "c"), ("d", "e"), ("named", "a b")),
@@ -415,9 +415,9 @@ mod tests {
                 nodes: list(context.0),
                 endpoints: list(context.1),
                 server_names: Default::default(),
-                ca: pem(),
-                crt: pem(),
-                key: pem(),
+                ca: String::new(),
+                crt: String::new(),
+                key: String::new(),
             };
             let (kind, found) = match source(&global, &context) {
                 Source::Named(found) => ("named", found),

@@ -103,8 +103,10 @@ pub(crate) async fn addresses_by_name(global: &Global) -> anyhow::Result<BTreeMa
         found.extend(listed.into_iter().map(|machine| (machine.name, machine.address)));
     } else if let Ok(listed) = client.store_members(StoreRequest {}).await {
         for member in listed.into_inner().members {
-            let url = member.peer_urls.first().and_then(|url| url.strip_prefix("https://")?.rsplit_once(':'));
-            if let Some((host, _)) = url {
+            if let Some(url) = member.peer_urls.first()
+                && let Some(host_and_port) = url.strip_prefix("https://")
+                && let Some((host, _)) = host_and_port.rsplit_once(':')
+            {
                 found.insert(member.name.clone(), host.trim_matches(['[', ']']).to_owned());
             }
         }
@@ -132,7 +134,7 @@ async fn virtual_ip_holder(address: &str, client: &mut Client) -> Option<Version
     if resolved.any(|found| found.ip() == virtual_ip) { Some(version) } else { None }
 }
 
-/// Returns `address`, unless it is the virtual IP. Then it returns the own address of the machine that holds it.
+/// Returns `address`, unless it is the virtual IP. In that case, returns the individual address of the IP's holder.
 pub(crate) async fn own_address(address: &str, client: &mut Client) -> String {
     virtual_ip_holder(address, client).await.map_or_else(|| address.to_owned(), |holder| holder.own_address)
 }
@@ -148,9 +150,11 @@ pub(crate) async fn refuse_virtual_ip(global: &Global) -> anyhow::Result<()> {
     let credentials = connect::credentials(&context)?;
     let nodes = if global.nodes.is_empty() && global.endpoints.is_empty() { &context.nodes } else { &global.nodes };
     let check = async |node: &String| {
-        let asked =
-            timeout(HOLDER_TIMEOUT, async { virtual_ip_holder(node, &mut credentials.open(node).await.ok()?).await });
-        if let Ok(Some(VersionResponse { hostname, own_address, .. })) = asked.await {
+        let find_holder = async {
+            let mut client = credentials.open(node).await.ok()?;
+            virtual_ip_holder(node, &mut client).await
+        };
+        if let Ok(Some(VersionResponse { hostname, own_address, .. })) = timeout(HOLDER_TIMEOUT, find_holder).await {
             bail!("{node} is the virtual IP, which {hostname} ({own_address}) holds for now: name a machine with -n");
         }
         anyhow::Ok(())

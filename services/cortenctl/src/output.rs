@@ -41,10 +41,10 @@ pub(crate) fn one_line(error: &anyhow::Error) -> String {
 /// Joins the first parts of a list and counts the rest, since a large cluster may have thousands.
 pub(crate) fn abridged(parts: &[String], separator: &str) -> String {
     const SHOWN: usize = 20;
-    match parts.split_at_checked(SHOWN) {
-        Some((shown, rest @ [_, ..])) => format!("{}{separator}and {} more", shown.join(separator), rest.len()),
-        _ => parts.join(separator),
+    if parts.len() <= SHOWN {
+        return parts.join(separator);
     }
+    format!("{}{separator}and {} more", parts[..SHOWN].join(separator), parts.len() - SHOWN)
 }
 
 /// Replaces control characters other than line breaks. With `--insecure`, a text may come from anyone.
@@ -145,17 +145,19 @@ impl<'a> Feed<'a> {
 
 /// Converts rows to objects. The heading `RSS BYTES` becomes the key `rssBytes`, and integer cells become numbers.
 fn objects(heading: &[&str], rows: &[Vec<String>]) -> Value {
-    let field = |name: &str| -> String {
+    let camel_case = |name: &str| -> String {
         let words = name.to_lowercase();
         let mut words = words.split(' ');
         let first = words.next().unwrap_or_default().to_owned();
         words.fold(first, |all, word| all + &word[..1].to_uppercase() + &word[1..])
     };
     // A cell with leading zeroes, such as a serial number, stays a string.
-    let number = |cell: &str| cell.parse::<u64>().ok().filter(|number| number.to_string() == cell);
-    let value = |cell: &str| number(cell).map_or_else(|| cell.into(), Value::from);
+    let value = |cell: &str| match cell.parse::<u64>() {
+        Ok(number) if number.to_string() == cell => Value::from(number),
+        _ => Value::from(cell),
+    };
     let object = |row: &Vec<String>| {
-        let fields = heading.iter().zip(row).map(|(name, cell)| (field(name), value(cell)));
+        let fields = heading.iter().zip(row).map(|(name, cell)| (camel_case(name), value(cell)));
         Value::Object(fields.collect())
     };
     rows.iter().map(object).collect()
@@ -174,7 +176,11 @@ fn cells(heading: &[&str], rows: &[Vec<String>]) -> Rows {
         _ => cell.replace(char::is_control, " "),
     };
     let names = heading.iter().map(|name| name.trim_end_matches(" BYTES").to_owned()).collect();
-    std::iter::once(names).chain(rows.iter().map(|row| heading.iter().zip(row).map(cell).collect())).collect()
+    let mut lines: Rows = vec![names];
+    for row in rows {
+        lines.push(heading.iter().zip(row).map(cell).collect());
+    }
+    lines
 }
 
 /// Pads cells to `widths`, which grow as necessary.

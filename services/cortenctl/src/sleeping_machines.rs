@@ -23,9 +23,11 @@ pub(crate) async fn require_none(control_plane: &mut Client) -> anyhow::Result<(
 
 /// Warns of sleeping machines, if the control plane can be asked.
 pub(crate) async fn warn(global: &Global) {
+    if global.insecure {
+        return;
+    }
     let listed = async { list(&mut connect::control_plane(&global.without_nodes()).await?).await };
-    if !global.insecure
-        && let Ok(Ok(names)) = tokio::time::timeout(WARNING_TIMEOUT, listed).await
+    if let Ok(Ok(names)) = tokio::time::timeout(WARNING_TIMEOUT, listed).await
         && !names.is_empty()
     {
         progress::warn(&format!("going on, although {}", describe(&names)));
@@ -36,13 +38,11 @@ async fn list(control_plane: &mut Client) -> anyhow::Result<Vec<String>> {
     match control_plane.fleet(FleetRequest {}).await {
         // Machine objects are switched off in this cluster, or its version is too old to have them.
         Err(status) if matches!(status.code(), Code::FailedPrecondition | Code::Unimplemented) => Ok(Vec::new()),
-        answer => Ok(answer?
-            .into_inner()
-            .machines
-            .into_iter()
-            .filter(|machine| machine.is_sleeping)
-            .map(|machine| machine.name)
-            .collect()),
+        Err(status) => Err(status.into()),
+        Ok(response) => {
+            let machines = response.into_inner().machines;
+            Ok(machines.into_iter().filter(|machine| machine.is_sleeping).map(|machine| machine.name).collect())
+        }
     }
 }
 

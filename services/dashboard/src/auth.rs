@@ -148,8 +148,8 @@ async fn check_not_revoked(tls: &ClientConfig) -> Result<(), HttpError> {
     client.revocations(RevocationsRequest {}).await.map(drop).map_err(|status| machines::from_status(&status))
 }
 
-/// Checks a token now. Returns a future that completes when the API server rejects the token, which is found by
-/// polling. A token that comes with a refresh token is not polled, so the future never completes. Such a token expires
+/// Checks a token now. Returns a future that polls the API server, and completes when the server rejects the
+/// token. A token that comes with a refresh token is not polled, so the future never completes. Such a token expires
 /// every few minutes, and its expiry must not close the user's terminals.
 async fn follow_token(
     api: Arc<Api>,

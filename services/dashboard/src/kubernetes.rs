@@ -24,15 +24,17 @@ use crate::reply::{self, HttpError, Request, Response};
 /// The prefix of the WebSocket subprotocol that carries a session. A browser cannot set headers on a WebSocket.
 pub const SESSION_PROTOCOL: &str = "session.corten.dev.";
 
-/// The headers that are passed on in each direction. All others are dropped.
+/// The headers that are passed on to the API server. All others are dropped.
 const REQUEST_HEADERS: &[&str] = &["accept", "accept-encoding", "content-type"];
+/// The headers that are passed back to the browser. All others are dropped.
 const RESPONSE_HEADERS: &[&str] = &["content-encoding", "content-type", "retry-after", "warning"];
+/// The headers of a WebSocket handshake, which are passed on in both directions.
 const UPGRADE_HEADERS: &[&str] =
     &["connection", "upgrade", "sec-websocket-accept", "sec-websocket-key", "sec-websocket-version"];
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The HTTP/2 flow-control windows. The stream's window limits what is buffered for a browser tab that has stopped
-/// reading. The connection's window is large enough for all streams, so a stalled stream does not block the others.
+/// The HTTP/2 flow-control window of a stream. It limits what is buffered for a browser tab that has stopped reading.
 const STREAM_WINDOW: u32 = 128 << 10;
+/// The window of the whole connection. It is large enough for all streams, so a stalled stream blocks no others.
 const CONNECTION_WINDOW: u32 = 64 << 20;
 /// The size limit for the response to a SelfSubjectReview.
 const MAX_REVIEW_BYTES: usize = 1 << 20;
@@ -78,9 +80,9 @@ impl Api {
         *request.uri_mut() =
             format!("https://{}{}", self.address, request.uri()).parse().map_err(HttpError::invalid)?;
         let mut cached = self.connection.lock().await;
-        let mut sender = match cached.clone().filter(|sender| !sender.is_closed()) {
-            Some(sender) => sender,
-            None => {
+        let mut sender = match cached.clone() {
+            Some(sender) if !sender.is_closed() => sender,
+            _ => {
                 let mut builder = web::http2();
                 builder.initial_stream_window_size(STREAM_WINDOW).initial_connection_window_size(CONNECTION_WINDOW);
                 let (sender, _) = web::handshake_http2(&builder, self.dial(b"h2").await?).await.map_err(unreachable)?;

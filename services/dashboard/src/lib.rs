@@ -67,7 +67,7 @@ struct Flags {
     /// Path to the addresses of the control planes, one on each line. It may change, or be missing.
     #[arg(long)]
     peers: PathBuf,
-    /// Path to the file in which machined stores revocations. A change has all sessions checked.
+    /// Path to the file in which machined stores revocations. When it changes, all sessions are checked again.
     #[arg(long)]
     revoked: PathBuf,
     /// What the page calls the cluster.

@@ -52,8 +52,8 @@ pub struct BrowserConnection {
     pub address: IpAddr,
     pub pre_auth_limits: PreAuthLimits,
     active_session: Mutex<Option<Arc<ActiveSession>>>,
-    /// Held while the body of an unauthenticated request is read. Other requests are limited per user. These have no
-    /// user, so a connection may send only one at a time.
+    /// Held while the body of an unauthenticated request is read. The per-user limit cannot apply to such requests, so
+    /// a connection may send only one of them at a time.
     anonymous: Mutex<()>,
 }
 
@@ -165,12 +165,13 @@ impl Routes {
         // Check on every request: the task that cancels an ended session may not have run yet.
         self.authenticator.session(sealed)?;
         let mut cached = browser.active_session.lock().await;
-        let active_session = match cached
-            .clone()
-            .filter(|active_session| active_session.sealed == sealed && !active_session.cancellation.is_cancelled())
-        {
-            Some(active_session) => active_session,
-            None => Arc::clone(cached.insert(Arc::new(self.authenticator.activate(sealed, browser.address).await?))),
+        let active_session = match cached.clone() {
+            Some(session) if session.sealed == sealed && !session.cancellation.is_cancelled() => session,
+            _ => {
+                let session = Arc::new(self.authenticator.activate(sealed, browser.address).await?);
+                *cached = Some(Arc::clone(&session));
+                session
+            }
         };
         // The client is authenticated now, so the limits on anonymous connections no longer apply.
         browser.pre_auth_limits.lift();
@@ -223,10 +224,10 @@ fn check_origin<B>(request: &http::Request<B>) -> Result<(), HttpError> {
     let header = |name: &str| request.headers().get(name).map(|value| value.to_str().unwrap_or("?"));
     let host = request.uri().authority().map(http::uri::Authority::as_str).or(header(HOST.as_str()));
     // Browsers set these headers themselves. A request that lacks one of them passes that check.
-    let is_same_origin = header(ORIGIN.as_str())
-        .is_none_or(|origin| host.is_some() && origin.strip_prefix("https://") == host)
-        && header("sec-fetch-site").is_none_or(|site| site == "same-origin");
-    if is_same_origin {
+    let is_own_origin = |origin: &str| host.is_some() && origin.strip_prefix("https://") == host;
+    let origin_passes = header(ORIGIN.as_str()).is_none_or(is_own_origin);
+    let fetch_site_passes = header("sec-fetch-site").is_none_or(|site| site == "same-origin");
+    if origin_passes && fetch_site_passes {
         Ok(())
     } else {
         Err(HttpError::new(StatusCode::FORBIDDEN, "the request comes from another origin"))

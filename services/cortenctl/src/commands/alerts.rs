@@ -74,8 +74,9 @@ fn table(alerts: Vec<Alert>) -> Rows {
         vec![node, severity, name, labels.join(","), since, description, remedy]
     };
     let mut rows: Rows = alerts.into_iter().map(row).collect();
-    // Columns 1 and 2 are the severity and the name. The whole row breaks ties.
-    rows.sort_by(|a, b| (&a[1..3], a).cmp(&(&b[1..3], b)));
+    // These are the positions of two columns in a row. The whole row breaks ties.
+    let (severity, name) = (1, 2);
+    rows.sort_by(|a, b| a[severity].cmp(&b[severity]).then_with(|| a[name].cmp(&b[name])).then_with(|| a.cmp(b)));
     rows
 }
 

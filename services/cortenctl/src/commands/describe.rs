@@ -183,8 +183,8 @@ mod tests {
 
     use super::*;
 
-    const CARD: &str = "\
-Name:           card
+    const NIC_DESCRIPTION: &str = "\
+Name:           nic
 Node:           n1
 Health:         no link
 Remedy:         plug it in
@@ -202,24 +202,24 @@ Attributes:     kind == \"network\"
 ";
 
     #[test]
-    fn a_card_is_shown_with_its_functions() {
+    fn a_nic_is_shown_with_its_functions() {
         // `productName` contains terminal escape sequences, which must not reach the output.
         let all: Vec<DeviceStatus> = serde_json::from_value(json!([
-            {"name": "card", "address": "0000:01:00.0", "kind": "network", "productName": "a\x1b[m\u{9b}",
+            {"name": "nic", "address": "0000:01:00.0", "kind": "network", "productName": "a\x1b[m\u{9b}",
              "problem": {"reason": "no link", "remedy": "plug it in"}, "withheld": "both a and b select it",
              "usedByMachine": "eth0 has an address", "link": {"megatransfers": 2500, "lanes": 4},
              "sriov": {"count": 2, "limit": 7}, "sensors": {"celsius": 51.2}, "unavailable": "it is divided",
              "interfaces": [{"name": "eth0", "mac": "02:00:00:00:00:01", "carrier": false}]},
             {"name": "disk"},
-            {"name": "vf-a", "parent": "card", "function": 1, "deviceClass": "sriov",
+            {"name": "vf-a", "parent": "nic", "function": 1, "deviceClass": "sriov",
              "allocations": [{"owner": "kubelet", "pods": ["ml/a"]}]},
-            {"name": "vf-b", "parent": "card", "function": 0},
+            {"name": "vf-b", "parent": "nic", "function": 0},
         ]))
         .unwrap();
-        for name in ["card", "0000:01:00.0"] {
+        for name in ["nic", "0000:01:00.0"] {
             let knows_classes = true;
             let text = describe("n1", &with_parts(all.clone(), name), knows_classes);
-            assert!(text.starts_with(CARD) && !text.contains(['\x1b', '\u{9b}']), "{text}");
+            assert!(text.starts_with(NIC_DESCRIPTION) && !text.contains(['\x1b', '\u{9b}']), "{text}");
         }
         assert!(with_parts(all, "other").is_empty());
     }

@@ -107,8 +107,11 @@ fn row(status: &DeviceStatus) -> Vec<String> {
         (Some(_), _) => "(withheld)".to_owned(),
         (None, class) => class.clone().unwrap_or_default(),
     };
-    let machine = device.used_by_machine.iter().map(|_| "the machine".to_owned());
-    let users: Vec<String> = machine.chain(status.allocations.iter().map(ToString::to_string)).collect();
+    let mut users = Vec::new();
+    if device.used_by_machine.is_some() {
+        users.push("the machine".to_owned());
+    }
+    users.extend(status.allocations.iter().map(ToString::to_string));
     vec![
         device.name.clone(),
         device.kind.as_str().to_owned(),

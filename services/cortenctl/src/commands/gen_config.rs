@@ -160,7 +160,9 @@ fn config(args: &Config, global: &Global) -> anyhow::Result<()> {
     files.retain(|(kind, ..)| args.output_types.contains(kind));
     std::fs::create_dir_all(&args.output).with_context(|| args.output.display().to_string())?;
     // Check all files first, to avoid mixing the files of two clusters.
-    if let Some((_, path, _)) = files.iter().find(|(_, path, _)| !args.force && path.exists()) {
+    if !args.force
+        && let Some((_, path, _)) = files.iter().find(|(_, path, _)| path.exists())
+    {
         bail!("{} already exists (use --force to overwrite it)", path.display());
     }
     confirm_overwriting(files.iter().map(|(_, path, _)| path.as_path()), &secrets, global)?;

@@ -129,9 +129,14 @@ fn with_drift(Results(answers): Results<(Rows, Option<ConfigStatusResponse>)>) -
 fn require_no_failure(results: &Results<Rows>) -> anyhow::Result<()> {
     let mut failed = Vec::new();
     for (node, rows) in &results.0 {
-        // The columns are those of `HEADING`: 0 is the check, and 1 is its status.
-        let rows = rows.iter().flatten().filter(|row| row[1] == FAILED);
-        failed.extend(rows.map(|row| format!("{} on {node}", row[0])));
+        let Ok(rows) = rows else { continue };
+        for row in rows {
+            if let [check, status, ..] = row.as_slice()
+                && status == FAILED
+            {
+                failed.push(format!("{check} on {node}"));
+            }
+        }
     }
     ensure!(failed.is_empty(), "failed checks: {}", output::abridged(&failed, ", "));
     Ok(())

@@ -72,8 +72,8 @@ fn time(text: &str) -> anyhow::Result<Timestamp> {
 
 /// Parses `KIND/NAME`, and accepts kubectl's short and plural names for the kind.
 fn workload(text: &str) -> anyhow::Result<String> {
-    let parts = text.split_once('/').filter(|(kind, name)| !kind.is_empty() && !name.is_empty());
-    let (kind, name) = parts.context("name the workload with its kind, as in deployment/web")?;
+    let (kind, name) = text.split_once('/').unwrap_or_default();
+    ensure!(!kind.is_empty() && !name.is_empty(), "name the workload with its kind, as in deployment/web");
     let kind = kind.to_lowercase();
     // Drop an API group, as in `deployments.apps`.
     let kind = match kind.split('.').next().unwrap_or_default() {
@@ -160,7 +160,8 @@ async fn node_names(global: &Global) -> anyhow::Result<Vec<String>> {
     }
     let name = async |_: &str, mut client: Client| Ok(client.version(VersionRequest {}).await?.into_inner().hostname);
     let (names, outcome) = Machines::find(global).await?.run_concurrently(name).await.split();
-    outcome.map(|()| names.into_iter().map(|(_, name)| name).collect())
+    outcome?;
+    Ok(names.into_iter().map(|(_, name)| name).collect())
 }
 
 /// Formats the lines that end in `chunk`, and keeps an incomplete last line in `partial`.

@@ -43,8 +43,12 @@ pub(crate) async fn run(global: &Global) -> anyhow::Result<()> {
     members.sort_by_key(|member| member.config.role == Role::Worker);
     ensure!(members[0].config.role != Role::Worker, "only a control plane has the keys: add one to -n");
     let valid = valid_certificates(&members)?;
-    let patches = members.iter().filter_map(|member| Some((member, patch(&member.config, &valid)?)));
-    let patches: Vec<_> = patches.collect();
+    let mut patches = Vec::new();
+    for member in &members {
+        if let Some(patch) = patch(&member.config, &valid) {
+            patches.push((member, patch));
+        }
+    }
     // The context, which is cortenctl's own configuration, has a copy of the machine CA that may need renewal too.
     let renewed_context_ca = valid.iter().find(|new| pki::is_renewal(&context.ca, new));
     ensure!(!patches.is_empty() || renewed_context_ca.is_some(), "no CA of these machines has expired: see rotate-ca");
@@ -111,8 +115,12 @@ fn authorities(config: &Config) -> Vec<ConfiguredCa<'_>> {
 
 /// Returns a valid certificate for each CA: an unexpired certificate from any control plane, or else a renewal.
 fn valid_certificates(members: &[Member<'_>]) -> Result<Vec<String>, pki::Error> {
-    let all = members.iter().flat_map(|member| authorities(&member.config));
-    let signers: Vec<_> = all.filter_map(|ca| Some((ca.certificate, ca.key?))).collect();
+    let mut signers = Vec::new();
+    for ca in members.iter().flat_map(|member| authorities(&member.config)) {
+        if let Some(key) = ca.key {
+            signers.push((ca.certificate, key));
+        }
+    }
     let is_valid = |pem: &String| CertInfo::from_pem(pem).is_ok_and(|info| info.not_after > pki::now());
     let mut valid: Vec<String> = signers.iter().map(|&(certificate, _)| certificate.clone()).filter(is_valid).collect();
     for (certificate, key) in signers {

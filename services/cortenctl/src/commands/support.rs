@@ -65,7 +65,7 @@ async fn collect(bundle: &Bundle, directory: &str, client: &Client) -> anyhow::R
     let path = |name: &str| format!("{directory}/{name}");
     let new_client = || client.clone();
     if let Some(reason) = why_unconfigured(new_client()).await? {
-        bundle.add_secrets(quoted(&reason));
+        bundle.add_secrets(quoted_values(&reason));
         collect_public(bundle, directory, client).await?;
         anyhow::bail!(
             "left out logs and most other files, because a machine in maintenance mode or with a locked disk reports \
@@ -135,7 +135,10 @@ async fn collect(bundle: &Bundle, directory: &str, client: &Client) -> anyhow::R
 async fn why_unconfigured(mut client: Client) -> anyhow::Result<Option<String>> {
     let answer = tokio::time::timeout(TIMEOUT, client.version(VersionRequest {})).await;
     let version = answer.context("the machine does not answer")??.into_inner();
-    Ok(matches!(version.mode(), Mode::Maintenance | Mode::Locked).then_some(version.reason))
+    match version.mode() {
+        Mode::Maintenance | Mode::Locked => Ok(Some(version.reason)),
+        _ => Ok(None),
+    }
 }
 
 /// Adds the files that a machine in maintenance mode serves to anyone.
@@ -166,12 +169,19 @@ async fn read(response: Result<Response<Streaming<Data>>, Status>) -> anyhow::Re
 /// because anyone who knows such a URL may be able to download the configuration. `ds=` is cloud-init's data source.
 fn config_urls(dmesg: &str) -> Vec<String> {
     let sources = dmesg.split_whitespace().filter(|word| word.starts_with("corten.config=") || word.starts_with("ds="));
-    // A URL starts at "http", and ends at a semicolon, a quotation mark or the end of the argument.
-    sources.filter_map(|word| word[word.find("http")?..].split([';', '"']).next().map(str::to_owned)).collect()
+    let mut urls = Vec::new();
+    for argument in sources {
+        // A URL starts at "http", and ends at a semicolon, a quotation mark or the end of the argument.
+        let Some(start) = argument.find("http") else { continue };
+        let rest = &argument[start..];
+        let end = rest.find([';', '"']).unwrap_or(rest.len());
+        urls.push(rest[..end].to_owned());
+    }
+    urls
 }
 
 /// Finds the values that an error quotes from a rejected configuration or kernel argument, which may be secrets.
-fn quoted(reason: &str) -> Vec<String> {
+fn quoted_values(reason: &str) -> Vec<String> {
     // Every second piece lies between a pair of quotation marks.
     reason.split('"').skip(1).step_by(2).map(str::to_owned).collect()
 }
@@ -248,7 +258,7 @@ mod tests {
     #[test]
     fn rejected_values_are_removed_from_the_reason_for_maintenance_mode() {
         let reason = "\"ftp://h/c?t=1\" is not a valid kernel argument";
-        assert_eq!(scrub(reason.to_owned(), &quoted(reason)), "\"REDACTED\" is not a valid kernel argument");
+        assert_eq!(scrub(reason.to_owned(), &quoted_values(reason)), "\"REDACTED\" is not a valid kernel argument");
     }
 
     #[test]

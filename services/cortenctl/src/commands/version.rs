@@ -33,13 +33,15 @@ pub(crate) async fn run(args: Version, global: &Global) -> anyhow::Result<()> {
 
 pub(super) async fn rows(mut client: Client) -> anyhow::Result<Rows> {
     let version = client.version(VersionRequest {}).await?.into_inner();
-    // Errors are ignored: only machines that have joined serve this call, and not to every role.
+    // Errors are ignored: a machine serves this call only after it has joined, and not every user role may make it.
     let upgrade = client.upgrade_status(UpgradeStatusRequest::default()).await.map(tonic::Response::into_inner).ok();
-    let unfinished =
-        upgrade.filter(|upgrade| !matches!(upgrade.state(), UpgradeState::Unspecified | UpgradeState::Passed));
     let mode = mode_name(version.mode()).to_owned();
-    // An upgrade that is in progress or has failed takes the place of the reason for the machine's mode.
-    let reason = unfinished.map_or(version.reason, |upgrade| upgrade.message).replace('\n', "; ");
+    // The REASON column normally explains the mode. If an upgrade is in progress or has failed, it shows that instead.
+    let reason = match upgrade {
+        Some(status) if !matches!(status.state(), UpgradeState::Unspecified | UpgradeState::Passed) => status.message,
+        _ => version.reason,
+    };
+    let reason = reason.replace('\n', "; ");
     let secure_boot = version.secure_boot.map_or("unknown", |is_on| if is_on { "on" } else { "off" }).to_owned();
     Ok(vec![vec![
         version.hostname,

@@ -8,11 +8,11 @@ use super::volumes::path;
 use crate::connect::Client;
 use crate::output::{self, Output, Rows, printable};
 
-/// An empty namespace or claim matches all.
+/// Lists the backups of a claim. An empty `namespace` or `claim` matches all namespaces or claims.
 async fn fetch(client: &mut Client, namespace: &str, claim: &str) -> anyhow::Result<VolumeBackupsResponse> {
     let request = VolumeBackupsRequest { namespace: namespace.to_owned(), claim: claim.to_owned() };
     let mut response = client.volume_backups(request).await?.into_inner();
-    // A machine with an earlier release reports no origins.
+    // A machine with an earlier release does not report which cluster has made a backup.
     for backup in response.backups.iter_mut().filter(|backup| backup.cluster.is_empty()) {
         UNKNOWN_CLUSTER.clone_into(&mut backup.cluster);
     }
@@ -56,12 +56,14 @@ pub(super) async fn newest(
     Ok(backup)
 }
 
-/// Says so if a backup that the user has named is from another cluster, which its ID does not show.
+/// Prints a warning if the backup `id` is from another cluster. The user cannot tell that from the ID.
 pub(super) async fn warn_of_origin(client: &mut Client, id: &BackupId) {
     // If the bucket cannot be listed, the restore fails too and reports why.
     let Ok(listed) = fetch(client, &id.namespace, &id.claim).await else { return };
     let backup = listed.backups.iter().find(|backup| backup.id == id.to_string());
-    if let Some(backup) = backup.filter(|backup| backup.cluster != listed.cluster) {
+    if let Some(backup) = backup
+        && backup.cluster != listed.cluster
+    {
         eprintln!("cortenctl: the backup may not be this cluster's: its cluster is {}", printable(&backup.cluster));
     }
 }
@@ -109,8 +111,10 @@ fn choose(listed: &VolumeBackupsResponse, claim: &str, from_cluster: Option<&str
         notes.push(format!("passing over a newer backup, whose cluster is {}", newest_of_all.cluster));
     }
     // A StatefulSet replaces a deleted claim with an empty one, which is backed up too. The newest backup may therefore
-    // be empty, so point out the last backup of the previous volume. That one may be from before an upgrade.
-    for other in listed.backups.iter().rev().filter(|other| [cluster, UNKNOWN_CLUSTER].contains(&&*other.cluster)) {
+    // be empty, so point out the last backup of the previous volume. Backups of an unknown cluster count too, since
+    // this cluster may have made them with an earlier release.
+    let may_be_of_cluster = |other: &&VolumeBackup| other.cluster == cluster || other.cluster == UNKNOWN_CLUSTER;
+    for other in listed.backups.iter().rev().filter(may_be_of_cluster) {
         if other.id.parse::<BackupId>()?.volume != backup.volume {
             notes.push(format!("the claim has had another volume; for its last data, add --backup {}", other.id));
             break;
@@ -125,8 +129,9 @@ mod tests {
 
     #[test]
     fn a_backup_of_another_cluster_is_chosen_only_on_request() {
-        // Each backup is written as CLUSTER:VOLUME, oldest first, and gets its index as its second. This cluster is
-        // `own`, and the claim is bound to the volume `bound`. The last column is a part of the choice or the error.
+        // Each backup is written as CLUSTER:VOLUME, oldest first. This cluster is `own`, and the claim is bound to the
+        // volume `bound`. The last column is a part of the error, or of "chose INDEX [NOTES]". The backup's index is
+        // stored as the seconds of its time.
         for (backups, from_cluster, expected) in [
             ("", None, "has no backup: see"),
             ("own:bound own:bound", None, "chose 1 []"),

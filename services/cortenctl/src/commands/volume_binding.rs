@@ -12,14 +12,14 @@ use crate::machines::Machines;
 use crate::output::{one_line, printable};
 use crate::{Global, confirm};
 
-/// Says which volumes are considered.
+/// The volumes among which [`bind`] searches: all for `volumes bind`, and the deleted ones for `volumes undelete`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Among {
     All,
     Deleted,
 }
 
-/// Binds the volume with the name `volume`, or without a name the only one that the claim has had.
+/// Binds the volume named `volume` to `claim`. If `volume` is `None`, the candidates are the claim's former volumes.
 pub(super) async fn bind(
     claim: VolumeClaim,
     volume: Option<String>,
@@ -33,7 +33,8 @@ pub(super) async fn bind(
     };
     let search = async |_: &str, mut client: Client| {
         let records = client.volume_records(VolumesRequest {}).await?.into_inner();
-        // An interrupted undelete has taken the volume out of the trash already, and is resumed by the volume's name.
+        // A volume that the user names is also searched among the live (not deleted) volumes. This lets the user resume
+        // an interrupted undelete, which has already taken the volume out of the trash.
         let is_live_included = among == Among::All || !volume.is_empty();
         let live = if is_live_included { records.volumes } else { Vec::new() };
         Ok(live.into_iter().chain(records.deleted).filter(is_candidate).collect::<Vec<_>>())

@@ -199,7 +199,10 @@ async fn on_disks(mut client: Client) -> Result<Vec<Volume>, tonic::Status> {
 /// Adds the state that the cluster reports for a volume on a disk. `cluster_volumes` is `None` if no control plane has
 /// answered.
 fn with_state(volume: Volume, cluster_volumes: Option<&[Volume]>) -> Volume {
-    let Some(cluster_volumes) = cluster_volumes.filter(|_| volume.deletion_time.is_empty()) else { return volume };
+    if !volume.deletion_time.is_empty() {
+        return volume;
+    }
+    let Some(cluster_volumes) = cluster_volumes else { return volume };
     match cluster_volumes.iter().find(|known| known.name == volume.name) {
         Some(known) => Volume { state: known.state.clone(), problem: known.problem.clone(), ..volume },
         None => Volume { state: "not in the cluster".to_owned(), ..volume },
@@ -277,7 +280,10 @@ fn erasure_warning(node: &str, volumes: &[Volume]) -> String {
     };
     let lines: String =
         volumes.iter().filter(|volume| volume.disk == DATA && volume.deletion_time.is_empty()).map(line).collect();
-    if lines.is_empty() { lines } else { format!("A reset of {node} erases the volumes of these claims:\n{lines}") }
+    if lines.is_empty() {
+        return String::new();
+    }
+    format!("A reset of {node} erases the volumes of these claims:\n{lines}")
 }
 
 #[cfg(test)]

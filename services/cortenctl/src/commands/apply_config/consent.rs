@@ -50,7 +50,13 @@ pub(super) async fn ask(
 
 /// Looks for `wipe: true` in a configuration or a patch. A text that mentions `wipe` but cannot be parsed counts too.
 pub(crate) fn mentions_wipe(text: &str) -> bool {
-    text.contains("wipe") && Document::read("", text).ok().is_none_or(|document| sets_wipe(document.tree()))
+    if !text.contains("wipe") {
+        return false;
+    }
+    match Document::read("", text) {
+        Ok(document) => sets_wipe(document.tree()),
+        Err(_) => true,
+    }
 }
 
 /// Searches a tree for the field `wipe: true`, or for a JSON patch operation that sets it.

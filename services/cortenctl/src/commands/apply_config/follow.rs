@@ -64,8 +64,10 @@ impl Follower<'_> {
         let last_error = RefCell::new("it does not answer".to_owned());
         let attempts = addresses.into_iter().map(|address| Box::pin(self.keep_trying(address, goal, &last_error)));
         let limit = if self.transition.mode() == ApplyMode::Reboot { limit + REBOOT_TIMEOUT } else { limit };
-        let outcome = timeout(limit, select_all(attempts)).await.map(|(first, ..)| first);
-        outcome.map_err(|_| anyhow!("{}", last_error.borrow()))?
+        match timeout(limit, select_all(attempts)).await {
+            Ok((first_outcome, ..)) => first_outcome,
+            Err(_) => Err(anyhow!("{}", last_error.borrow())),
+        }
     }
 
     /// Polls one address, or the Node's address if `address` is `None`, until the goal is met there. `last_error`

@@ -94,7 +94,10 @@ enum Mode {
 
 fn seconds(text: &str) -> anyhow::Result<u32> {
     let duration = apimachinery::duration::parse(text)?;
-    u32::try_from(duration.as_secs()).ok().filter(|seconds| *seconds > 0).context("must be at least 1s")
+    match u32::try_from(duration.as_secs()) {
+        Ok(seconds) if seconds > 0 => Ok(seconds),
+        _ => anyhow::bail!("must be at least 1s"),
+    }
 }
 
 impl Options {

@@ -94,8 +94,9 @@ impl ClusterDirectory {
         // placeholder endpoint to learn that address.
         let draft = settings.generate(&args.name, &format!("https://localhost:{API_PORT}"), &secrets)?;
         let endpoints = target::endpoints(&args.machines.targets(&draft, &settings.patches)?);
-        let first = machine_client::split(endpoints.first().context("a cluster needs --control-plane")?)?.0;
-        let url = format!("https://{}", SocketAddr::new(first.parse()?, API_PORT));
+        let first = endpoints.first().context("a cluster needs --control-plane")?;
+        let (host, _port) = machine_client::split(first)?;
+        let url = format!("https://{}", SocketAddr::new(host.parse()?, API_PORT));
         let configs = settings.generate(&args.name, &url, &secrets)?;
         let credentials = gen_config::credentials(&args.name, &endpoints, &secrets.machine_ca, "admin")?;
         Ok(Self { is_new: true, ..Self::checked(args, configs, credentials)? })

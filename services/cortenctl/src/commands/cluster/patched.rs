@@ -24,7 +24,10 @@ pub(super) fn fields(patch: &str) -> Vec<String> {
 
 /// Lists the JSON pointers of the leaves of a tree. Lists and empty maps count as leaves.
 fn leaves(pointer: &str, tree: &Value) -> Vec<String> {
-    let Some(map) = tree.as_object().filter(|map| !map.is_empty()) else { return vec![pointer.to_owned()] };
+    let map = match tree {
+        Value::Object(map) if !map.is_empty() => map,
+        _ => return vec![pointer.to_owned()],
+    };
     // A JSON pointer escapes `~` as `~0` and `/` as `~1`.
     let below = |key: &str| format!("{pointer}/{}", key.replace('~', "~0").replace('/', "~1"));
     map.iter().flat_map(|(key, child)| leaves(&below(key), child)).collect()

@@ -100,7 +100,8 @@ async fn configure(session: &Session<'_>, target: &Target) -> anyhow::Result<()>
         config = config.patch("token", &json!({"machine": {"token": token}}).to_string())?;
     }
     let request = ApplyConfigRequest { config: config.text().into(), ..Default::default() };
-    say(target, &session.trusted(&answer.address).await?.apply_config(request).await?.into_inner().message);
+    let response = session.trusted(&answer.address).await?.apply_config(request).await?.into_inner();
+    say(target, &response.message);
     Ok(())
 }
 

@@ -72,7 +72,13 @@ pub(super) fn make<'a>(goal: Goal<'_>, machines: &[(&'a Target, State)]) -> anyh
     // Workers come last, since their tokens are made by the running cluster.
     for role in [Role::ControlPlane, Role::Worker] {
         let group = || machines.iter().filter(|(target, _)| target.role == role);
-        stages.push(group().filter_map(|(target, state)| Some((*target, configure(target, state)?))).collect());
+        let mut configure_steps = Vec::new();
+        for (target, state) in group() {
+            if let Some(step) = configure(target, state) {
+                configure_steps.push((*target, step));
+            }
+        }
+        stages.push(configure_steps);
         if role == Role::ControlPlane
             && let Some(target) = machine_to_bootstrap(goal, machines)?
         {
@@ -158,10 +164,9 @@ pub(super) fn check_keys(target: &Target, running: &Value) -> anyhow::Result<()>
 /// Fails if a new machine would take another machine's host name. Duplicate addresses are detected by the machine
 /// itself.
 pub(super) fn check_unique(target: &Target, known: &[ClusterMachine]) -> anyhow::Result<()> {
-    let current_address = machine_client::split(&target.address)?.0;
-    for ClusterMachine { name, address, .. } in
-        known.iter().filter(|machine| target.hostname.as_ref() == Some(&machine.name))
-    {
+    let (current_address, _port) = machine_client::split(&target.address)?;
+    let with_same_name = known.iter().filter(|machine| target.hostname.as_ref() == Some(&machine.name));
+    for ClusterMachine { name, address, .. } in with_same_name {
         // A Node with one of the machine's addresses is the machine's own, left over from before a reset.
         ensure!(
             *address == current_address || target.static_addresses.contains(address),

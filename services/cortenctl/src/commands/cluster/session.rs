@@ -94,7 +94,10 @@ impl<'a> Session<'a> {
             }
         };
         let outcome = tokio::time::timeout(self.timeout, attempts).await;
-        outcome.ok().with_context(|| format!("timed out {activity}: {last_error}"))?
+        match outcome {
+            Ok(result) => result,
+            Err(_) => bail!("timed out {activity}: {last_error}"),
+        }
     }
 
     /// Finds a machine at the address from the command line, or else at a static address from its configuration.
@@ -114,12 +117,8 @@ impl<'a> Session<'a> {
             return given.await;
         }
         // The first successful answer wins. If all addresses fail, the error of the given address is returned.
-        match select(
-            given,
-            select_ok(target.static_addresses.iter().map(|address| Box::pin(ask_static_address(address)))),
-        )
-        .await
-        {
+        let any_static = select_ok(target.static_addresses.iter().map(|address| Box::pin(ask_static_address(address))));
+        match select(given, any_static).await {
             Either::Left((Ok(answer), _)) | Either::Right((Ok((answer, _)), _)) => Ok(answer),
             Either::Left((Err(error), static_answer)) => {
                 static_answer.await.map(|(answer, _)| answer).map_err(|_| error)
@@ -191,7 +190,9 @@ impl<'a> Session<'a> {
         };
         let missing = || format!("no control plane of the cluster in {} answers", self.directory.display());
         ensure!(!self.endpoints.is_empty(), missing());
-        Ok(select_ok(self.endpoints.iter().map(|address| Box::pin(open(address)))).await.with_context(missing)?.0)
+        let attempts = self.endpoints.iter().map(|address| Box::pin(open(address)));
+        let (client, _unfinished) = select_ok(attempts).await.with_context(missing)?;
+        Ok(client)
     }
 }
 

@@ -106,7 +106,7 @@ impl MachineFlags {
 
     fn target(&self, address: &str, role: Role, base: &Document, shared: &Patches) -> anyhow::Result<Target> {
         // Require an IP address, because a machine's certificate lists its addresses but not all of its DNS names.
-        let host = machine_client::split(address)?.0;
+        let (host, _port) = machine_client::split(address)?;
         let ip: IpAddr = host.parse().ok().with_context(|| format!("{address:?} is not an IP address"))?;
         // A loopback address or a port other than the default indicates a tunnel or a port forward.
         let is_forwarded = ip.is_loopback() || connect::is_forwarded(address);

@@ -130,7 +130,8 @@ impl RawMode {
         let mut raw = saved.0.clone();
         cfmakeraw(&mut raw);
         tcsetattr(io::stdin(), SetArg::TCSANOW, &raw)?;
-        write(ENTER).map(|()| saved)
+        write(ENTER)?;
+        Ok(saved)
     }
 }
 

@@ -64,8 +64,10 @@ impl Archive {
         };
         let _progress = Progress::spinner(&format!("unpacking {}", path.display()));
         let mut source = BufReader::new(start.as_slice().chain(source));
-        let copy = tempfile::tempfile().and_then(|mut copy| decode(&mut source, &mut copy).map(|_| copy));
-        Ok(Self(copy.with_context(|| format!("cannot unpack it to {}", std::env::temp_dir().display()))?.into()))
+        let cannot_unpack = || format!("cannot unpack it to {}", std::env::temp_dir().display());
+        let mut copy = tempfile::tempfile().with_context(cannot_unpack)?;
+        decode(&mut source, &mut copy).with_context(cannot_unpack)?;
+        Ok(Self(copy.into()))
     }
 
     /// Returns the size of the tar file in bytes.

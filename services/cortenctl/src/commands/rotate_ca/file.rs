@@ -38,7 +38,10 @@ pub(super) fn check(
     // A machine trusts the new secrets if the phase `Trust` would change nothing on it.
     let trusts_new = |machine: &Document| machine.rotation_patch(new, RotationPhase::Trust).is_none();
     // `replaced` is `None` unless `rotate-ca` wrote the file.
-    let replaced = label.filter(|label| label.purpose == Purpose::Rotation).map(|label| &label.replaces);
+    let replaced = match label {
+        Some(label) if label.purpose == Purpose::Rotation => Some(&label.replaces),
+        _ => None,
+    };
     let trusts_replaced = |machine: &Document| replaced.is_none_or(|replaced| machine.trusts(replaced));
 
     let rotating: Vec<&Document> = machines.iter().copied().filter(|machine| machine.is_rotating()).collect();

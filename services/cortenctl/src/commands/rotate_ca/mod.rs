@@ -222,7 +222,11 @@ fn read_secrets(args: &RotateCa, members: &[Member], global: &Global) -> anyhow:
 
 /// Lists the signers that a rotation replaces; `None` if its file does not say.
 fn replaced(new: &Secrets, label: Option<&Label>) -> Option<Vec<Signer>> {
-    let old = &label.filter(|label| label.purpose == Purpose::Rotation)?.replaces;
+    let label = label?;
+    if label.purpose != Purpose::Rotation {
+        return None;
+    }
+    let old = &label.replaces;
     let all = Signer::value_variants().iter().zip(new.signers());
     // A signer is replaced if its digest in the new secrets is not among the digests from before the rotation.
     Some(all.filter(|(_, digest)| !old.contains(digest)).map(|(signer, _)| *signer).collect())

@@ -1,8 +1,8 @@
-//! Shows, before a restore of the store, which volumes will disagree with the restored objects.
+//! Shows, before a restore of the store (Corten's etcd), which volumes will disagree with the restored objects.
 //!
 //! The records on the machines' disks say when each volume was created, deleted, or got its present owner. The preview
-//! compares these times with that of the snapshot, so it relies on the machines' clocks. The protection of the volumes
-//! does not.
+//! compares these times with that of the snapshot, so it relies on the machines' clocks. The checks that protect the
+//! volumes after a restore do not rely on the clocks.
 
 use std::time::Duration;
 
@@ -71,6 +71,8 @@ mod tests {
     #[test]
     fn only_changes_since_the_snapshot_are_shown() {
         let [before, snapshot, after] = ["2026-01-01T00:00:00Z", "2026-01-02T00:00:00Z", "2026-01-03T00:00:00Z"];
+        // Each row has a volume's record, the time of its deletion (empty if it still exists), and a part of the
+        // expected description.
         for (record, deletion_time, expected) in [
             (json!({"created": before, "generationTime": before}), "", None),
             (json!({"created": before}), before, None),

@@ -34,7 +34,10 @@ pub(super) async fn from_snapshot(file: &Path, force: bool, global: &Global) -> 
     (&mut source).take(HEAD_BYTES).read_to_end(&mut head).await.with_context(name)?;
     let is_archive = tar::Archive::new(head.as_slice()).entries()?.next().is_some_and(|first| first.is_ok());
     ensure!(is_archive, "{} is not a snapshot, or is a snapshot of etcd, whose format differs", name());
-    let size = source.metadata().await.ok().filter(|metadata| metadata.is_file()).map(|metadata| metadata.len());
+    let size = match source.metadata().await {
+        Ok(metadata) if metadata.is_file() => Some(metadata.len()),
+        _ => None,
+    };
     // A snapshot is an archive of whole blocks, followed by its SHA-256.
     let lacks_checksum = size.is_some_and(|size| size % TAR_BLOCK_BYTES != SHA256_BYTES);
     ensure!(!lacks_checksum, "{} ends without a checksum: it is truncated, or not a snapshot", name());
@@ -79,7 +82,11 @@ fn action(machine: &str, objects: &str) -> String {
 /// Reads the label from the first bytes of a snapshot.
 fn label_of(head: &[u8]) -> Option<Label> {
     let mut archive = tar::Archive::new(head);
-    let first = archive.entries().ok()?.next()?.ok().filter(|first| *first.path_bytes() == *Label::ENTRY.as_bytes())?;
+    let mut entries = archive.entries().ok()?;
+    let first = entries.next()?.ok()?;
+    if *first.path_bytes() != *Label::ENTRY.as_bytes() {
+        return None;
+    }
     Label::find(&std::io::read_to_string(first).ok()?)
 }
 

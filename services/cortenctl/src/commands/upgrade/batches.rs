@@ -22,8 +22,10 @@ impl Amount {
             Some(percent) => percent.parse().map(Self::Percent),
             None => text.parse().map(Self::Count),
         };
-        let is_valid = |amount: &Self| !matches!(amount, Self::Percent(101..));
-        parsed.ok().filter(is_valid).ok_or_else(|| anyhow!("expected a number, or a share of at most 100%"))
+        match parsed {
+            Ok(Self::Percent(101..)) | Err(_) => bail!("expected a number, or a share of at most 100%"),
+            Ok(amount) => Ok(amount),
+        }
     }
 
     /// Returns the amount as a number of workers. A percentage is rounded up, as in a DaemonSet's `maxUnavailable`.
@@ -111,7 +113,7 @@ pub(super) async fn run<T>(
     perform: impl AsyncFn(&T) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     for group in steps.chunk_by(|(first, _), (next, _)| first == next) {
-        let position = &group[0].0;
+        let (position, _) = &group[0];
         if position.is_downgrade && !position.is_worker() {
             // A downgrade takes the workers first. A worker that was set aside still has the newer version.
             failures.finish().map_err(|error| error.context("a worker would be newer than the control plane"))?;
@@ -144,7 +146,7 @@ mod tests {
     /// `size` is the size of a batch of workers, and `allowed` is the number of workers that may fail.
     ///
     /// Returns the batches, separated by spaces, and the run's error message, which is empty on success.
-    async fn play(machines: &str, size: usize, allowed: usize, is_downgrade: bool) -> (String, String) {
+    async fn simulate(machines: &str, size: usize, allowed: usize, is_downgrade: bool) -> (String, String) {
         let step = |name: char| {
             let zone = name.to_ascii_lowercase();
             let stage = if zone == 'c' { Stage::ControlPlanes } else { Stage::UpgradedWorkers };
@@ -174,6 +176,7 @@ mod tests {
 
     #[tokio::test]
     async fn batches_stay_in_a_zone_and_stop_after_too_many_failures() {
+        // Each row has the four arguments of `simulate`, followed by the expected batches and error.
         for (machines, size, allowed, is_downgrade, batches, error) in [
             // Control planes go one by one, and zone b does not share a batch with zone a.
             ("ccaaab", 2, 0, false, "c c aa a b", ""),
@@ -189,7 +192,7 @@ mod tests {
             ("Aac", 2, 1, true, "Aa", "a worker would be newer than the control plane"),
         ] {
             let expected = (batches.to_owned(), error.to_owned());
-            assert_eq!(play(machines, size, allowed, is_downgrade).await, expected, "{machines}");
+            assert_eq!(simulate(machines, size, allowed, is_downgrade).await, expected, "{machines}");
         }
     }
 }

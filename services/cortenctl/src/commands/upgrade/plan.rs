@@ -44,8 +44,10 @@ pub(super) fn rank(machine: &UpgradeStatusResponse, next: Option<&str>) -> Rank 
 /// Returns true if `next` is a lower version than the machine runs.
 pub(super) fn is_downgrade(machine: &UpgradeStatusResponse, next: Option<&str>) -> bool {
     let parse = |version| semver::Version::parse(version).ok();
+    let Some(next) = next.and_then(parse) else { return false };
+    let Some(now) = parse(&machine.version) else { return false };
     // Unlike `<`, `cmp_precedence` ignores the build metadata, which is a commit hash and has no order.
-    next.and_then(parse).zip(parse(&machine.version)).is_some_and(|(next, now)| next.cmp_precedence(&now).is_lt())
+    next.cmp_precedence(&now).is_lt()
 }
 
 /// Fails if the store would have no quorum while this machine reboots.

@@ -174,8 +174,8 @@ impl Step<'_> {
             let node = plan.status.hostname.clone();
             Ok(timeout(CALL_TIMEOUT, client.uncordon(UncordonRequest { node })).await??.into_inner().lifted)
         };
-        // The result is true if the call has lifted a cordon.
-        if retry(uncordon).await.context("its Node may still be cordoned")? {
+        let was_cordon_lifted = retry(uncordon).await.context("its Node may still be cordoned")?;
+        if was_cordon_lifted {
             plan.say("uncordoned");
         }
         Ok(())

@@ -34,20 +34,25 @@ impl Topology {
     pub(super) fn is_worker(&self, address: &str, server_name: Option<&str>) -> bool {
         // An address whose port is not the machine API's (50000) is the end of a tunnel. Its host says nothing about
         // the machine behind the tunnel.
-        let host = if connect::is_forwarded(address) { None } else { machine_client::split(address).ok() };
-        let host = server_name.or(host.as_ref().map(|(host, _)| host.as_str())).unwrap_or(address);
-        let mut found =
-            self.0.iter().flatten().filter(|machine| machine.name == host || machine.address == host).peekable();
-        found.peek().is_some() && found.all(|machine| machine.is_worker)
+        let address_host = match machine_client::split(address) {
+            Ok((host, _)) if !connect::is_forwarded(address) => host,
+            _ => address.to_owned(),
+        };
+        let host = server_name.unwrap_or(&address_host);
+        let Some(machines) = &self.0 else { return false };
+        let found: Vec<_> = machines.iter().filter(|machine| machine.name == host || machine.address == host).collect();
+        !found.is_empty() && found.iter().all(|machine| machine.is_worker)
     }
 
     /// Returns the zone of a worker's Node, or an empty string if the Node has no zone label.
     pub(super) fn zone(&self, name: &str) -> anyhow::Result<&str> {
-        let reason = match self.0.as_ref().map(|all| all.iter().find(|machine| machine.name == name)) {
-            Some(Some(machine)) if machine.is_worker => return Ok(&machine.zone),
-            // A control plane of an older version reports neither roles nor zones.
-            Some(Some(_)) => "the control plane does not list it as a worker, and may need its upgrade first",
-            Some(None) => "it has no Node with an address",
+        let reason = match &self.0 {
+            Some(machines) => match machines.iter().find(|machine| machine.name == name) {
+                Some(machine) if machine.is_worker => return Ok(&machine.zone),
+                // A control plane of an older version reports neither roles nor zones.
+                Some(_) => "the control plane does not list it as a worker, and may need its upgrade first",
+                None => "it has no Node with an address",
+            },
             None => "the cluster's machines cannot be listed",
         };
         bail!(

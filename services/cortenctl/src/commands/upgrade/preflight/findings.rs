@@ -68,13 +68,13 @@ pub(super) fn of_object(resource: &Resource, listed: &Value) -> Vec<Finding> {
             found.push(Effect::Warns.of(&subject, format!("stays, but could not be created again: {error}")));
         }
     }
-    found.extend(
-        // Each `field` is a message of the form `unknown field "PATH"`.
-        unknown_fields.iter().map(|field| Effect::Warns.of(&subject, format!("its next update drops an {field}"))),
-    );
-    found.extend(
-        warnings::on_write(resource, None, &recreated, None).into_iter().map(|text| Effect::Warns.of(&subject, text)),
-    );
+    for field in &unknown_fields {
+        // `field` is a message of the form `unknown field "PATH"`.
+        found.push(Effect::Warns.of(&subject, format!("its next update drops an {field}")));
+    }
+    for text in warnings::on_write(resource, None, &recreated, None) {
+        found.push(Effect::Warns.of(&subject, text));
+    }
     // Leave out warnings about an object with a controller, since the user has to correct its owner instead.
     found.retain(|finding| finding.effect == Effect::Blocks || meta::controller_of(listed).is_none());
     found
@@ -179,9 +179,11 @@ mod tests {
             ("networking.k8s.io", "networkpolicies", policy, Some((Warns, "beyond the prefix length"))),
         ] {
             let found = findings_for(group, plural, spec, json!([]));
-            let is_wanted =
-                |(effect, part)| found.iter().any(|finding| finding.0 == effect && finding.1.contains(part));
-            assert!(want.map_or(found.is_empty(), is_wanted), "{plural} {want:?}: {found:?}");
+            let is_as_expected = match want {
+                Some((wanted, part)) => found.iter().any(|(effect, text)| *effect == wanted && text.contains(part)),
+                None => found.is_empty(),
+            };
+            assert!(is_as_expected, "{plural} {want:?}: {found:?}");
         }
     }
 

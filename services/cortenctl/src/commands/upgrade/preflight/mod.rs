@@ -145,10 +145,15 @@ async fn check_objects(api: &Api, found: &mut BTreeSet<Finding>) -> anyhow::Resu
     let is_builtin = |group: &str| registry.resources().iter().any(|resource| resource.group() == group);
     let groups = api.json("/apis").await?;
     let groups = tree::items(&groups, &["groups"]).iter().filter(|group| is_builtin(tree::str_at(group, &["name"])));
-    let versions = groups.flat_map(|group| tree::items(group, &["versions"]));
+    // The core group is not listed under `/apis`.
+    let mut api_versions = vec!["v1"];
+    for group in groups {
+        let versions = tree::items(group, &["versions"]);
+        api_versions.extend(versions.iter().map(|version| tree::str_at(version, &["groupVersion"])));
+    }
     let mut removed = Vec::new();
     let mut listed = BTreeSet::new();
-    for api_version in std::iter::once("v1").chain(versions.map(|version| tree::str_at(version, &["groupVersion"]))) {
+    for api_version in api_versions {
         let (group, version) = meta::group_version(api_version);
         let root = format!("/{}/{api_version}", if group.is_empty() { "api" } else { "apis" });
         let discovery = api.json(&root).await?;
