@@ -74,7 +74,13 @@ pub fn age_key(object: &Value) -> String {
 
 /// Copies the named fields of a JSON object, and skips any that are missing.
 pub fn select(map: &Value, fields: &[&str]) -> Value {
-    fields.iter().filter_map(|field| Some((*field, map.get(field)?.clone()))).collect()
+    let mut selected = serde_json::Map::new();
+    for field in fields {
+        if let Some(value) = map.get(field) {
+            selected.insert((*field).to_owned(), value.clone());
+        }
+    }
+    Value::Object(selected)
 }
 
 /// Reduces an object to the fields that identify it and its version.

@@ -46,8 +46,8 @@ pub struct Frontend {
 /// Selects the annotations of a Gateway's infrastructure that are meant for another load balancer.
 pub fn annotations(gateway: &Value) -> Vec<(String, Value)> {
     let all = gateway["spec"]["infrastructure"]["annotations"].as_object().into_iter().flatten();
-    let meant = all.filter(|(name, _)| BALANCERS.iter().any(|start| name.starts_with(start)));
-    meant.map(|(name, value)| (name.clone(), value.clone())).collect()
+    let selected = all.filter(|(name, _)| BALANCERS.iter().any(|prefix| name.starts_with(prefix)));
+    selected.map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
 /// Returns the name of a Gateway's Service. The Gateway's name is cut to 30 characters to stay within the limit of 63.
@@ -71,6 +71,6 @@ pub fn node_port(service: &Value, port: u16) -> Option<u16> {
 
 /// Lists the addresses that the load balancer has given to a Service.
 pub fn addresses(service: &Value) -> Vec<&str> {
-    let points = tree::items(service, &["status", "loadBalancer", "ingress"]);
-    points.iter().filter_map(|point| point["ip"].as_str()).collect()
+    let entries = tree::items(service, &["status", "loadBalancer", "ingress"]);
+    entries.iter().filter_map(|entry| entry["ip"].as_str()).collect()
 }

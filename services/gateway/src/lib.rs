@@ -78,8 +78,11 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let (publish, work) = watch::channel(None);
     // The leader task has its own shutdown signal, so that it keeps working during the handover.
     let (resign, resigned) = Shutdown::pair();
-    let leading = (!config.proxy_only)
-        .then(|| tokio::spawn(task::lasting("leader", leader::run(client.clone(), work, resigned))));
+    let leading = if config.proxy_only {
+        None
+    } else {
+        Some(tokio::spawn(task::lasting("leader", leader::run(client.clone(), work, resigned))))
+    };
     let stopping = async {
         shutdown.wait().await;
         // Tell the elected leader to stop directing clients to this node.
@@ -122,9 +125,11 @@ async fn follow(client: Client, config: Config, proxy: &Proxy, publish: watch::S
         secrets_deadline = None;
         proxy.serve(Arc::clone(&compiled.table)).await;
         // If our GatewayClass is missing, this is the API version in which the leader must create it.
-        let missing_class = caches.class_version().filter(|_| caches.get("GatewayClass", "", cluster::CLASS).is_none());
+        let has_class = caches.get("GatewayClass", "", cluster::CLASS).is_some();
+        let missing_class = if has_class { None } else { caches.class_version() };
         // Give the leader no work while a cache is incomplete. It would treat the missing objects as deleted.
-        publish.send_replace(caches.is_complete().then(|| Work { compiled: Arc::clone(&compiled), missing_class }));
+        let work = Work { compiled: Arc::clone(&compiled), missing_class };
+        publish.send_replace(if caches.is_complete() { Some(work) } else { None });
         // Limit compilation to a quarter of the time, so that rapid changes leave most of the CPU to the proxy.
         tokio::time::sleep(spent * 3).await;
         caches.changed(&compiled.services).await;

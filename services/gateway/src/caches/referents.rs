@@ -43,8 +43,14 @@ pub struct WatchedReferent {
     watched: Watched,
     /// Counts this watch against the client's [`PER_CONNECTION`] limit.
     _client: Arc<Client>,
-    /// The resource version that was parsed last, and the certificate in it.
-    parsed: Mutex<(String, Option<Arc<Certificate>>)>,
+    parsed: Mutex<ParsedCertificate>,
+}
+
+/// Caches the certificate of a Secret, so that each version of the Secret is parsed only once.
+#[derive(Default)]
+struct ParsedCertificate {
+    resource_version: String,
+    certificate: Option<Arc<Certificate>>,
 }
 
 impl WatchedReferent {
@@ -55,10 +61,12 @@ impl WatchedReferent {
     pub fn certificate(&self) -> Option<Arc<Certificate>> {
         let secret = self.object()?;
         let mut parsed = self.parsed.lock();
-        if parsed.0 != meta::resource_version(&secret) {
-            *parsed = (meta::resource_version(&secret).to_owned(), Certificate::from_secret(&secret).map(Arc::new));
+        if parsed.resource_version != meta::resource_version(&secret) {
+            let resource_version = meta::resource_version(&secret).to_owned();
+            let certificate = Certificate::from_secret(&secret).map(Arc::new);
+            *parsed = ParsedCertificate { resource_version, certificate };
         }
-        parsed.1.clone()
+        parsed.certificate.clone()
     }
 
     /// Estimates the object's memory in bytes. The data counts twice, because it is kept as text and in parsed form.

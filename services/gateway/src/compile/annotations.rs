@@ -21,8 +21,9 @@ use super::{Compiler, Problem, SecretCacheKey, problem};
 use crate::cluster::key;
 use crate::model::{AuthServer, BackendTls, Credentials, Referents, Transport, Upstream, Users};
 
-/// The maximum number of headers in one ConfigMap, and their maximum total size.
+/// The maximum number of headers in one ConfigMap.
 const MAX_HEADERS: usize = 64;
+/// The maximum total size of the headers in one ConfigMap.
 const MAX_HEADER_BYTES: usize = 64 << 10;
 /// The estimated bytes of memory that each byte of a ConfigMap's headers takes once it is parsed.
 const HEADER_COST_FACTOR: usize = 4;
@@ -45,8 +46,13 @@ fn secret_cache_key(secret: &Value, option: bool) -> SecretCacheKey {
 /// Otherwise the key `auth` holds an htpasswd file.
 fn parse_users(secret: &Value, is_map: bool) -> Option<Arc<Users>> {
     let text = if is_map {
-        let entries = secret["data"].as_object().into_iter().flatten();
-        entries.filter_map(|(user, _)| Some(format!("{user}:{}\n", secret_text(secret, user)?))).collect()
+        let mut htpasswd = String::new();
+        for (user, _) in secret["data"].as_object().into_iter().flatten() {
+            if let Some(hash) = secret_text(secret, user) {
+                htpasswd.push_str(&format!("{user}:{hash}\n"));
+            }
+        }
+        htpasswd
     } else {
         secret_text(secret, "auth")?
     };
@@ -57,7 +63,8 @@ fn parse_users(secret: &Value, is_map: bool) -> Option<Arc<Users>> {
 fn parse_credentials(secret: &Value, verifies: bool) -> Option<Arc<Credentials>> {
     let ca = if verifies { Some(secret_text(secret, "ca.crt")?) } else { None };
     let pair = secret_text(secret, "tls.crt").zip(secret_text(secret, "tls.key"));
-    Credentials::parse(ca.as_deref(), pair.map(|(chain, key)| format!("{chain}\n{key}")).as_deref()).map(Arc::new)
+    let identity = pair.map(|(chain, key)| format!("{chain}\n{key}"));
+    Credentials::parse(ca.as_deref(), identity.as_deref()).map(Arc::new)
 }
 
 impl Compiler<'_> {
@@ -138,16 +145,19 @@ impl Compiler<'_> {
         let entries = || map["data"].as_object().into_iter().flatten();
         let bytes: usize =
             entries().take(MAX_HEADERS).map(|(key, text)| key.len() + text.as_str().map_or(0, str::len)).sum();
-        if entries().nth(MAX_HEADERS).is_some() || bytes > MAX_HEADER_BYTES {
+        let has_too_many = entries().nth(MAX_HEADERS).is_some();
+        if has_too_many || bytes > MAX_HEADER_BYTES {
             return Err(invalid(&format!(
                 "ConfigMap {name} has more than {MAX_HEADERS} headers or {MAX_HEADER_BYTES} bytes"
             )));
         }
         self.charge(ingress, bytes * HEADER_COST_FACTOR)?;
         let header = |(key, value): (&String, &Value)| {
-            let header = key.parse().ok().filter(|header: &HeaderName| !RESERVED.contains(&header.as_str()));
-            let header = header.zip(value.as_str().map(str::trim).and_then(parse));
-            header.ok_or_else(|| invalid(&format!("the header {key} in ConfigMap {name} is invalid or reserved")))
+            let value = value.as_str().map(str::trim).and_then(parse);
+            match (key.parse::<HeaderName>(), value) {
+                (Ok(header), Some(value)) if !RESERVED.contains(&header.as_str()) => Ok((header, value)),
+                _ => Err(invalid(&format!("the header {key} in ConfigMap {name} is invalid or reserved"))),
+            }
         };
         entries().map(header).collect()
     }
@@ -182,7 +192,8 @@ impl Compiler<'_> {
             [name, namespace, "svc"] | [name, namespace, "svc", "cluster", "local"] => Some((namespace, name)),
             // These forms could also be external names, so they count as a Service only if that Service exists.
             [name, namespace] | [name, namespace, "svc", ..] => {
-                self.backend_service(ingress, namespace, name)?.map(|_| (namespace, name))
+                let exists = self.backend_service(ingress, namespace, name)?.is_some();
+                if exists { Some((namespace, name)) } else { None }
             }
             _ => None,
         };

@@ -28,7 +28,10 @@ impl Slice {
     fn read(slice: &Value, cluster: &dyn Cluster) -> Slice {
         let port = |entry: &Value| Some((tree::str_at(entry, &["name"]).to_owned(), port_number(&entry["port"])?));
         let endpoint = |entry: &Value| {
-            let ip = entry["addresses"][0].as_str()?.parse().ok().filter(|ip| cluster.may_dial(*ip))?;
+            let ip: IpAddr = entry["addresses"][0].as_str()?.parse().ok()?;
+            if !cluster.may_dial(ip) {
+                return None;
+            }
             let conditions = &entry["conditions"];
             // The API defines a missing `ready` or `serving` condition as true.
             let is_ready = conditions["ready"] != false;
@@ -40,6 +43,14 @@ impl Slice {
             endpoints: tree::items(slice, &["endpoints"]).iter().filter_map(endpoint).collect(),
         }
     }
+}
+
+/// Orders the endpoints of a Service. The lowest rank is the best: ready endpoints come before terminating ones, and
+/// then the preferred IP family comes before the other.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    is_terminating: bool,
+    is_other_family: bool,
 }
 
 impl Compiler<'_> {
@@ -134,8 +145,7 @@ impl Compiler<'_> {
         for slice in self.slices(service) {
             let Some((_, port)) = slice.ports.iter().find(|(name, _)| name == port_name) else { continue };
             for (ip, is_ready) in &slice.endpoints {
-                // The lowest rank is the best: ready before terminating, then the preferred IP family.
-                let rank = (!is_ready, ip.is_ipv6() != prefers_ipv6);
+                let rank = Rank { is_terminating: !is_ready, is_other_family: ip.is_ipv6() != prefers_ipv6 };
                 found.insert((rank, SocketAddr::new(*ip, *port)));
             }
         }

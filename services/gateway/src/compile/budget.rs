@@ -65,7 +65,9 @@ impl Compiler<'_> {
                 objects.push(set_aside(&excess));
             }
         }
-        objects.extend(namespaces.into_values().flat_map(|oldest| oldest.kept.into_values()).map(|(object, _)| object));
+        for oldest in namespaces.into_values() {
+            objects.extend(oldest.kept.into_values().map(|(object, _)| object));
+        }
         oldest_first(objects)
     }
 
@@ -96,7 +98,8 @@ pub(super) fn exceeded(things: &str) -> Problem {
 
 /// Returns the problem of an object that is set aside.
 pub(super) fn over_budget_problem(object: &Value) -> Option<Problem> {
-    object.get(SET_ASIDE).map(|_| exceeded(&format!("{} objects", meta::kind(object))))
+    let is_set_aside = object.get(SET_ASIDE).is_some();
+    if is_set_aside { Some(exceeded(&format!("{} objects", meta::kind(object)))) } else { None }
 }
 
 /// The hosts of the Ingresses that are set aside, by namespace. For `a.example.com`, the set also holds `.example.com`,
@@ -106,7 +109,8 @@ pub(super) struct UnservedHosts<'a>(BTreeMap<&'a str, BTreeSet<&'a str>>);
 
 impl<'a> UnservedHosts<'a> {
     pub(super) fn add(&mut self, ingress: &'a Value) {
-        for host in ingress[SET_ASIDE].as_str().into_iter().flat_map(|hosts| hosts.split(' ')) {
+        let Some(hosts) = ingress[SET_ASIDE].as_str() else { return };
+        for host in hosts.split(' ') {
             let wildcard = host.find('.').map_or("", |dot| &host[dot..]);
             self.0.entry(meta::namespace(ingress)).or_default().extend([host, wildcard]);
         }

@@ -44,20 +44,18 @@ impl Compiler<'_> {
         }
         // Only the hosts that the Ingress's namespace is allowed to use get a certificate.
         let hosts = tree::items(ingress, &["spec", "rules"]).iter().map(|rule| tree::str_at(rule, &["host"]));
-        for host in hosts
-            .filter(|host| !host.is_empty() && listener.owners.admits(host, meta::namespace(ingress)))
-            .collect::<BTreeSet<_>>()
-        {
+        let allowed_hosts: BTreeSet<&str> =
+            hosts.filter(|host| !host.is_empty() && listener.owners.admits(host, meta::namespace(ingress))).collect();
+        for host in allowed_hosts {
             let listed_for_host = listed.get(host);
-            if let Some((name, _)) = listed_for_host.filter(|(_, certificate)| !certificate.is_for(host)) {
+            let is_listed_valid = listed_for_host.is_some_and(|(_, certificate)| certificate.is_for(host));
+            if !is_listed_valid && let Some((name, _)) = listed_for_host {
                 let message = format!("the certificate in Secret {name} is not valid for {host}");
                 self.warn(ingress, problem("InvalidCertificateRef", message));
             }
             // Without a matching certificate, all of the Ingress's certificates are searched. The search is charged to
             // the namespace's budget, which limits the CPU and memory that one tenant can use in the gateway.
-            if listed_for_host.is_none_or(|(_, certificate)| !certificate.is_for(host))
-                && let Err(problem) = self.charge(ingress, all.len() * COMPARISON_COST)
-            {
+            if !is_listed_valid && let Err(problem) = self.charge(ingress, all.len() * COMPARISON_COST) {
                 return self.warn(ingress, problem);
             }
             let mut candidates = listed_for_host.map(|(_, certificate)| certificate).into_iter().chain(&all);

@@ -106,10 +106,10 @@ fn redirect(spec: &Value) -> Result<Redirect, Problem> {
     let status = u16::try_from(code).ok().and_then(|code| StatusCode::from_u16(code).ok());
     let status = status.filter(StatusCode::is_redirection).ok_or_else(|| unsupported(&format!("the status {code}")))?;
     let is_tls = match spec["scheme"].as_str() {
-        Some(scheme) if !matches!(scheme, "http" | "https") => {
-            return Err(unsupported(&format!("the scheme {scheme}")));
-        }
-        scheme => scheme.map(|scheme| scheme == "https"),
+        None => None,
+        Some("http") => Some(false),
+        Some("https") => Some(true),
+        Some(scheme) => return Err(unsupported(&format!("the scheme {scheme}"))),
     };
     let host = host(spec)?.map(str::to_owned);
     Ok(Redirect { status, is_tls, host, port: port_number(&spec["port"]), path: path(spec)? })

@@ -49,7 +49,8 @@ impl Compiler<'_> {
         for gateway in &gateways {
             if let Some((_, listeners)) = parents.remove(&key(gateway)) {
                 // The rejection of the Gateway's class takes precedence over the Gateway's own problems.
-                let rejection = class_of(gateway).cloned().flatten().or_else(|| rejection_reason(gateway, &listeners));
+                let class_rejection = class_of(gateway).cloned().flatten();
+                let rejection = class_rejection.or_else(|| rejection_reason(gateway, &listeners));
                 // A Gateway is also rejected if it exceeds the resource limits (the budget) of its namespace.
                 let over_budget = budget::over_budget_problem(gateway);
                 if let Some(problem) = &over_budget {
@@ -139,9 +140,9 @@ impl Compiler<'_> {
     /// Returns the reason for which clients cannot reach a Gateway yet.
     fn address_problem(&mut self, wanted: &Frontend, service: Option<&Value>) -> Option<Problem> {
         let name = format!("Service {}/{}", frontend::NAMESPACE, wanted.name);
-        let has_ports = |service: &&Value| wanted.ports.iter().all(|p| frontend::node_port(service, *p).is_some());
-        let Some(service) = service.filter(has_ports) else {
-            return Some(problem("Pending", format!("waiting for the ports of {name}")));
+        let service = match service {
+            Some(service) if wanted.ports.iter().all(|port| frontend::node_port(service, *port).is_some()) => service,
+            _ => return Some(problem("Pending", format!("waiting for the ports of {name}"))),
         };
         let assigned: Vec<_> = frontend::addresses(service).into_iter().map(str::parse::<IpAddr>).collect();
         if let Some(address) = wanted.addresses.iter().find(|address| !assigned.contains(&address.parse())) {

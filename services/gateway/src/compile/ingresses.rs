@@ -147,8 +147,10 @@ impl Compiler<'_> {
 
     /// Builds a listener that forwards TLS connections to `backend` without terminating them (`ssl-passthrough`).
     fn passthrough(&mut self, ingress: &Ingress<'_>, backend: &Value) -> Listener {
-        // A closed Ingress gets no upstream.
-        let upstream = self.ingress_backend(ingress, backend).filter(|_| ingress.referents.is_some());
+        // The backend is resolved even for a closed Ingress, since that records the backend's problems as warnings.
+        let resolved = self.ingress_backend(ingress, backend);
+        let is_closed = ingress.referents.is_none();
+        let upstream = if is_closed { None } else { resolved };
         let rule = Arc::new(Rule::to(Arc::clone(&ingress.closed.source), upstream));
         let mut listener = Listener { mode: Mode::Passthrough, ..Listener::default() };
         listener.routes.entry("").push(Arc::new(Route::new(PathMatch::prefix("/"), rule)));
@@ -165,9 +167,12 @@ impl Compiler<'_> {
         let mut routes = Vec::new();
         // A closed Ingress may have any number of paths, so consecutive ones are merged into a few routes. Each
         // location of any other Ingress is a run of its own.
-        for run in locations.chunk_by(|a, b| a.ingress == b.ingress && ingresses[a.ingress].referents.is_none()) {
-            let rule = self.ingress_rule(ingresses, host, &run[0]);
-            let rule = rule.map_or_else(|| Arc::clone(&ingresses[run[0].ingress].closed), Arc::new);
+        let is_closed = |index: usize| ingresses[index].referents.is_none();
+        for run in locations.chunk_by(|a, b| a.ingress == b.ingress && is_closed(a.ingress)) {
+            let rule = match self.ingress_rule(ingresses, host, &run[0]) {
+                Some(rule) => Arc::new(rule),
+                None => Arc::clone(&ingresses[run[0].ingress].closed),
+            };
             let paths = PathMatch::merge(run.iter().map(|location| PathMatch::from(&location.matcher)).collect());
             routes.extend(paths.into_iter().map(|path| Arc::new(Route::new(path, Arc::clone(&rule)))));
         }
@@ -203,18 +208,23 @@ impl Compiler<'_> {
             Action::Redirect(redirect) => policy.redirect = Some(redirect.clone()),
             Action::Forward { backend, canary } => {
                 upstream = self.ingress_backend(ingress, backend);
-                policy.canary = canary.and_then(|(index, backend)| {
-                    let upstream = self.ingress_backend(&ingresses[index], backend)?;
-                    (!upstream.endpoints.is_empty()).then(|| (Arc::clone(&ingresses[index].annotations), upstream))
-                });
+                if let Some((index, canary_backend)) = *canary
+                    && let Some(canary_upstream) = self.ingress_backend(&ingresses[index], canary_backend)
+                    && !canary_upstream.endpoints.is_empty()
+                {
+                    policy.canary = Some((Arc::clone(&ingresses[index].annotations), canary_upstream));
+                }
                 if let Some(auth) = &ingress.annotations.access.external {
-                    let server = self.auth_server(ingress.object, auth, name);
-                    policy.auth_server = server.map_err(|problem| self.warn(ingress.object, problem)).ok();
+                    match self.auth_server(ingress.object, auth, name) {
+                        Ok(server) => policy.auth_server = Some(server),
+                        Err(problem) => self.warn(ingress.object, problem),
+                    }
                 }
             }
         }
         // If no annotation affects the requests, omit the policy, so that they take the proxy's faster path.
-        let policy = (!ingress.annotations.is_plain || policy.canary.is_some()).then(|| Box::new(policy));
+        let policy =
+            if ingress.annotations.is_plain && policy.canary.is_none() { None } else { Some(Box::new(policy)) };
         let source = Arc::clone(&ingress.closed.source);
         Some(Rule { policy, transport: referents.transport.clone(), ..Rule::to(source, upstream) })
     }
@@ -235,6 +245,12 @@ impl Compiler<'_> {
                 self.upstream(ingress.object, namespace, name, &service.unwrap_or_default()["spec"]["ports"][0]["port"])
             });
         }
-        upstream.map_err(|problem| self.warn(ingress.object, problem)).ok()
+        match upstream {
+            Ok(upstream) => Some(upstream),
+            Err(problem) => {
+                self.warn(ingress.object, problem);
+                None
+            }
+        }
     }
 }

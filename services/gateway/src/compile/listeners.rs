@@ -136,15 +136,17 @@ impl Compiler<'_> {
             let selector = namespaces.get("selector").and_then(|selector| LabelSelector::from_object(selector).ok());
             namespace.zip(selector).is_some_and(|(namespace, selector)| selector.matches(meta::labels(&namespace)))
         };
-        listener.kinds.contains(&meta::kind(route))
-            && match namespaces["from"].as_str().unwrap_or("Same") {
-                "All" => true,
-                "Same" => meta::namespace(gateway) == meta::namespace(route),
-                "Selector" => {
-                    *listener.selected.borrow_mut().entry(meta::namespace(route).to_owned()).or_insert_with(is_selected)
-                }
-                _ => false,
+        if !listener.kinds.contains(&meta::kind(route)) {
+            return false;
+        }
+        match namespaces["from"].as_str().unwrap_or("Same") {
+            "All" => true,
+            "Same" => meta::namespace(gateway) == meta::namespace(route),
+            "Selector" => {
+                *listener.selected.borrow_mut().entry(meta::namespace(route).to_owned()).or_insert_with(is_selected)
             }
+            _ => false,
+        }
     }
 
     /// Builds a listener's status. `waiting` is the reason for which the whole Gateway is not programmed.
@@ -162,9 +164,11 @@ impl Compiler<'_> {
             let cause = listener.rejection.as_ref().or(listener.unresolved.as_ref());
             cause.map(|cause| problem("Invalid", cause.message.as_str()))
         };
-        let conflicted = match listener.rejection.as_ref().filter(|rejection| rejection.reason.ends_with("Conflict")) {
-            Some(conflict) => condition("Conflicted", true, conflict.reason, &conflict.message),
-            None => condition("Conflicted", false, "NoConflicts", ""),
+        let conflicted = match &listener.rejection {
+            Some(rejection) if rejection.reason.ends_with("Conflict") => {
+                condition("Conflicted", true, rejection.reason, &rejection.message)
+            }
+            _ => condition("Conflicted", false, "NoConflicts", ""),
         };
         let conditions = vec![
             condition_unless("Accepted", listener.rejection.as_ref()),

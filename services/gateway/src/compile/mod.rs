@@ -42,8 +42,8 @@ pub struct Compiled {
     pub dormant: BTreeSet<String>,
     /// The objects whose status is out of date, each with the fields to replace.
     pub statuses: Vec<(Arc<Value>, Value)>,
-    /// The problems to report as Events, each with its object. The object is over budget, or is an Ingress, which has
-    /// no conditions.
+    /// The problems to report as Events, each with its object. Events are used for Ingresses, which have no
+    /// conditions, and for objects that are over budget.
     pub warnings: Vec<(Arc<Value>, Problem)>,
     /// The Services that were looked for. Changes to other Services or their endpoints need no new compilation.
     pub services: BTreeSet<Key>,

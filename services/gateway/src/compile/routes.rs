@@ -45,12 +45,11 @@ impl Compiler<'_> {
             // `rules.routes` has one entry of the routing table for each match of each rule.
             let listener_cost = hosts * (HOST_COST + rules.routes.len() * MATCH_COST);
             // Charge for the search among the listeners first, and then for each listener that matches.
-            let listener_indexes = self
-                .charge_route(route, listeners.len() * COMPARISON_COST)
-                .and_then(|()| self.listener_indexes(route, reference, gateway, listeners))
-                .and_then(|listener_indexes| {
-                    self.charge_route(route, listener_indexes.len() * listener_cost).map(|()| listener_indexes)
-                });
+            let listener_indexes = self.charge_route(route, listeners.len() * COMPARISON_COST).and_then(|()| {
+                let indexes = self.listener_indexes(route, reference, gateway, listeners)?;
+                self.charge_route(route, indexes.len() * listener_cost)?;
+                Ok(indexes)
+            });
             let rejection = match &listener_indexes {
                 Err(problem) => Some(problem),
                 // A route without any valid rule is rejected. One with some valid rules is only PartiallyInvalid.

@@ -82,7 +82,13 @@ impl Compiler<'_> {
         }
         let mut backends = Vec::new();
         for reference in tree::items(spec, &["backendRefs"]) {
-            let upstream = self.backend(route, reference).map_err(|problem| unresolved.get_or_insert(problem)).ok();
+            let upstream = match self.backend(route, reference) {
+                Ok(upstream) => Some(upstream),
+                Err(problem) => {
+                    unresolved.get_or_insert(problem);
+                    None
+                }
+            };
             let weight = reference["weight"].as_u64().unwrap_or(1);
             let filters = self.filters(route, reference, unresolved)?;
             if weight > 0 {
@@ -106,12 +112,13 @@ impl Compiler<'_> {
 /// Returns the shorter of the timeouts `request` and `backendRequest`, where zero means none. They are equivalent here,
 /// since a request gets one response from one backend.
 fn timeout(timeouts: &Value) -> Result<Option<Duration>, Problem> {
-    let mut given = Vec::new();
+    let mut given: Vec<Duration> = Vec::new();
     for text in ["request", "backendRequest"].into_iter().filter_map(|field| timeouts[field].as_str()) {
         given.push(duration::parse(text).map_err(|_| unsupported(&format!("the timeout {text:?}")))?);
     }
-    // The key sorts zero last, so it is chosen only if no real timeout is given.
-    Ok(given.into_iter().min_by_key(|timeout| (timeout.is_zero(), *timeout)))
+    let shortest_nonzero = given.iter().filter(|timeout| !timeout.is_zero()).min();
+    // The result is zero only if all given timeouts are zero.
+    Ok(shortest_nonzero.or(given.first()).copied())
 }
 
 fn count_patterns(entry: &Value) -> usize {

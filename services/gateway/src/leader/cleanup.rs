@@ -107,8 +107,10 @@ fn withdrawal(object: &Value, addresses: &BTreeSet<&str>) -> Option<Value> {
         return Some(json!({"loadBalancer": {"ingress": []}}));
     }
     let mut shown = tree::items(object, &["status", "addresses"]).iter().filter_map(|entry| entry["value"].as_str());
-    let is_ours = shown.any(|address| addresses.contains(address));
-    is_ours.then(|| json!({"addresses": null, "conditions": null, "listeners": null}))
+    if shown.any(|address| addresses.contains(address)) {
+        return Some(json!({"addresses": null, "conditions": null, "listeners": null}));
+    }
+    None
 }
 
 #[cfg(test)]

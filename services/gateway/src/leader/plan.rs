@@ -17,8 +17,9 @@ use crate::cluster::{SERVICE_NAME, oldest_first};
 use crate::compile::Compiled;
 use crate::frontend::{self, Frontend, NODE_PORTS};
 
-/// The label that marks all objects that the gateway creates, and its value.
+/// The label that marks all objects that the gateway creates.
 const MANAGED_BY_LABEL: &str = "app.kubernetes.io/managed-by";
+/// The value of [`MANAGED_BY_LABEL`].
 const MANAGER: &str = "corten-gateway";
 /// The most endpoints that an EndpointSlice can hold.
 const SLICE_SIZE: usize = 1000;
@@ -35,8 +36,8 @@ pub enum Write {
 pub struct Node {
     pub name: String,
     pub addresses: Vec<IpAddr>,
-    /// True if the node's gateway is serving. It is `None` until the leader, the elected gateway that makes these
-    /// writes, knows that.
+    /// Whether the node's gateway is serving. `None` until the leader (the elected gateway that makes these writes) has
+    /// tried to connect to the node.
     pub serves: Option<bool>,
 }
 
@@ -62,9 +63,8 @@ pub fn ready_nodes(nodes: &[Arc<Value>]) -> Vec<Node> {
     let mut ready = BTreeMap::new();
     for node in nodes {
         let internal = tree::items(node, &["status", "addresses"]).iter().filter(|entry| entry["type"] == "InternalIP");
-        let addresses: Vec<IpAddr> = internal
-            .filter_map(|entry| Some(entry["address"].as_str()?.parse::<IpAddr>().ok()?.to_canonical()))
-            .collect();
+        let parsed = internal.filter_map(|entry| tree::str_at(entry, &["address"]).parse::<IpAddr>().ok());
+        let addresses: Vec<IpAddr> = parsed.map(|address| address.to_canonical()).collect();
         // A kubelet reports its own addresses. Skip a node with a loopback, link-local or similar address, since the
         // API server would reject the whole EndpointSlice.
         if !addresses.is_empty() && addresses.iter().copied().all(crate::cluster::is_remote) {
@@ -124,7 +124,9 @@ fn allocate_ports<'a>(wanted: &'a [Frontend], services: &[Arc<Value>]) -> BTreeM
     let mut holders = BTreeMap::new();
     for service in services {
         for entry in tree::items(service, &["spec", "ports"]) {
-            holders.entry(entry["targetPort"].as_u64()).or_insert((meta::name(service), entry["port"].as_u64()));
+            if let Some(target) = entry["targetPort"].as_u64() {
+                holders.entry(target).or_insert((meta::name(service), entry["port"].as_u64()));
+            }
         }
     }
     let mut allocated: BTreeMap<&str, PortMap> = BTreeMap::new();
@@ -133,14 +135,14 @@ fn allocate_ports<'a>(wanted: &'a [Frontend], services: &[Arc<Value>]) -> BTreeM
         let service = services.iter().find(|service| meta::name(service) == name);
         let current_target = service.and_then(|service| frontend::node_port(service, port));
         // The current node port is kept only if this port of this Service is its holder.
-        let current_target = current_target.filter(|target| holders.get(&Some(u64::from(*target))) == Some(&holder));
+        let current_target = current_target.filter(|target| holders.get(&u64::from(*target)) == Some(&holder));
         // Search for a free port from a position given by a hash, and wrap around. A port that was just released then
         // rarely goes straight to another Gateway.
         let start = usize::try_from(frontend::hash(&format!("{name}:{port}")) % NODE_PORTS.len() as u64).unwrap_or(0);
         let mut candidates = NODE_PORTS.skip(start).chain(NODE_PORTS);
-        let target = current_target.or_else(|| candidates.find(|free| !holders.contains_key(&Some(u64::from(*free)))));
+        let target = current_target.or_else(|| candidates.find(|free| !holders.contains_key(&u64::from(*free))));
         if let Some(target) = target {
-            holders.insert(Some(u64::from(target)), holder);
+            holders.insert(u64::from(target), holder);
             allocated.entry(name).or_default().insert(port, target);
         }
     }
@@ -157,12 +159,21 @@ fn service_write(frontend: &Frontend, ports: &PortMap, existing: Option<&Value>)
     if existing.is_none() {
         // These fields are set only at creation, so administrators may change them. The policy Local preserves the
         // client's address.
-        service["spec"] = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "ports": service["spec"]["ports"],
-            "ipFamilyPolicy": "PreferDualStack", "allocateLoadBalancerNodePorts": false});
+        service["spec"] = json!({
+            "type": "LoadBalancer",
+            "externalTrafficPolicy": "Local",
+            "ports": service["spec"]["ports"],
+            "ipFamilyPolicy": "PreferDualStack",
+            "allocateLoadBalancerNodePorts": false,
+        });
     }
     if let Some(gateway) = &frontend.gateway {
         let addresses = Some(frontend.addresses.join(",")).filter(|addresses| !addresses.is_empty());
-        let mut annotations = json!({"corten.dev/gateway": gateway, "corten.dev/load-balancer-ips": addresses, frontend::POOL: frontend.pool});
+        let mut annotations = json!({
+            "corten.dev/gateway": gateway,
+            "corten.dev/load-balancer-ips": addresses,
+            frontend::POOL: frontend.pool,
+        });
         copy_annotations(frontend, existing, &mut annotations);
         // Null removes an annotation in a patch, but has no place in a new object.
         if existing.is_none()
@@ -197,8 +208,10 @@ fn slice_fields(family: &str, ports: &PortMap, existing: Option<&Value>, nodes: 
         let address = node.addresses.iter().find(|ip| ip.is_ipv4() == (family == "IPv4"))?;
         // Until the leader has heard from a node, as after an election, the node stays listed or unlisted as it is.
         let serves = node.serves.unwrap_or_else(|| listed.iter().any(|entry| entry["nodeName"] == node.name));
-        serves
-            .then(|| json!({"addresses": [address.to_string()], "nodeName": node.name, "conditions": {"ready": true}}))
+        if !serves {
+            return None;
+        }
+        Some(json!({"addresses": [address.to_string()], "nodeName": node.name, "conditions": {"ready": true}}))
     };
     let entry = |(port, target)| json!({"name": format!("tcp-{port}"), "protocol": "TCP", "port": target});
     json!({"addressType": family, "ports": ports.iter().map(entry).collect::<Value>(),
@@ -218,7 +231,8 @@ pub fn new_object(resource: Resource<'_>, name: &str, mut fields: Value) -> Valu
 fn create_or_patch(resource: Resource<'static>, name: &str, fields: Value, existing: Option<&Value>) -> Option<Write> {
     match existing {
         None => Some(Write::Create(resource, new_object(resource, name, fields))),
-        Some(existing) => (!has_fields(existing, &fields)).then(|| Write::Patch(resource, name.to_owned(), fields)),
+        Some(existing) if has_fields(existing, &fields) => None,
+        Some(_) => Some(Write::Patch(resource, name.to_owned(), fields)),
     }
 }
 

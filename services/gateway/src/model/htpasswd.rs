@@ -10,8 +10,9 @@ use sha_crypt::{Sha256Params, Sha512Params, sha256_crypt_b64, sha512_crypt_b64};
 use sha1::Sha1;
 use subtle::ConstantTimeEq;
 
-/// The highest cost of bcrypt and the most rounds of SHA-crypt. Either takes about a second.
+/// The highest cost of bcrypt. At this cost, checking a password takes about a second.
 const MAX_BCRYPT_COST: u32 = 14;
+/// The most rounds of SHA-crypt, which also take about a second.
 const MAX_SHA_ROUNDS: usize = 1_000_000;
 /// The maximum length of a password in bytes, as in htpasswd. The cost of some schemes grows with the length.
 const MAX_PASSWORD_BYTES: usize = 256;
@@ -35,8 +36,9 @@ impl Users {
         let mut users = Users::default();
         for line in text.lines().filter(|line| !line.trim().is_empty() && !line.starts_with('#')) {
             let mut fields = line.split(':');
-            match fields.next().zip(fields.next().and_then(PasswordHash::parse)) {
-                Some((name, hash)) => {
+            let name = fields.next().unwrap_or_default();
+            match fields.next().and_then(PasswordHash::parse) {
+                Some(hash) => {
                     users.hashes.entry(name.to_owned()).or_insert(Arc::new(hash));
                 }
                 None => users.unusable += 1,
@@ -73,12 +75,11 @@ enum Scheme {
 impl PasswordHash {
     fn parse(text: &str) -> Option<PasswordHash> {
         // The limit on a password's length also applies to the hash string, and thus bounds the salt.
+        if text.len() > MAX_PASSWORD_BYTES {
+            return None;
+        }
         let new = |scheme, salt: &[u8], digest: &[u8]| {
-            (text.len() <= MAX_PASSWORD_BYTES).then(|| PasswordHash {
-                scheme,
-                salt: salt.to_vec(),
-                digest: digest.to_vec(),
-            })
+            Some(PasswordHash { scheme, salt: salt.to_vec(), digest: digest.to_vec() })
         };
         if let Some(password) = text.strip_prefix("{PLAIN}") {
             return new(Scheme::Plain, b"", password.as_bytes());

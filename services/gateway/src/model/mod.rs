@@ -110,10 +110,12 @@ impl Listener {
     fn first_match(&self, host: &str, path: &str, request: &Parts) -> Result<Option<&Arc<Route>>, Overloaded> {
         let query = OnceCell::new();
         for route in self.routes.matching(host).chain(self.fallbacks.matching(host)).flatten() {
-            let outcome = route.matches(path, request, &query);
-            // A route whose regular expression was skipped (`Err`) might have matched, so it ends the search too.
-            if outcome != Ok(false) && self.owners.admits(host, route.rule.namespace()) {
-                return outcome.map(|_| Some(route));
+            let is_admitted = || self.owners.admits(host, route.rule.namespace());
+            match route.matches(path, request, &query) {
+                Ok(true) if is_admitted() => return Ok(Some(route)),
+                // A route whose regular expression was skipped might have matched, so it ends the search too.
+                Err(overloaded) if is_admitted() => return Err(overloaded),
+                _ => {}
             }
         }
         Ok(None)
@@ -144,7 +146,8 @@ impl Route {
         Route { path, method: None, headers: Vec::new(), query: Vec::new(), rank, rule }
     }
 
-    /// Sorts routes by precedence. Equal ones keep their order.
+    /// Sorts routes by precedence, the highest first. The rank of the path decides first, then whether a method is
+    /// required, then the number of headers, and then the number of query parameters. Equal routes keep their order.
     pub fn sort(routes: &mut [Arc<Route>]) {
         routes.sort_by_key(|r| std::cmp::Reverse((r.rank, r.method.is_some(), r.headers.len(), r.query.len())));
     }

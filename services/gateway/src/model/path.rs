@@ -43,7 +43,9 @@ fn remove_dot_segments(path: &[u8]) -> Vec<u8> {
     for segment in split() {
         match segment {
             b"" | b"." => {}
-            b".." => drop(segments.pop()),
+            b".." => {
+                segments.pop();
+            }
             _ => segments.push(segment),
         }
     }

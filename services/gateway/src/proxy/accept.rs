@@ -43,7 +43,7 @@ pub async fn serve(stream: TcpStream, client: Client) {
 
 /// Serves the presence port, by which the elected leader of the gateways learns that this node can take traffic. Sends
 /// one byte and holds the connection until the port is drained. Anybody can connect, so the connection also times out,
-/// and the leader must renew it.
+/// after which the leader reconnects.
 async fn serve_presence(mut stream: TcpStream, client: &Client) {
     client.watchdog.enter(Phase::Busy);
     // The read only waits for the peer to close the connection or to send a byte.
@@ -69,7 +69,7 @@ async fn serve_plaintext(mut stream: TcpStream, client: Client) {
 /// Serves HTTP. `unread` holds the bytes that were already read from `stream` to detect the protocol.
 async fn serve_http(stream: Box<dyn Stream>, unread: Bytes, client: Client, is_http2: bool) {
     // The socket reports traffic to the watchdog, except with HTTP/2, whose pings must not count as progress.
-    let watchdog = (!is_http2).then(|| Rc::clone(&client.watchdog));
+    let watchdog = if is_http2 { None } else { Some(Rc::clone(&client.watchdog)) };
     let socket = Socket::new(stream, unread, watchdog, client.account.charge(0));
     if is_http2 {
         Box::pin(serve2::serve(socket, Rc::new(client))).await;

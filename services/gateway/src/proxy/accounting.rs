@@ -148,7 +148,7 @@ impl Account {
         charge
     }
 
-    /// Sets the task to abort when the connection is shed. Aborts it at once if that has happened already.
+    /// Sets the task to abort when the connection is shed. If the connection is shed already, aborts the task at once.
     pub fn attach(&self, task: AbortHandle) {
         match &mut *self.state.lock() {
             Some(state) => state.task = Some(task),
@@ -231,7 +231,11 @@ mod tests {
                 limiter.tick();
             }
         };
-        std::thread::scope(|scope| (0..4).for_each(|_| drop(scope.spawn(work))));
+        std::thread::scope(|scope| {
+            for _ in 0..4 {
+                scope.spawn(work);
+            }
+        });
         assert_eq!([limiter.count.load(Relaxed), limiter.bytes.load(Relaxed)], [0, 0]);
     }
 

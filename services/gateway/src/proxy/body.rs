@@ -125,7 +125,7 @@ impl RequestBody {
     /// Applies a rule's size limit and idle timeouts.
     pub fn limit(&mut self, transport: &Transport) {
         self.allowance = transport.max_body_size.unwrap_or(u64::MAX);
-        if transport.send_timeout.or(transport.read_timeout).is_some() {
+        if transport.send_timeout.is_some() || transport.read_timeout.is_some() {
             let usual = self.watchdog.phase();
             let send = transport.send_timeout.map_or(usual, Phase::for_idle_timeout);
             let read = transport.read_timeout.map_or(usual, Phase::for_idle_timeout);
@@ -188,7 +188,8 @@ impl RequestBody {
         let mut frame = match &mut self.source {
             Source::Http1(body) => ready!(Pin::new(body).poll_frame(cx)).transpose().map_err(|_| ProxyError::Client)?,
             Source::Http2(stream) => ready!(poll_stream(stream, cx)).map_err(|_| ProxyError::Client)?,
-            Source::Whole(bytes) => (!bytes.is_empty()).then(|| Frame::data(std::mem::take(bytes))),
+            Source::Whole(bytes) if bytes.is_empty() => None,
+            Source::Whole(bytes) => Some(Frame::data(std::mem::take(bytes))),
         };
         if let Some(trailers) = frame.as_mut().and_then(Frame::trailers_mut) {
             headers::clean_trailers(trailers);

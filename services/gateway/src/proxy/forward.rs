@@ -60,7 +60,9 @@ pub async fn handle(
         Ok(ref route) => {
             if let Some(timeout) = route.rule.timeout {
                 upload.watchdog.enter(Phase::for_request_timeout(timeout));
-                deadline = (!timeout.is_zero()).then(|| Box::pin(tokio::time::sleep(timeout)));
+                if !timeout.is_zero() {
+                    deadline = Some(Box::pin(tokio::time::sleep(timeout)));
+                }
             } else if is_grpc {
                 // gRPC streams can be idle for a long time, and neither a GRPCRoute nor an Ingress can set a timeout.
                 upload.watchdog.enter(Phase::Tunnel);
@@ -70,8 +72,8 @@ pub async fn handle(
                 backend::Call { head: &mut head, upload: &mut upload, transport, inform, deadline: &mut deadline };
             match &route.rule.policy {
                 Some(policy) => {
-                    Box::pin(policy::proxy(client, route, policy, call, policy_headers.insert(Default::default())))
-                        .await
+                    let added_headers = policy_headers.insert(policy::ResponseHeaders::default());
+                    Box::pin(policy::proxy(client, route, policy, call, added_headers)).await
                 }
                 None => proxy(client, route, call).await,
             }

@@ -40,12 +40,13 @@ pub fn authority(head: &Parts) -> Result<HeaderValue, (StatusCode, &'static str)
         return Err(bad("the request must have exactly one Host header"));
     }
     // The authority of HTTP/2, or of an absolute target, takes precedence over the header.
-    let authority = head.uri.authority().and_then(|authority| HeaderValue::from_str(authority.as_str()).ok());
-    // HTTP/1.0 health checks often name no host. Like ingress-nginx, send `_`, the name of nginx's default server.
-    let nameless = || (head.version == Version::HTTP_10).then(|| HeaderValue::from_static("_"));
-    let authority =
-        authority.or_else(|| host.cloned()).or_else(nameless).filter(|authority| is_authority(authority.as_bytes()));
-    authority.ok_or(bad("the request has no valid host"))
+    let from_uri = head.uri.authority().and_then(|authority| HeaderValue::from_str(authority.as_str()).ok());
+    match from_uri.or_else(|| host.cloned()) {
+        Some(authority) if is_authority(authority.as_bytes()) => Ok(authority),
+        // HTTP/1.0 health checks often name no host. Like ingress-nginx, send `_`, the name of nginx's default server.
+        None if head.version == Version::HTTP_10 => Ok(HeaderValue::from_static("_")),
+        _ => Err(bad("the request has no valid host")),
+    }
 }
 
 /// Accepts `NAME` or `[IPV6_ADDRESS]`, each with an optional port. Anything else is refused, because a backend might
@@ -64,8 +65,11 @@ fn is_authority(text: &[u8]) -> bool {
 /// Splits an authority into the host and `:PORT`. The second part is empty if there is no port.
 fn split_port(authority: &[u8]) -> (&[u8], &[u8]) {
     // If a `]` follows the last colon, that colon is part of an IPv6 address.
-    let last = authority.iter().rposition(|byte| matches!(byte, b':' | b']'));
-    authority.split_at(last.filter(|at| authority[*at] == b':').unwrap_or(authority.len()))
+    let host_length = match authority.iter().rposition(|byte| matches!(byte, b':' | b']')) {
+        Some(at) if authority[at] == b':' => at,
+        _ => authority.len(),
+    };
+    authority.split_at(host_length)
 }
 
 /// Returns the host of a checked authority, without port and final dot.
@@ -146,8 +150,8 @@ pub fn prepare(head: &mut Parts, authority: &HeaderValue) -> Result<(), (StatusC
     }
     // HTTP/2 may split the cookies into several headers, but HTTP/1.1 allows only one (RFC 9113, section 8.2.3).
     if head.version == Version::HTTP_2 && headers.get_all(COOKIE).iter().nth(1).is_some() {
-        let crumbs: Vec<&[u8]> = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
-        if let Ok(joined) = HeaderValue::from_bytes(&crumbs.join(&b"; "[..])) {
+        let cookies: Vec<&[u8]> = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
+        if let Ok(joined) = HeaderValue::from_bytes(&cookies.join(&b"; "[..])) {
             headers.insert(COOKIE, joined);
         }
     }
@@ -212,7 +216,9 @@ mod tests {
         let (version, text) = input.split_first()?;
         let mut lines = [httparse::EMPTY_HEADER; MAX_HEADER_LINES];
         let mut request = httparse::Request::new(&mut lines);
-        request.parse(text).ok().filter(|status| status.is_complete())?;
+        if !request.parse(text).ok()?.is_complete() {
+            return None;
+        }
         // The ASCII code of `0` is 48, a multiple of 3. The remainder also maps any mutated byte to a version.
         let version = [Version::HTTP_10, Version::HTTP_11, Version::HTTP_2][usize::from(*version % 3)];
         let mut builder = http::Request::builder().method(request.method?).uri(request.path?).version(version);

@@ -111,7 +111,8 @@ mod tests {
         let metrics = Metrics::default();
         let series = || -> Vec<String> {
             let page = metrics.page(0, 0);
-            page.lines().filter_map(|line| Some(line.strip_prefix("gateway_route_requests_total")?.into())).collect()
+            let samples = page.lines().filter_map(|line| line.strip_prefix("gateway_route_requests_total"));
+            samples.map(str::to_owned).collect()
         };
         // A TLSRoute receives no HTTP requests, so it must get no series. Neither must the empty source.
         metrics.retain(&["GRPCRoute/n/idle", "Ingress/n/busy", "TLSRoute/n/opaque"].map(Arc::from).into());

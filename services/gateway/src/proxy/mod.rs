@@ -106,7 +106,9 @@ fn start_thread<F: Future<Output = ()>>(
                 let _ = report.send(Ok(()));
                 runtime.block_on(task::local::lasting(name, work()));
             }
-            Err(error) => drop(report.send(Err(error))),
+            Err(error) => {
+                let _ = report.send(Err(error));
+            }
         }
     })?;
     started.recv().map_err(io::Error::other)?

@@ -52,8 +52,9 @@ impl Ports {
         self.wanted.clear();
         if let Some(table) = table {
             self.shared.metrics.retain(&table.sources);
-            self.wanted
-                .extend(table.ports.iter().map(|(number, port)| (*number, (Purpose::Traffic, Arc::clone(port)))));
+            for (number, port) in &table.ports {
+                self.wanted.insert(*number, (Purpose::Traffic, Arc::clone(port)));
+            }
             self.wanted.entry(METRICS_PORT).or_insert((Purpose::Metrics, Arc::default()));
             if is_present {
                 self.wanted.entry(PRESENCE_PORT).or_insert((Purpose::Presence, Arc::default()));
@@ -63,12 +64,12 @@ impl Ports {
             // A node port can be reassigned to another Gateway, which must not inherit the open connections. So keep
             // the socket only if it still serves the same Service and port.
             let identity = |port: &Port| (port.frontend.clone(), port.number, port.is_tls);
-            match self.wanted.get(&number).filter(|(_, port)| identity(port) == identity(&bound.port())) {
-                Some((_, port)) => {
+            match self.wanted.get(&number) {
+                Some((_, port)) if identity(port) == identity(&bound.port()) => {
                     bound.replace(Arc::clone(port));
                     self.bound.insert(number, (bound, task));
                 }
-                None => {
+                _ => {
                     bound.drain();
                     self.workers.wake_connections();
                     task.abort();

@@ -24,8 +24,9 @@ use super::state::Client;
 use super::watchdog::{Phase, Watchdog};
 
 const STREAMS_PER_CONNECTION: u32 = 100;
-/// The flow-control windows in bytes, for one request and for the whole connection.
+/// The flow-control window of one request, in bytes.
 const STREAM_WINDOW: u32 = 256 << 10;
+/// The flow-control window of the whole connection, in bytes.
 const CONNECTION_WINDOW: u32 = 1 << 20;
 /// The maximum number of bytes of one response that are buffered until the connection can send them.
 const SEND_BUFFER: usize = 64 << 10;

@@ -90,7 +90,7 @@ impl Slots {
     pub fn take(&self, limit: usize) -> Option<Slots> {
         // Clone before checking the count, so that two threads cannot both take the last slot.
         let slot = self.clone();
-        (self.used() <= limit).then_some(slot)
+        if self.used() <= limit { Some(slot) } else { None }
     }
 }
 

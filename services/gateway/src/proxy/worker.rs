@@ -36,11 +36,18 @@ struct Accepted {
     guards: (Slots, Slots, TaskTrackerToken),
 }
 
-/// The means to reach one worker.
+/// The accepting thread's handle of one worker.
 struct Handle {
     queue: mpsc::Sender<Accepted>,
     /// Counts the worker's connections: each connection holds a clone.
     connections: Slots,
+}
+
+/// How busy a worker is. The fields are compared in order, so a full queue outweighs any number of connections.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Load {
+    is_queue_full: bool,
+    connections: usize,
 }
 
 /// The handles of all workers. The workers end when this value is dropped.
@@ -77,7 +84,10 @@ impl Workers {
             return;
         };
         // Choose a worker with a full queue last, since waiting for its queue would block the accept loop.
-        let load = |worker: &&Handle| (worker.queue.capacity() == 0, worker.connections.used());
+        let load = |worker: &&Handle| Load {
+            is_queue_full: worker.queue.capacity() == 0,
+            connections: worker.connections.used(),
+        };
         let Some(worker) = self.handles.iter().min_by_key(load) else { return };
         let account = shared.limiter.open(network(address));
         let guards = (slot, worker.connections.clone(), shared.connections.token());

@@ -62,7 +62,9 @@ async fn a_secret_is_parsed_once_per_version_and_a_pending_request_does_not_keep
         let now = "";
         let table = compile(&rig.world, host_ownership, now, &mut memos).table;
         let port = table.ports.values().find(|port| port.is_tls).unwrap();
-        let rule = &port.listeners.matching("").next().unwrap().routes.matching("a.test").next().unwrap()[0].rule;
+        let listener = port.listeners.matching("").next().unwrap();
+        let routes = listener.routes.matching("a.test").next().unwrap();
+        let rule = &routes[0].rule;
         let credentials = rule.transport.tls.as_ref().unwrap().credentials.clone().unwrap();
         (credentials, Arc::clone(&rule.policy.as_ref().unwrap().referents.users))
     });

@@ -182,14 +182,9 @@ async fn shares(rig: &Rig, request: &str, expected: &str) -> Vec<String> {
         let found = all.iter().filter(|other| *other == word).count();
         // A word that is expected in 0% of the outcomes must never occur.
         let margin = if percent == 0 { 0 } else { 13 * REQUESTS_PER_PERCENT };
-        format!(
-            "{word}={}",
-            if found.abs_diff(percent * REQUESTS_PER_PERCENT) <= margin {
-                percent
-            } else {
-                found / REQUESTS_PER_PERCENT
-            }
-        )
+        let is_within_margin = found.abs_diff(percent * REQUESTS_PER_PERCENT) <= margin;
+        let reported = if is_within_margin { percent } else { found / REQUESTS_PER_PERCENT };
+        format!("{word}={reported}")
     };
     expected.split(' ').map(measure).collect()
 }
@@ -227,8 +222,8 @@ fn status(object: &Value, compiled: &Compiled) -> Vec<String> {
         }
     }
     let addresses = tree::items(status, &["addresses"]).iter().map(|address| &address["value"]);
-    let points = tree::items(status, &["loadBalancer", "ingress"]).iter().map(|point| &point["ip"]);
-    words.extend(addresses.chain(points).map(|address| format!("address={}", address.as_str().unwrap())));
+    let ingress_ips = tree::items(status, &["loadBalancer", "ingress"]).iter().map(|entry| &entry["ip"]);
+    words.extend(addresses.chain(ingress_ips).map(|address| format!("address={}", address.as_str().unwrap())));
     let warnings = compiled.warnings.iter().filter(|(other, _)| meta::key(other) == meta::key(object));
     words.extend(warnings.map(|(_, problem)| format!("warning={}", problem.reason)));
     words.extend(compiled.references.iter().map(|(_, (namespace, name))| format!("reads={namespace}/{name}")));

@@ -119,10 +119,10 @@ async fn a_client_gets_100_continue_from_the_backend_or_after_a_timeout() {
     assert_has(&read_rest(&mut client).await, &["401", "!100 Continue"]);
     // In the first round the backend sends `100 Continue`. In the second it stays silent, so the gateway sends that
     // response itself after a timeout.
-    for agreement in ["HTTP/1.1 100 Continue\n\n", ""] {
+    for interim_response in ["HTTP/1.1 100 Continue\n\n", ""] {
         let mut client = rig.send(request).await;
         let (mut backend, _) = rig.accept().await;
-        write(&mut backend, agreement).await;
+        write(&mut backend, interim_response).await;
         assert_eq!(read_head(&mut client).await, "HTTP/1.1 100 Continue\n\n");
         write(&mut client, "body").await;
         assert_eq!(read_until(&mut backend, "body").await, "body");

@@ -134,15 +134,18 @@ impl Rig {
         let host = host.map_or(uri.authority().unwrap().as_str(), |(_, value)| value);
         let target = uri.path_and_query().unwrap();
         let mut request = Request::builder().method(*method);
-        request = if is_http2 { request.uri(format!("http://{host}{target}")) } else { request.uri(target.as_str()) };
-        if !is_http2 {
+        if is_http2 {
+            request = request.uri(format!("http://{host}{target}"));
+        } else {
+            request = request.uri(target.as_str());
             headers.push(("host", host));
         }
         if scheme == "grpc" {
             headers.push(("content-type", "application/grpc"));
         }
-        let request =
-            headers.into_iter().fold(request, |request, (name, value)| request.header(name, value.replace('␣', " ")));
+        for (name, value) in headers {
+            request = request.header(name, value.replace('␣', " "));
+        }
         let (head, body) = exchange(stream, request.body(Full::default()).unwrap(), is_http2).await?.into_parts();
         words.push(head.status.as_str().to_owned());
         words.extend(describe('<', &head.headers));
@@ -161,7 +164,9 @@ async fn secure(
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(CA.cert_pem().as_bytes()).unwrap()).unwrap();
     let mut config = rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
-    config.alpn_protocols.extend(is_http2.then(|| b"h2".to_vec()));
+    if is_http2 {
+        config.alpn_protocols.push(b"h2".to_vec());
+    }
     let name = ServerName::try_from(host.to_owned()).unwrap();
     tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, stream).await.ok()
 }
@@ -210,7 +215,8 @@ async fn echo(key: &'static str, listener: TcpListener) {
             let target = head.uri.path_and_query().unwrap();
             let mut words =
                 vec![key.to_owned(), format!("{:?}", head.version), head.method.to_string(), target.to_string()];
-            words.extend([format!("peer={peer}")].into_iter().chain(describe('>', &head.headers)));
+            words.push(format!("peer={peer}"));
+            words.extend(describe('>', &head.headers));
             words.extend(head.uri.authority().map(|authority| format!("authority={authority}")));
             let body = Full::new(Bytes::from(words.join("\n"))).map_err(|never: Infallible| match never {});
             Response::builder().header("server", "echo").header("vary", "all").body(body.boxed())

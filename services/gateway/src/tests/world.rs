@@ -50,7 +50,8 @@ impl Cluster for World {
     }
 
     fn referent(&self, (referent, (namespace, name)): &Reference) -> Option<Arc<Value>> {
-        self.get(referent.secret_type().map_or("ConfigMap", |_| "Secret"), namespace, name)
+        let kind = if referent.secret_type().is_some() { "Secret" } else { "ConfigMap" };
+        self.get(kind, namespace, name)
     }
 
     fn certificate(&self, key: &Key) -> Option<Arc<Certificate>> {
@@ -86,7 +87,10 @@ impl World {
             apimachinery::yaml::parse(text.as_bytes()).unwrap_or_else(|error| panic!("{line}: {error}"));
         if let Some(names) = object.as_array() {
             let issued = issue(key, &names.iter().filter_map(Value::as_str).collect::<Vec<_>>());
-            object = json!({"data": {"tls.crt": STANDARD.encode(issued.cert_pem), "tls.key": STANDARD.encode(issued.key_pem)}});
+            object = json!({"data": {
+                "tls.crt": STANDARD.encode(issued.cert_pem),
+                "tls.key": STANDARD.encode(issued.key_pem),
+            }});
         } else if !tree::has(&object, "metadata") && !tree::has(&object, "spec") {
             object = json!({"spec": object});
         }
@@ -122,7 +126,12 @@ impl World {
         let (namespace, name) = meta::split_key(key);
         self.clock += 1;
         let created = old["metadata"]["creationTimestamp"].as_str().map_or(format!("{:06}", self.clock), str::to_owned);
-        let metadata = json!({"namespace": namespace, "name": name, "generation": meta::generation(&old) + 1, "creationTimestamp": created});
+        let metadata = json!({
+            "namespace": namespace,
+            "name": name,
+            "generation": meta::generation(&old) + 1,
+            "creationTimestamp": created,
+        });
         merge(
             &mut object,
             &json!({"kind": kind, "metadata": metadata, "status": old.get("status").unwrap_or(&json!({}))}),
@@ -171,7 +180,7 @@ impl World {
                 match write {
                     Write::Create(resource, mut object) => {
                         if resource.kind == "Service" {
-                            balance(&mut object);
+                            assign_addresses(&mut object);
                         }
                         self.store(resource.kind, &format!("{NAMESPACE}/{}", meta::name(&object)), object);
                     }
@@ -199,7 +208,7 @@ impl World {
 
 /// Acts as the API server and the load balancer for a new Service. Assigns both IP families, and the requested address
 /// if that is in the pool 198.51.100.0/24.
-fn balance(service: &mut Value) {
+fn assign_addresses(service: &mut Value) {
     let ip = meta::annotation(service, "corten.dev/load-balancer-ips").unwrap_or("198.51.100.1").to_owned();
     service["spec"]["ipFamilies"] = json!(["IPv4", "IPv6"]);
     if ip.starts_with("198.51.100.") {
@@ -209,7 +218,11 @@ fn balance(service: &mut Value) {
 
 fn merge(object: &mut Value, patch: &Value) {
     match patch.as_object() {
-        Some(fields) => fields.iter().for_each(|(name, value)| merge(&mut object[name], value)),
+        Some(fields) => {
+            for (name, value) in fields {
+                merge(&mut object[name], value);
+            }
+        }
         None => *object = patch.clone(),
     }
 }

@@ -33,16 +33,16 @@ fn parse_with_gateway(response: &[u8], step: usize) -> Option<Message> {
     let mut pieces = response.chunks(step);
     let mut input = BytesMut::new();
     let mut searched = 0;
-    let block = loop {
+    let header_block = loop {
         input.extend_from_slice(pieces.next()?);
-        if let Some(block) = parse::block(&mut input, &mut searched).ok()? {
-            break block;
+        if let Some(header_block) = parse::take_header_block(&mut input, &mut searched).ok()? {
+            break header_block;
         }
     };
-    let line = parse::status_line(&block).ok()?;
+    let line = parse::status_line(&header_block).ok()?;
     let mut message = Message { status: line.status, headers: HeaderMap::new(), body: Vec::new() };
     let is_head_request = false;
-    let (mut decoder, _) = parse::head(&block, &line, is_head_request, &mut message.headers).ok()?;
+    let (mut decoder, _) = parse::head(&header_block, &line, is_head_request, &mut message.headers).ok()?;
     // The empty first piece decodes the part of the body that has arrived with the headers.
     for piece in std::iter::once(&[][..]).chain(pieces) {
         input.extend_from_slice(piece);
@@ -50,7 +50,8 @@ fn parse_with_gateway(response: &[u8], step: usize) -> Option<Message> {
             message.body.extend(frame.into_data().unwrap_or_default());
         }
     }
-    matches!(decoder, Decoder::Length(0) | Decoder::UntilClose).then_some(message)
+    let is_complete = matches!(decoder, Decoder::Length(0) | Decoder::UntilClose);
+    if is_complete { Some(message) } else { None }
 }
 
 /// Returns what hyper has read when the body ends or fails. A failure is ignored, because hyper rejects trailers
@@ -74,7 +75,8 @@ async fn parse_with_hyper(response: &[u8]) -> Option<Message> {
         }
         Some(message)
     };
-    tokio::join!(client, backend, connection).0
+    let (message, _, _) = tokio::join!(client, backend, connection);
+    message
 }
 
 #[test]

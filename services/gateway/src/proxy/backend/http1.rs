@@ -23,14 +23,16 @@ use crate::proxy::headers;
 const CONTINUE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A body up to this size fits into the backend's socket buffer, even if the backend does not read.
 const SMALL_BODY: u64 = 16 << 10;
-/// A response is held back until its body may be complete, this many bytes have arrived, or this time has passed. If
-/// its body fails right away, the client can then still get status 502.
+/// A response is held back until its body may be complete or this many bytes have arrived. If the body fails right
+/// away, the client can then still get status 502.
 const PREREAD_SIZE: usize = 16 << 10;
+/// The longest time for which a response is held back to wait for [`PREREAD_SIZE`] bytes.
 const PREREAD_TIME: Duration = Duration::from_millis(20);
 /// More of a request's body is encoded only while the output buffer holds less than this.
 const OUTPUT_BUFFER_BYTES: usize = 16 << 10;
-/// The input buffer is grown by `READ_BYTES` when it has less than `MIN_READ_BYTES` of free space.
+/// The amount by which the input buffer grows.
 const READ_BYTES: usize = 16 << 10;
+/// The input buffer grows when it has less free space than this.
 const MIN_READ_BYTES: usize = 4 << 10;
 
 /// The part of a request's body that has not been written to the buffer yet.
@@ -76,13 +78,14 @@ pub async fn send(
     // A backend may stop reading a larger body for a while, which must not trigger the TCP user timeout.
     let is_small_body = matches!(encoder, Encoder::Length(..=SMALL_BODY));
     connection.allow_pauses(!is_small_body);
-    let expects = encoder != Encoder::Length(0) && headers::lists(&call.head.headers, &EXPECT, "100-continue");
+    let has_body = encoder != Encoder::Length(0);
+    let expects_continue = has_body && headers::lists(&call.head.headers, &EXPECT, "100-continue");
     let mut exchange = Box::new(Exchange {
         pool: Rc::clone(pool),
         connection: Some(connection),
         sent: 0,
         encoder,
-        continue_deadline: expects.then(|| Box::pin(tokio::time::sleep(CONTINUE_TIMEOUT))),
+        continue_deadline: expects_continue.then(|| Box::pin(tokio::time::sleep(CONTINUE_TIMEOUT))),
         searched: 0,
         interim_responses: 0,
         decoder: Decoder::UntilClose,
@@ -223,9 +226,9 @@ impl Exchange {
             let Some(Connection(connection)) = &mut self.connection else {
                 return Poll::Ready(Err(ProxyError::Backend));
             };
-            let block = loop {
-                if let Some(block) = parse::block(&mut connection.input, &mut self.searched)? {
-                    break block;
+            let header_block = loop {
+                if let Some(header_block) = parse::take_header_block(&mut connection.input, &mut self.searched)? {
+                    break header_block;
                 }
                 if !matches!(ready!(poll_fill(connection, cx)), Ok(1..)) {
                     // `Closed` tells the caller that the backend closed the connection without sending anything.
@@ -233,7 +236,7 @@ impl Exchange {
                     return Poll::Ready(Err(if is_silent { ProxyError::Closed } else { ProxyError::Backend }));
                 }
             };
-            let line = parse::status_line(&block)?;
+            let line = parse::status_line(&header_block)?;
             let is_upgrade = line.status == StatusCode::SWITCHING_PROTOCOLS;
             // Reject an upgrade that the client has not asked for, and an endless series of 1xx responses.
             if (is_upgrade && !call.head.headers.contains_key(UPGRADE))
@@ -244,7 +247,7 @@ impl Exchange {
             if is_upgrade || !line.status.is_informational() {
                 call.head.headers.clear();
                 let is_head = call.head.method == Method::HEAD;
-                let (decoder, is_reusable) = parse::head(&block, &line, is_head, &mut call.head.headers)?;
+                let (decoder, is_reusable) = parse::head(&header_block, &line, is_head, &mut call.head.headers)?;
                 self.decoder = decoder;
                 self.is_reusable = is_reusable;
                 // A status other than 2xx in place of `100 Continue` declines the body, so the body is not sent.
@@ -257,7 +260,7 @@ impl Exchange {
             let mut response = Response::new(());
             let mut headers = HeaderMap::new();
             let is_head = false;
-            parse::head(&block, &line, is_head, &mut headers)?;
+            parse::head(&header_block, &line, is_head, &mut headers)?;
             *response.status_mut() = line.status;
             *response.headers_mut() = headers;
             (call.inform)(response);
@@ -285,11 +288,8 @@ impl Exchange {
                 Poll::Ready(_) => return Poll::Ready(Err(ProxyError::Backend)),
                 Poll::Pending => {
                     self.send(cx, upload)?;
-                    return deadline
-                        .get_or_insert_with(|| Box::pin(tokio::time::sleep(PREREAD_TIME)))
-                        .as_mut()
-                        .poll(cx)
-                        .map(Ok);
+                    let timer = deadline.get_or_insert_with(|| Box::pin(tokio::time::sleep(PREREAD_TIME)));
+                    return timer.as_mut().poll(cx).map(Ok);
                 }
             }
         }

@@ -51,7 +51,7 @@ pub async fn send(
         connection.is_usable.set(false);
         ProxyError::Refused
     })?;
-    let mut request = (!is_empty).then(|| BodySender::new(stream));
+    let mut request = if is_empty { None } else { Some(BodySender::new(stream)) };
     let mut interim = 0;
     let response = call.wait(|cx, call| {
         poll_upload(&mut request, cx, call.upload)?;
@@ -137,7 +137,9 @@ fn poll_upload(
     cx: &mut Context<'_>,
     upload: &mut RequestBody,
 ) -> Result<(), ProxyError> {
-    if let Some(Poll::Ready(outcome)) = request.as_mut().map(|sender| sender.poll(cx, upload)) {
+    if let Some(sender) = request.as_mut()
+        && let Poll::Ready(outcome) = sender.poll(cx, upload)
+    {
         *request = None;
         outcome?;
     }

@@ -79,9 +79,9 @@ impl Call<'_> {
         }
         // The gateway reads the body itself, so it answers `Expect: 100-continue` in the backend's place.
         if self.head.headers.remove(EXPECT).is_some() {
-            let mut agreement = Response::new(());
-            *agreement.status_mut() = StatusCode::CONTINUE;
-            (self.inform)(agreement);
+            let mut continue_response = Response::new(());
+            *continue_response.status_mut() = StatusCode::CONTINUE;
+            (self.inform)(continue_response);
         }
         if length.is_none()
             && let Some(slot) = pool.buffered.take(MAX_BUFFERED)
@@ -211,7 +211,8 @@ impl Body for ResponseBody {
             return Poll::Ready(Some(Err(ProxyError::Timeout)));
         }
         let next = match answer {
-            BodySource::Whole(bytes) => (!bytes.is_empty()).then(|| Ok(Frame::data(std::mem::take(bytes)))),
+            BodySource::Whole(bytes) if bytes.is_empty() => None,
+            BodySource::Whole(bytes) => Some(Ok(Frame::data(std::mem::take(bytes)))),
             BodySource::Http1(exchange) => ready!(exchange.poll_frame(cx, upload)),
             BodySource::Http2(exchange) => ready!(exchange.poll_frame(cx, upload)),
             BodySource::Upgraded(_) => None,

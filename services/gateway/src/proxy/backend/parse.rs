@@ -22,7 +22,7 @@ const CHUNK_LINE_SIZE: usize = 1024;
 ///
 /// # Errors
 /// The lines exceed [`MAX_HEAD_BYTES`].
-pub fn block(input: &mut BytesMut, searched: &mut usize) -> Result<Option<Bytes>, ProxyError> {
+pub fn take_header_block(input: &mut BytesMut, searched: &mut usize) -> Result<Option<Bytes>, ProxyError> {
     let mut at = *searched;
     while at < input.len().min(MAX_HEAD_BYTES) {
         // A line is empty if its line feed follows the start or another line feed, with at most a CR in between.
@@ -41,13 +41,14 @@ fn line_length(bytes: &[u8]) -> usize {
     memchr::memchr(b'\n', bytes).unwrap_or(bytes.len())
 }
 
-/// Parses `lines`, which must be a part of `block`, into `headers`. The values share the block's memory.
-fn fields(block: &Bytes, lines: &[u8], headers: &mut HeaderMap) -> Result<(), ProxyError> {
+/// Parses `lines`, which must be a part of `header_block`, into `headers`. The values share the block's memory.
+fn fields(header_block: &Bytes, lines: &[u8], headers: &mut HeaderMap) -> Result<(), ProxyError> {
     let mut storage = [httparse::EMPTY_HEADER; MAX_HEADER_LINES];
     let Ok(Status::Complete((_, fields))) = httparse::parse_headers(lines, &mut storage) else { return Err(MALFORMED) };
     for field in fields {
         let name = HeaderName::from_bytes(field.name.as_bytes()).map_err(|_| MALFORMED)?;
-        headers.append(name, HeaderValue::from_maybe_shared(block.slice_ref(field.value)).map_err(|_| MALFORMED)?);
+        let value = HeaderValue::from_maybe_shared(header_block.slice_ref(field.value)).map_err(|_| MALFORMED)?;
+        headers.append(name, value);
     }
     Ok(())
 }
@@ -60,12 +61,12 @@ pub struct StatusLine {
     is_http11: bool,
 }
 
-/// Reads the first line of a [`block`].
+/// Parses the first line of a header block.
 ///
 /// # Errors
 /// It is no status line of HTTP/1.0 or 1.1.
-pub fn status_line(block: &[u8]) -> Result<StatusLine, ProxyError> {
-    let line = block.get(..=line_length(block)).ok_or(MALFORMED)?;
+pub fn status_line(header_block: &[u8]) -> Result<StatusLine, ProxyError> {
+    let line = header_block.get(..=line_length(header_block)).ok_or(MALFORMED)?;
     let mut response = httparse::Response::new(&mut []);
     response.parse(line).map_err(|_| MALFORMED)?;
     let status = response.code.and_then(|code| StatusCode::from_u16(code).ok()).ok_or(MALFORMED)?;
@@ -82,12 +83,12 @@ pub fn status_line(block: &[u8]) -> Result<StatusLine, ProxyError> {
 /// # Errors
 /// A header is malformed, there are more than [`MAX_HEADER_LINES`], or the framing is ambiguous.
 pub fn head(
-    block: &Bytes,
+    header_block: &Bytes,
     line: &StatusLine,
     is_head: bool,
     headers: &mut HeaderMap,
 ) -> Result<(Decoder, bool), ProxyError> {
-    fields(block, block.get(line_length(block) + 1..).unwrap_or_default(), headers)?;
+    fields(header_block, header_block.get(line_length(header_block) + 1..).unwrap_or_default(), headers)?;
     let length = headers::length(headers).map_err(|_| MALFORMED)?;
     let mut is_chunked = false;
     let mut is_reusable = line.is_http11;
@@ -115,8 +116,10 @@ pub fn head(
         // These responses have no body. If one announces a body anyway, stray bytes may follow on the connection.
         return Ok((Decoder::Length(0), is_reusable && length.unwrap_or(0) == 0 && !is_chunked));
     }
+    if is_head || status == StatusCode::NOT_MODIFIED {
+        return Ok((Decoder::Length(0), is_reusable));
+    }
     Ok(match length {
-        _ if is_head || status == StatusCode::NOT_MODIFIED => (Decoder::Length(0), is_reusable),
         Some(length) => (Decoder::Length(length), is_reusable),
         None if is_chunked => (Decoder::ChunkSize, is_reusable),
         None => (Decoder::UntilClose, false),
@@ -179,11 +182,11 @@ impl Decoder {
                     None => break,
                 },
                 Decoder::Trailers(searched) => {
-                    let Some(block) = block(input, searched)? else { break };
+                    let Some(header_block) = take_header_block(input, searched)? else { break };
                     let mut trailers = HeaderMap::new();
-                    fields(&block, &block, &mut trailers)?;
+                    fields(&header_block, &header_block, &mut trailers)?;
                     *self = Decoder::Length(0);
-                    return Ok((!trailers.is_empty()).then(|| Frame::trailers(trailers)));
+                    return Ok(if trailers.is_empty() { None } else { Some(Frame::trailers(trailers)) });
                 }
             }
         }
@@ -223,20 +226,21 @@ mod tests {
         for piece in response.as_bytes().chunks(step) {
             input.extend_from_slice(piece);
             if decoder.is_none()
-                && let Some(block) = block(&mut input, &mut searched)?
+                && let Some(header_block) = take_header_block(&mut input, &mut searched)?
             {
-                let line = status_line(&block)?;
+                let line = status_line(&header_block)?;
                 let mut headers = HeaderMap::new();
                 let is_head = false;
-                let (framing, is_reusable) = head(&block, &line, is_head, &mut headers)?;
+                let (framing, is_reusable) = head(&header_block, &line, is_head, &mut headers)?;
                 seen = format!("{} {headers:?} {} ", line.status.as_u16(), if is_reusable { "keep" } else { "close" });
                 decoder = Some(framing);
             }
-            while let Some(frame) = decoder.as_mut().map_or(Ok(None), |decoder| decoder.next(&mut input))? {
-                seen += &frame.into_data().map_or_else(
-                    |trailers| format!(" {:?}", trailers.trailers_ref().unwrap()),
-                    |data| String::from_utf8_lossy(&data).into_owned(),
-                );
+            let Some(body_decoder) = decoder.as_mut() else { continue };
+            while let Some(frame) = body_decoder.next(&mut input)? {
+                match frame.into_data() {
+                    Ok(data) => seen.push_str(&String::from_utf8_lossy(&data)),
+                    Err(trailers) => seen.push_str(&format!(" {:?}", trailers.trailers_ref().unwrap())),
+                }
             }
         }
         Ok(seen.replace('"', "") + if decoder == Some(Decoder::Length(0)) { "." } else { "…" })

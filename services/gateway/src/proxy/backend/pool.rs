@@ -87,7 +87,8 @@ impl Connection {
     pub fn allow_pauses(&mut self, may_pause: bool) {
         if self.0.may_pause != may_pause {
             self.0.may_pause = may_pause;
-            let _ = SockRef::from(self.0.stream.tcp()).set_tcp_user_timeout((!may_pause).then_some(USER_TIMEOUT));
+            let user_timeout = if may_pause { None } else { Some(USER_TIMEOUT) };
+            let _ = SockRef::from(self.0.stream.tcp()).set_tcp_user_timeout(user_timeout);
         }
     }
 
@@ -228,11 +229,15 @@ mod tests {
         let peer = connection.0.peer.clone();
         for _ in 0..2 {
             pool.keep(connection);
-            (0..IDLE_TICKS).for_each(|_| pool.tick());
+            for _ in 0..IDLE_TICKS {
+                pool.tick();
+            }
             connection = pool.take(&peer).unwrap();
         }
         pool.keep(connection);
-        (0..=IDLE_TICKS).for_each(|_| pool.tick());
+        for _ in 0..=IDLE_TICKS {
+            pool.tick();
+        }
         assert!(pool.take(&peer).is_none() && pool.kept.get() == 0);
     }
 

@@ -58,7 +58,7 @@ pub async fn check(
     {
         let is_known = client.shared.policies.verifier.check(request, &policy.referents.users).await?;
         results.record(is_known, StatusCode::UNAUTHORIZED);
-        results.challenge = (!is_known).then(|| basic.challenge.clone());
+        results.challenge = if is_known { None } else { Some(basic.challenge.clone()) };
     }
     if let Some(auth) = &access.external
         && policy.authenticates

@@ -22,7 +22,10 @@ pub fn choose<'p>(
     main: &'p Upstream,
     response_headers: &mut HeaderMap,
 ) -> (&'p Upstream, Option<usize>) {
-    let canary = policy.canary.as_ref().and_then(|(annotations, to)| Some((annotations.canary.as_ref()?, &**to)));
+    let canary: Option<(&Canary, &Upstream)> = match &policy.canary {
+        Some((annotations, upstream)) => annotations.canary.as_ref().map(|canary| (canary, &**upstream)),
+        None => None,
+    };
     let chosen_canary = canary.filter(|(canary, _)| routes_to_canary(canary, request));
     let upstream = chosen_canary.map_or(main, |(_, upstream)| upstream);
     let Some(affinity) = &policy.annotations.affinity else {

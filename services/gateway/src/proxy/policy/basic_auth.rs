@@ -72,8 +72,14 @@ impl Verifier {
 
 /// Returns the user's hash and the password that is offered.
 fn credentials(authorization: &str, users: &Users) -> Option<(Arc<PasswordHash>, Vec<u8>)> {
-    let (_, encoded) = authorization.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
+    let (scheme, encoded) = authorization.split_once(' ')?;
+    if !scheme.eq_ignore_ascii_case("basic") {
+        return None;
+    }
     let decoded = STANDARD.decode(encoded.trim()).ok()?;
     let mut fields = decoded.splitn(2, |byte| *byte == b':');
-    Some((Arc::clone(users.hash_of(fields.next()?)?), fields.next()?.to_vec()))
+    let user = fields.next()?;
+    let password = fields.next()?;
+    let hash = users.hash_of(user)?;
+    Some((Arc::clone(hash), password.to_vec()))
 }

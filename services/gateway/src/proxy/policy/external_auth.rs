@@ -68,7 +68,7 @@ pub async fn ask(
         Some((answer.status, answer.headers))
     };
     match tokio::time::timeout(RESPONSE_TIMEOUT, exchange).await {
-        Ok(Some(answer)) if matches!(answer.0.as_u16(), 200..300 | 401 | 403) => Ok(answer),
+        Ok(Some((status, headers))) if matches!(status.as_u16(), 200..300 | 401 | 403) => Ok((status, headers)),
         Ok(Some(_)) => Err(failure("the authentication server has answered with an unexpected status")),
         _ => Err(failure("the authentication server does not answer")),
     }
@@ -129,7 +129,9 @@ impl Resolver {
         let name = (host.to_owned(), port);
         let entry = Arc::clone(self.0.lock().entry(name.clone()));
         let mut known = entry.lock_owned().await;
-        if let Some((_, upstream)) = known.as_ref().filter(|(until, _)| Instant::now() < *until) {
+        if let Some((until, upstream)) = known.as_ref()
+            && Instant::now() < *until
+        {
             return Some(Arc::clone(upstream));
         }
         // A lookup cannot be cancelled, so it keeps the lock even if the client leaves.

@@ -80,7 +80,8 @@ mod tests {
         };
         // Four threads send at the same time, as the same client to the same Ingress.
         let together: usize = std::thread::scope(|scope| {
-            [(); 4].map(|()| scope.spawn(|| admitted("a", 1, 0))).map(|thread| thread.join().unwrap()).iter().sum()
+            let threads: Vec<_> = (0..4).map(|_| scope.spawn(|| admitted("a", 1, 0))).collect();
+            threads.into_iter().map(|thread| thread.join().unwrap()).sum()
         });
         // An empty bucket admits one request plus a burst of 5 * 10.
         assert_eq!(together, 51);

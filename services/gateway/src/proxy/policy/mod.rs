@@ -99,15 +99,15 @@ pub async fn proxy(
     let location_rewrite =
         annotations.routing.proxy_redirect.as_ref().map(|(from, to)| [from, to].map(|t| request.render(t)));
     // Count the memory that is held while the backend is awaited.
-    call.upload
-        .charge
-        .add(location_rewrite.iter().flatten().map(String::len).sum::<usize>() + super::headers::size(added));
+    let rewrite_bytes = location_rewrite.as_ref().map_or(0, |[from, to]| from.len() + to.len());
+    call.upload.charge.add(rewrite_bytes + super::headers::size(added));
     rewrite::Changes::of(&request, policy)?.apply(call.head);
     access::identify(&mut call.head.headers, policy, identity);
     let (upstream, first_endpoint) = choice.ok_or(forward::NO_BACKEND)?;
     let mut response = forward::send(client, upstream, first_endpoint, call).await?;
     if let Some([from, to]) = location_rewrite
-        && let Some(rest) = response.headers().get(LOCATION).and_then(|old| old.to_str().ok()?.strip_prefix(&from))
+        && let Some(old_location) = response.headers().get(LOCATION).and_then(|value| value.to_str().ok())
+        && let Some(rest) = old_location.strip_prefix(&from)
     {
         let location = variables::header_value(to + rest)?;
         response.headers_mut().insert(LOCATION, location);

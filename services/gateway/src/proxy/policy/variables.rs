@@ -15,9 +15,11 @@ use crate::model::{Route, path};
 use crate::proxy::forward::Rejection;
 use crate::proxy::headers;
 
-/// The bytes that nginx's `ngx_escape_uri` escapes in a path, in a query, and in a component.
+/// The bytes that nginx's `ngx_escape_uri` escapes in a path.
 const IN_PATH: &AsciiSet = &escaping(CONTROLS, b" \"#%<>?\\^`{|}");
+/// The bytes that nginx escapes in a query.
 const IN_QUERY: &AsciiSet = &escaping(IN_PATH, b"&+;");
+/// The bytes that nginx escapes in a URI component, such as the value of one query parameter.
 const IN_COMPONENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// Returns `set` with the bytes in `more` added.
