@@ -35,7 +35,8 @@ pub(super) async fn run(agent: &Agent) {
         reporter.must_be_exact.store(true, Ordering::Relaxed);
         Some((All, changes))
     });
-    // An empty list reports no change, but shows that all data is orphaned.
+    // Also reconcile once the informers have synced. An empty list causes no event, although it means that all data on
+    // the disks is orphaned.
     let first_lists = stream::once(async {
         tokio::join!(agent.volumes.synced(), agent.snapshots.synced());
         All
@@ -95,8 +96,9 @@ impl Reporter<'_> {
             self.enqueue_matching(|status| status.has_problem(Reason::NoRoom));
         }
         let is_outdated = if must_be_exact { published != disks } else { plan::has_drifted(&published, &disks) };
-        let has_other_orphans = published_orphans != orphans(agent) || !supports_recovery;
-        if (is_outdated || has_other_orphans)
+        let has_other_orphans = published_orphans != orphans(agent);
+        // A status without `supports_recovery` was not written by this release, so it is replaced too.
+        if (is_outdated || has_other_orphans || !supports_recovery)
             && let Err(error) = publish(agent, disks).await
         {
             self.must_be_exact.store(true, Ordering::Relaxed);
@@ -115,10 +117,6 @@ impl Reporter<'_> {
 /// Writes the status of the StorageNode. Does nothing until the control plane has created that object.
 pub(super) async fn publish(agent: &Agent, disks: Vec<Disk>) -> Result<(), client::Error> {
     let Some(storage_node) = agent.storage_node.get("", &agent.node) else { return Ok(()) };
-    agent
-        .write_status(
-            storage_node.as_ref(),
-            json!(NodeStatus { disks, orphans: orphans(agent), supports_recovery: true }),
-        )
-        .await
+    let status = NodeStatus { disks, orphans: orphans(agent), supports_recovery: true };
+    agent.write_status(storage_node.as_ref(), json!(status)).await
 }

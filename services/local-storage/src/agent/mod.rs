@@ -111,8 +111,10 @@ fn start_informer<T: Object>(client: &Client, node: &str) -> Informer<T> {
 
 impl Agent {
     /// Returns the key to reconcile for a change, or `None` if the change is only the agent's own report of a problem.
-    /// The numbers in that report can differ with each attempt, so reacting to it would retry without any backoff. A
-    /// problem that the agent does not have comes from a restore of the store, and must be corrected.
+    /// The numbers in that report can differ with each attempt, so reacting to it would retry without any backoff.
+    ///
+    /// If the status shows a problem but the object is not in `failing`, a restore of the store (Corten's etcd) has
+    /// brought back an old status. Such an object is reconciled, which corrects its status.
     fn key_to_reconcile<T: LocalData>(&self, change: &Change<T>) -> Option<Key> {
         let object = change.object().as_ref();
         let key = Key::of(object);

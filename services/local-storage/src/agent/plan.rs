@@ -16,7 +16,7 @@ pub enum Step {
     Erase,
     /// Takes the volume out of the trash.
     Undelete,
-    /// Erases an unused volume in the trash, which has the name of the one that is to be created.
+    /// Erases a never-used volume from the trash, because a new volume with the same name is to be created.
     Purge,
     /// The spec cannot be fulfilled, and the status should say why.
     Report(Problem),
@@ -29,6 +29,7 @@ pub fn next_step(spec: &Spec, status: &Status, record: Option<&Record>, disk: Op
     if record.is_none() && has_existed(spec, status) {
         return step_for_missing_data(spec, disk);
     }
+    // The spec is outdated if it comes from an older state of the cluster than the record on the disk.
     let is_outdated = record.is_some_and(|record| record.ownership().outranks(spec));
     if spec.erase && !is_outdated {
         return Step::Erase;
@@ -74,7 +75,8 @@ pub fn step_for_deleted_volume(spec: &Spec, status: &Status, deleted: &Deleted) 
     if record.generation == 0 && !has_existed(spec, status) {
         return Step::Purge;
     }
-    // The controller answers Lost for a new volume by creating it again, which would not help here.
+    // If a new volume is reported as `Lost`, the controller creates it again. That would not help here, so a new volume
+    // is reported as `Failed`.
     let reason = if has_existed(spec, status) { Reason::Lost } else { Reason::Failed };
     let time = Timestamp::try_from(deleted.time).unwrap_or_default().strftime("%FT%TZ");
     let command = format!("cortenctl volumes undelete {} --volume {}", spec.claim_ref, record.id);

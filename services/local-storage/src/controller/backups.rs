@@ -22,7 +22,8 @@ pub fn spec_patch(plan: &mut Plan<'_>, local: &LocalVolume, claim: Option<&Claim
         "scheduledBackups": claim.is_some_and(|claim| claim.metadata.label(BACKUP_LABEL) == Some("true")),
         "backupsInUse": if in_use.is_empty() { Value::Null } else { json!(in_use) },
     });
-    // This namespace cannot be deleted, so its UID needs no confirmation.
+    // kube-system cannot be deleted, so its UID never changes. An untracked read, which the API server does not
+    // confirm, is therefore enough.
     if let Some(namespace) = plan.untracked::<Namespace>().iter().find_map(|cache| cache.get("", SYSTEM_NAMESPACE)) {
         patch["clusterUid"] = namespace.uid().into();
     }

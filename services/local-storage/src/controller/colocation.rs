@@ -2,8 +2,9 @@
 //! another claim. All functions are pure.
 //!
 //! A copy can be made only on the node of its source, which no scheduler knows. If the pod's other new claims were
-//! provisioned where the scheduler has put them, the pod could run nowhere. So they get the copy's node as their
-//! `selected-node` annotation instead. Every scheduler that follows upstream's protocol then tries again on that node.
+//! provisioned where the scheduler has put them, the pod could run nowhere. So the controller sets their
+//! `selected-node` annotation to the copy's node. Every scheduler that follows upstream's protocol then tries again on
+//! that node.
 
 use std::sync::Arc;
 
@@ -62,6 +63,8 @@ pub fn reconcile_pod(plan: &mut Plan<'_>, pod: &UnscheduledPod) {
     }
 }
 
+/// Returns true if any claim in the namespace is a copy.
+///
 /// Most namespaces have no copies, and their claims are provisioned without a look at any pod. The cache is recent
 /// enough for this test: the scheduler selects a node only after all claims of a pod exist, and claims arrive in order.
 fn has_copies(plan: &mut Plan<'_>, namespace: &str) -> bool {
@@ -121,7 +124,8 @@ fn node_of_claim(plan: &mut Plan<'_>, claim: &Claim, pod_claims: &[String]) -> R
     let Some(class) = local_class(plan, claim) else { return Ok(None) };
     match request::volume_spec(plan, claim, &class) {
         Ok(spec) => Ok(Some(spec.node_name)),
-        // The copy will be on the node of its original. Waiting for it would keep that original from being made.
+        // The original is a claim of the same pod, and the copy will be on the original's node anyway. Waiting for the
+        // copy's node would deadlock, because the original would never be provisioned.
         Err(_) if original_of(plan, claim).is_some_and(|original| pod_claims.contains(&original)) => Ok(None),
         Err(error) => Err(error),
     }

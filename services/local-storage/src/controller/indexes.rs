@@ -19,12 +19,14 @@ pub fn on_node(node: &str) -> String {
     format!("node/{node}")
 }
 
-/// Finds the recovered LocalVolumes that hold the data of a claim of this name, and are not bound.
+/// Finds the unbound, *recovered* LocalVolumes that hold the data of a claim of this name. A recovered LocalVolume was
+/// created for data that was already on a node's disk.
 pub fn awaiting_claim(namespace: &str, claim: &str) -> String {
     format!("awaiting/{namespace}/{claim}")
 }
 
-/// Finds those of [`awaiting_claim`] that pods of the claim with this UID may have written to last.
+/// Finds the unbound, recovered LocalVolumes that have served the claim with this UID and have not been replaced. They
+/// are *rivals* of the claim's bound volume, because they may hold newer data.
 pub fn rivals_for(claim_uid: &str) -> String {
     format!("rivals/{claim_uid}")
 }

@@ -55,15 +55,19 @@ fn reconcile_provisioned_volume(plan: &mut Plan<'_>, local: &LocalVolume) {
     let mut changes = backups::spec_patch(plan, local, bound_claim.map(Arc::as_ref));
     let is_being_replaced = is_being_replaced(plan, local);
     if spec.recovered || local.newer_ownership().is_some() {
-        // Until the cluster and the disk agree, the volume stays on the schedule that it had.
+        // The volume is marked as recovered, or the disk has a newer record of the volume's owner than the spec.
+        // Until the cluster and the disk agree, the volume keeps its backup schedule.
         changes["scheduledBackups"] = spec.scheduled_backups.into();
-        if !plan.patch(local, json!({"spec": changes})) && !is_being_replaced {
+        let has_planned_patch = plan.patch(local, json!({"spec": changes}));
+        if !has_planned_patch && !is_being_replaced {
             recovery::reconcile_volume(plan, local, claim.as_deref(), is_claimed);
         }
     } else {
         changes["released"] = json!(!is_claimed);
-        // A volume is sealed against new pods while it is being replaced, and for good once it has been replaced. Any
-        // other seal is that of an aborted replacement. The new generation keeps that from being replayed.
+        // A volume is sealed against new pods while it is being replaced, and for good once it has been replaced. It is
+        // also sealed while its claim has a rival, which is another volume that may hold newer data. Any other seal is
+        // left from an aborted replacement, and is removed. Raising the generation keeps an old copy of the
+        // replacement request from taking effect again.
         let is_replaced = spec.replaced_by.is_some() && volume.is_none();
         if !is_being_replaced && bound_claim.is_some_and(|claim| recovery::has_rival(plan, claim)) {
             changes["sealed"] = true.into();
@@ -81,7 +85,10 @@ fn reconcile_provisioned_volume(plan: &mut Plan<'_>, local: &LocalVolume) {
 
 fn is_being_replaced(plan: &mut Plan<'_>, local: &LocalVolume) -> bool {
     // The lookup is skipped where it cannot matter, because one unreadable LocalVolume would make it fail.
-    (local.spec.sealed || local.newer_ownership().is_some()) && !replace::successors(plan, local.name()).is_empty()
+    if !local.spec.sealed && local.newer_ownership().is_none() {
+        return false;
+    }
+    !replace::successors(plan, local.name()).is_empty()
 }
 
 pub fn reconcile_snapshot(plan: &mut Plan<'_>, local: &LocalSnapshot) {
@@ -123,7 +130,8 @@ fn describe_first_copy(copies: &[Arc<impl LocalData>]) -> Option<String> {
 
 /// Warns the claim if no pod can use its volume.
 fn warn_if_unusable(plan: &mut Plan<'_>, local: &LocalVolume, claim: &Claim) {
-    // A volume that is merely lost gets the advice below.
+    // If a recovered volume has been replaced, or the spec is older than the record on the disk, the warning describes
+    // that disagreement. A recovered volume that is merely lost gets the advice at the end of this function instead.
     let is_replaced = local.spec.recovered && local.spec.replaced_by.is_some();
     if (is_replaced || local.newer_ownership().is_some())
         && let Some(disagreement) = local.disagreement()

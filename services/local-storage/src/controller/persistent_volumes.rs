@@ -90,12 +90,14 @@ pub fn reconcile(plan: &mut Plan<'_>, volume: &PersistentVolume) {
 fn delete_with_data(plan: &mut Plan<'_>, volume: &PersistentVolume, local: Option<&LocalVolume>) {
     if let Some(local) = local
         && local.spec.persistent_volume_name.as_deref() == Some(volume.name())
-        // This PersistentVolume may be from an older state of the store, in which the data was no longer wanted.
+        // Data that was recovered from a disk is never deleted here. Its PersistentVolume may come from a restored
+        // snapshot of the store (Corten's etcd), and so may be out of date.
         && !local.spec.recovered
     {
         // The PersistentVolume stays until the data is erased, unless the Node is gone. In that case the deleted
         // LocalVolume alone remains, so that the node erases the data if it returns.
-        if plan.delete(local) || plan.get::<Node>("", &local.spec.node_name).is_some() {
+        let has_planned_deletion = plan.delete(local);
+        if has_planned_deletion || plan.get::<Node>("", &local.spec.node_name).is_some() {
             return;
         }
     }

@@ -61,6 +61,7 @@ pub fn fits_anywhere(plan: &mut Plan<'_>, spec: &Spec, class: &StorageClass) -> 
 /// Chooses the node for a new volume, or explains why it fits on none.
 pub fn node_with_most_space(plan: &mut Plan<'_>, spec: &Spec, class: &StorageClass) -> Result<String, ProvisionError> {
     let name = &spec.layout.disk;
+    // The node's name breaks ties, so that the choice is deterministic.
     let best =
         candidates(plan, spec, class).max_by_key(|candidate| (candidate.disk.available_bytes, candidate.node.clone()));
     let message = match best {

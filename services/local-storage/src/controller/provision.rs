@@ -58,7 +58,9 @@ fn provision_local_volume(plan: &mut Plan<'_>, claim: &Claim, class: &StorageCla
     }
     let waits_for_scheduler = selected.is_empty() && class.volume_binding_mode == "WaitForFirstConsumer";
     let mut spec = request::volume_spec(plan, claim, class)?;
-    // A restore is an explicit choice. A clone is not, since a claim that is applied again has its data source again.
+    // A node's disk may still hold the data of an earlier claim of this name, which a new volume would hide. Only a
+    // restore from a backup skips this check, since the user has explicitly chosen other data. A clone does not skip
+    // it, because reapplying an old manifest also brings back the claim's data source.
     if !matches!(spec.source, Some(Source::Backup(_))) {
         recovery::check_no_data_is_waiting(plan, claim)?;
     }

@@ -1,9 +1,10 @@
 //! Brings the cluster's objects in line with the nodes' disks after the two have come to disagree, which happens when a
 //! snapshot of the store is restored or a CustomResourceDefinition is deleted.
 //!
-//! The disks win. Data without an object gets its object back, marked as *recovered*. An object that is older than the
-//! record on the disk follows that record, unless this would take a volume away from a claim. Such a conflict is left
-//! to `cortenctl volumes bind`. All functions are pure.
+//! The disks are the source of truth. An *orphan* (data without an object) gets its object back, marked as *recovered*.
+//! An object is *outdated* if it is older than the volume's record on the disk. The controller updates it from that
+//! record, unless the update would take the volume away from a claim. An administrator resolves such a conflict with
+//! `cortenctl volumes bind`. All functions are pure: they record writes in a [`Plan`].
 
 use api_types::custom_resource::definition_name;
 use api_types::{Meta as _, Object as _};
@@ -25,7 +26,8 @@ pub fn recover_orphans(plan: &mut Plan<'_>, storage_node: &StorageNode) {
     if storage_node.status.orphans.is_empty() {
         return;
     }
-    // An honest node holds no more than this. The limit keeps a compromised node from filling the store.
+    // The limit keeps a compromised node from filling the store with objects. An honest node stays below it, because
+    // its driver holds at most `MAX_RECORDS` volumes and snapshots.
     let key = indexes::on_node(node);
     if plan.count_by_index::<LocalVolume>(&key) + plan.count_by_index::<LocalSnapshot>(&key) >= 2 * MAX_RECORDS {
         return;
@@ -39,7 +41,8 @@ pub fn recover_orphans(plan: &mut Plan<'_>, storage_node: &StorageNode) {
     }
 }
 
-/// Leaves an existing object alone, even if it is on another node. A node must not be able to take over a volume.
+/// Creates the object of one orphan. An existing object of that name is left alone, even if it names another node,
+/// because a node must not be able to take over a volume.
 fn recover<T: LocalData + Cached>(plan: &mut Plan<'_>, node: &str, orphan: &Orphan) {
     if plan.get::<T>("", &orphan.name).is_none() && !is_definition_deleted::<T>(plan) {
         let metadata = json!({"name": orphan.name, "finalizers": [FINALIZER]});
@@ -52,7 +55,8 @@ fn recover<T: LocalData + Cached>(plan: &mut Plan<'_>, node: &str, orphan: &Orph
 pub fn recover_from_persistent_volume(plan: &mut Plan<'_>, volume: &PersistentVolume, name: &str) {
     let node = &volume.spec.node;
     if let Some(storage_node) = plan.get::<StorageNode>("", node) {
-        // A node of an earlier release would create an empty volume. A node's own description is more accurate.
+        // A node that does not support recovery would create an empty volume for the new object. If the node reports
+        // the volume as an orphan, `recover_orphans` creates the object from that report, which is more accurate.
         let status = &storage_node.status;
         if !status.supports_recovery || status.orphans.iter().any(|orphan| orphan.name == name) {
             return;
@@ -82,8 +86,8 @@ fn is_definition_deleted<T: LocalData>(plan: &mut Plan<'_>) -> bool {
     definition.is_none_or(|definition| definition.metadata.is_terminating())
 }
 
-/// Lets a deleted object go without erasing its data, if the deletion is no current and explicit order to erase. The
-/// node then reports the data, which gets a new object. Returns true in that case.
+/// Removes the finalizer of a deleted object without erasing its data, if the object is outdated or its definition is
+/// being deleted. The node then reports the data as an orphan, which gets a new object. Returns true in these cases.
 pub fn cancel_deletion<T: LocalData>(plan: &mut Plan<'_>, local: &T) -> bool {
     if !local.metadata().is_terminating() {
         return false;
@@ -97,8 +101,8 @@ pub fn cancel_deletion<T: LocalData>(plan: &mut Plan<'_>, local: &T) -> bool {
     is_cancelled
 }
 
-/// Decides about a LocalVolume that is recovered or outdated. `claim` is the claim of the name that its spec has, and
-/// `is_claimed` says whether its PersistentVolume is bound.
+/// Reconciles a LocalVolume that is recovered or outdated. `claim` is the claim that has the name in `spec.claimRef`,
+/// and `is_claimed` says whether the LocalVolume's PersistentVolume is bound.
 pub fn reconcile_volume(plan: &mut Plan<'_>, local: &LocalVolume, claim: Option<&Claim>, is_claimed: bool) {
     if let Some(on_disk) = local.newer_ownership() {
         follow_disk(plan, local, on_disk, is_claimed);
@@ -110,7 +114,8 @@ pub fn reconcile_volume(plan: &mut Plan<'_>, local: &LocalVolume, claim: Option<
     }
 }
 
-/// Updates an outdated LocalVolume from `on_disk`, unless a claim has it that the disk no longer names as its user.
+/// Updates an outdated LocalVolume from `on_disk`. Does nothing if the volume is bound to a claim, but the disk says
+/// that the volume belongs to another claim or has been replaced.
 fn follow_disk(plan: &mut Plan<'_>, local: &LocalVolume, on_disk: &Ownership, is_claimed: bool) {
     let is_replaced = on_disk.replaced_by.is_some();
     let has_same_user = on_disk.claim_ref.uid == local.spec.claim_ref.uid && !is_replaced;
@@ -128,8 +133,9 @@ fn follow_disk(plan: &mut Plan<'_>, local: &LocalVolume, on_disk: &Ownership, is
     plan.patch(local, json!({"spec": spec}));
 }
 
-/// Creates the PersistentVolume of a recovered volume, if its claim has none. This takes a request, because several
-/// recovered volumes can name the same claim, and only an administrator can tell which has the data to go on with.
+/// Creates the PersistentVolume of a recovered volume, if its claim has none. An administrator must request this with
+/// `spec.bindRequested`, because several recovered volumes can name the same claim, and the controller cannot tell
+/// which of them has the right data.
 fn bind(plan: &mut Plan<'_>, local: &LocalVolume, claim: &Claim) {
     if !local.spec.bind_requested || !local.awaits_claim() || !local.is_available() || claim.metadata.is_terminating() {
         return;
@@ -151,8 +157,9 @@ fn bind(plan: &mut Plan<'_>, local: &LocalVolume, claim: &Claim) {
     persistent_volumes::create(plan, claim, volume);
 }
 
-/// Returns true if a recovered volume has served this very claim too, and warns the claim. That happens if the claim's
-/// volume was replaced while its node was down. The other volume may then have newer data, so pods have to wait.
+/// Returns true, and warns the claim, if it has a *rival*: an unbound recovered volume that has also served the claim
+/// with this UID, and is not marked as replaced. A rival appears if the claim's volume was replaced while its node was
+/// down. The rival may have newer data than the bound volume, so pods have to wait.
 pub fn has_rival(plan: &mut Plan<'_>, claim: &Claim) -> bool {
     let Some(message) = describe_waiting_data(plan, &indexes::rivals_for(claim.uid())) else { return false };
     plan.warn(claim.identity(), "VolumeOutdated", message);

@@ -13,8 +13,12 @@
 //!
 //! The replacement can be aborted before step 4. After that step, any leader can finish it from the annotation.
 //!
-//! A restore of the store can bring back a replacement that was aborted. Aborting raises the old volume's generation,
-//! so its node refuses step 3, and the replacement is aborted again.
+//! In this file, a *restore* is a replacement that takes its data from an earlier backup. A volume's *generation* is
+//! its `spec.generation`, a counter that rises when the volume is given to a claim, is replaced, or stays after an
+//! abort. A node refuses a spec with a lower generation than the one on its disk.
+//!
+//! Rolling the cluster's store back to a snapshot can bring back a replacement that was aborted. The abort has raised
+//! the old volume's generation, so its node refuses step 3, and the replacement is aborted again.
 //!
 //! All functions are pure: they record writes in a [`Plan`], whose methods return true if they have added a write.
 //! They add no write if the object already has the wanted state.
@@ -48,9 +52,10 @@ pub fn reconcile(plan: &mut Plan<'_>, new: &LocalVolume, old_name: &str) {
     }
     let Some(old) = old else { return abort(plan, new, None) };
     let volume = plan.get::<PersistentVolume>("", old.spec.persistent_volume_name.as_deref().unwrap_or_default());
-    let Some(volume) = volume.filter(|volume| volume.is_backed_by(old_name) && !volume.is_unclaimed()) else {
+    let Some(volume) = volume else { return abort(plan, new, Some(&old)) };
+    if !volume.is_backed_by(old_name) || volume.is_unclaimed() {
         return abort(plan, new, Some(&old));
-    };
+    }
     // A volume replaces itself if its disk is now on another node. Only the PersistentVolume has to change.
     if old_name == new.name() {
         if new.is_available() {
@@ -64,8 +69,8 @@ pub fn reconcile(plan: &mut Plan<'_>, new: &LocalVolume, old_name: &str) {
     let is_backup_outdated = has_source && is_move(&old, new) && !old.spec.sealed;
     // A lost volume can make no final backup, and its node cannot tell whether an earlier one has all the data.
     let cannot_move = old.is_lost() && (!has_source || is_move(&old, new));
-    // A move cannot start while another replacement of the same volume has already sealed it. The seal is another's if
-    // `new` is not the only successor, and the old volume's backup request does not name `new`.
+    // A move cannot start if another replacement has already sealed the old volume. That is the case if `new` is not
+    // the only successor, and the old volume's backup request does not name `new`.
     let is_preceded_by_another =
         successors(plan, old_name).len() > 1 && !has_source && old.spec.sealed && !is_move(&old, new);
     if new.metadata.is_terminating()
@@ -112,8 +117,8 @@ fn is_outdated(old: &LocalVolume, new: &LocalVolume) -> bool {
 /// Takes step 3. Returns true once the claim may switch to the new volume.
 fn hand_over(plan: &mut Plan<'_>, old: &LocalVolume, new: &LocalVolume) -> bool {
     let generation = requested_generation(old, new).saturating_add(1);
-    // If the disk has given the old volume to another claim, the volume stays with that claim, and only this one
-    // leaves.
+    // If the disk says that the old volume now belongs to another claim, the old volume is left unchanged for that
+    // claim. The claim of this replacement can switch at once.
     if old.newer_ownership().is_some_and(|on_disk| on_disk.claim_ref.uid != old.spec.claim_ref.uid) {
         return true;
     }
@@ -126,12 +131,14 @@ fn hand_over(plan: &mut Plan<'_>, old: &LocalVolume, new: &LocalVolume) -> bool 
         let is_recorded = old.status.ownership.as_ref().is_some_and(|on_disk| on_disk.generation == generation);
         return old.has_current_status() && (is_recorded || old.status.problem.is_none());
     }
-    // A restore is often needed because the old node is dead. It keeps the old volume, and need not wait for that node.
+    // A restore is often needed because the old node is dead. Since a restore does not erase the old volume, it need
+    // not wait for a node that is not Ready.
     let node = plan.get::<Node>("", &old.spec.node_name);
     if old.has_current_status() || node.is_none_or(|node| node.ready_status() != Some("True")) {
         return true;
     }
-    // A node can be Ready while its local-storage hangs. It has then missed the seal too, which came a change earlier.
+    // A node can be Ready while its local-storage hangs. Such a node has not observed the seal either, which was the
+    // change of the spec before the latest one.
     let has_missed_seal = old.status.observed_generation < old.metadata.generation - 1;
     has_missed_seal && plan.has_elapsed(ANSWER_TIMEOUT, new.metadata.creation_timestamp)
 }
@@ -159,10 +166,11 @@ fn take_final_backup(plan: &mut Plan<'_>, old: &LocalVolume, new: &LocalVolume) 
 }
 
 /// Deletes the new volume, and then clears `spec.replaces` so that it is erased like any other deleted volume. A
-/// recovered volume existed before the replacement, and is kept. So is one that has passed step 3, because the
-/// replacement may have finished in a later state of the store than the present one.
+/// recovered volume existed before the replacement, and is kept. A new volume that has passed step 3 is kept too,
+/// because the replacement may have finished, and pods may have written to it, before the store was rolled back.
 fn abort(plan: &mut Plan<'_>, new: &LocalVolume, old: Option<&LocalVolume>) {
-    // Removing a seal raises the generation, so the old volume is sealed even if the replacement has not got that far.
+    // An abort must raise the old volume's generation, which happens when its seal is removed. The old volume is
+    // therefore sealed first, even if the replacement has not got that far.
     if let Some(old) = old
         && old.name() != new.name()
         && !is_outdated(old, new)
@@ -254,9 +262,11 @@ fn recreate_persistent_volume(plan: &mut Plan<'_>, new: &LocalVolume, old: Optio
         "replaces": null,
         "replacesGeneration": null,
         "persistentVolumeName": volume.name(),
-        // An order to abort that a restore of the store brings back must not erase the volume.
+        // A rollback of the store can bring back an order to abort. The higher generation makes the node refuse that
+        // order, which would erase the volume.
         "generation": new.spec.generation.saturating_add(1),
-        // If another volume has taken the PersistentVolume's name, the claim's owner must hear of this one.
+        // If the PersistentVolume of this name is backed by some other volume, `new` is marked as recovered, so that
+        // the claim's owner is warned of its data.
         "recovered": new.spec.recovered || !is_replaced,
     });
     plan.patch(new, json!({"metadata": {"annotations": {SUCCESSOR: null}}, "spec": spec}));

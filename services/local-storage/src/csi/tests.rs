@@ -95,6 +95,7 @@ fn topology(node: &str) -> Topology {
     Topology { segments: pair(TOPOLOGY_KEY, node) }
 }
 
+/// Builds the source from which a new volume is copied.
 fn from(content: Content) -> VolumeContentSource {
     VolumeContentSource { r#type: Some(content) }
 }

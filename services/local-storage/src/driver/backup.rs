@@ -76,7 +76,7 @@ impl Driver {
     }
 
     /// Copies the claim's template and the cluster's UID from the spec into the volume's record, from which backups
-    /// take them. The record keeps what the spec lacks, as a spec from an earlier release does.
+    /// take them. If the spec lacks one of them, as a spec from an earlier release does, the record keeps its value.
     pub async fn record_origin(self: &Arc<Self>, id: &str, spec: &Spec) {
         let Some(record) = self.record(Kind::Volume, id) else { return };
         if record.ownership().outranks(spec) {
@@ -102,7 +102,7 @@ impl Driver {
 
     /// Deletes the expired backups of the volume whose last backup is `newest`, except for those that are `in_use`.
     pub async fn prune(&self, newest: &BackupId, in_use: &[BackupId]) -> Result<(), Error> {
-        // A backup that ran at the same time would lose its new packs.
+        // This lock excludes backups. Pruning would delete the data that a running backup has uploaded so far.
         let _guard = self.last_backup.lock().await;
         let (repository, retention) = self.repository()?;
         Ok(repository.prune(newest, retention, in_use).await?)

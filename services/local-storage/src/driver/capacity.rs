@@ -199,7 +199,7 @@ impl Driver {
         (threshold, (threshold / 3).min(MAX_MARGIN_BYTES))
     }
 
-    /// Returns true if half of the margin is used up, at which point the trash must give way.
+    /// Returns true if half of the margin is used up, at which point volumes in the trash must be erased.
     pub(super) fn is_short_of_space(&self, store: &Store) -> Result<bool, Error> {
         let directory = statvfs(store.base_dir()).at(store.base_dir())?;
         let (threshold, margin) = self.limits(store, directory.blocks() * directory.fragment_size());

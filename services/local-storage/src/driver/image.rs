@@ -113,7 +113,10 @@ pub fn copy(from: &File, to: &File, should_continue: impl Fn() -> bool) -> io::R
             return Ok(());
         }
         let end = bytes.min(extent.offset + extent.length);
-        for offset in (extent.offset..end).step_by(COPY_BYTES as usize).take_while(|_| should_continue()) {
+        for offset in (extent.offset..end).step_by(COPY_BYTES as usize) {
+            if !should_continue() {
+                break;
+            }
             copy_range(from, to, offset..end.min(offset + COPY_BYTES))?;
         }
         Ok(())
@@ -206,9 +209,9 @@ impl Ext4 {
         const MAGIC: usize = 0x38;
         const FEATURE_INCOMPAT: usize = 0x60;
         const BLOCKS_COUNT_HI: usize = 0x150;
-        let mut block = [0; 1024];
-        device.read_exact_at(&mut block, SUPERBLOCK_OFFSET)?;
-        let field = |at: usize| u64::from(u32::from_le_bytes([block[at], block[at + 1], block[at + 2], block[at + 3]]));
+        let mut raw = [0; 1024];
+        device.read_exact_at(&mut raw, SUPERBLOCK_OFFSET)?;
+        let field = |at: usize| u64::from(u32::from_le_bytes([raw[at], raw[at + 1], raw[at + 2], raw[at + 3]]));
         let high = if field(FEATURE_INCOMPAT) & INCOMPAT_64BIT == 0 { 0 } else { field(BLOCKS_COUNT_HI) };
         let block_bytes: u64 = 1024 << field(LOG_BLOCK_SIZE).min(MAX_LOG_BLOCK_SIZE);
         let bytes = (high << 32 | field(BLOCKS_COUNT_LO)).saturating_mul(block_bytes);

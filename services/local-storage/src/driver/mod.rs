@@ -165,8 +165,8 @@ impl Driver {
         self.changes.subscribe()
     }
 
-    /// Durably replaces a record by the result of `change`, which must keep the fields that describe the data. A sealed
-    /// volume keeps its existing mounts, but cannot get new ones.
+    /// Durably replaces a record by the result of `change`, which must keep the fields that describe the data. If
+    /// `change` sets [`Record::sealed`], the volume keeps its existing mounts, but cannot get new ones.
     pub async fn update(
         self: &Arc<Self>,
         kind: Kind,
@@ -352,12 +352,16 @@ fn recover(store: &Store, record: Record) -> Entry {
             warn!("{error}");
         }
     }
-    // `thaw` also returns whether the volume is staged.
-    let is_staged = volume.record.kind == Kind::Volume
-        && volume.thaw().unwrap_or_else(|error| {
+    if volume.record.kind != Kind::Volume {
+        return Entry { record: volume.record, is_staged: false };
+    }
+    let is_staged = match volume.thaw() {
+        Ok(is_staged) => is_staged,
+        Err(error) => {
             warn!("{error}");
             volume.usage().is_ok_and(|usage| volume.is_staged(&usage))
-        });
+        }
+    };
     Entry { record: volume.record, is_staged }
 }
 

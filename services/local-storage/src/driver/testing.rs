@@ -42,7 +42,8 @@ pub fn run(test: impl AsyncFnOnce(&mut Lab)) {
         let output = Command::new("unshare").arg("--mount").args(same_test()).env(ROOT, root.path()).output().unwrap();
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         print!("{text}");
-        return assert!(output.status.success() && text.contains("1 passed"));
+        assert!(output.status.success() && text.contains("1 passed"));
+        return;
     };
     /// Unmounts the disks when it is dropped.
     struct Disks(PathBuf);
@@ -52,15 +53,17 @@ pub fn run(test: impl AsyncFnOnce(&mut Lab)) {
         }
     }
     // A test may start further processes of itself. In those, `var` exists and the disks are mounted already.
-    let _disks = (!root.join("var").exists()).then(|| {
+    let _disks = if root.join("var").exists() {
+        None
+    } else {
         let disks = Disks(root.clone());
         // The disk images are in memory, because a real disk takes a minute to free a fragmented file.
         mount::mount_dir("tmpfs", &root, "tmpfs", mount::MsFlags::empty(), Some("size=2g")).unwrap();
         shell(&root, "truncate -s 14G data.img; mkfs.xfs -q data.img; truncate -s 1G old.img");
         shell(&root, "mke2fs -q -t ext4 -m 0 -E assume_storage_prezeroed=1 old.img");
         mount_all(&root);
-        disks
-    });
+        Some(disks)
+    };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     runtime.block_on(async {
         let settings = Settings { user_volumes: vec![OLD.to_owned()], ..Settings::default() };

@@ -1,8 +1,8 @@
 //! Keeps deleted volumes for a while, so that `cortenctl volumes undelete` can bring them back.
 //!
 //! A deleted volume's directory is renamed into `trash/`, which also works on a full disk. The directory's modification
-//! time is the time of the deletion. The trash holds no promise of space: it counts as available, and its oldest
-//! volumes are erased as soon as a new volume, a backup or the node itself needs that space.
+//! time is the time of the deletion. The space of the trash is not reserved: it counts as available, and the oldest
+//! deleted volumes are erased as soon as a new volume, a backup or the node itself needs that space.
 
 #![expect(clippy::disallowed_methods, reason = "the driver runs its steps on blocking threads")]
 
@@ -22,8 +22,8 @@ use super::store::Store;
 use super::volume::Volume;
 use super::{Driver, Entry, MAX_RECORDS, fault};
 
-/// How often the free space is checked while the trash holds anything. The trash must give way before the kubelet,
-/// which checks every ten seconds, starts to evict pods.
+/// How often the free space is checked while the trash holds anything. Deleted volumes must be erased before the
+/// kubelet, which checks every ten seconds, starts to evict pods.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A volume in the trash.
@@ -65,7 +65,8 @@ impl Driver {
         let target = store.trash_dir(&record.id);
         store.create_directories()?;
         // Walking a directory volume can take minutes, so that is left to the sweep.
-        let allocated_bytes = (record.layout.format != Format::Directory).then(|| allocated_bytes(&dir));
+        let is_directory = record.layout.format == Format::Directory;
+        let allocated_bytes = if is_directory { None } else { Some(allocated_bytes(&dir)) };
         fs::rename(&dir, &target).at(&dir)?;
         info!(id = record.id, "moved a volume to the trash");
         {
@@ -83,11 +84,13 @@ impl Driver {
         let id = id.to_owned();
         self.locked(vec![(Kind::Volume, id.clone())], move |driver| {
             let not_found = || Error::NotFound { node: driver.node.clone(), kind: Kind::Volume, id: id.clone() };
-            let store = driver.store(&driver.deleted(&id).ok_or_else(not_found)?.record.layout.disk)?;
+            let deleted = driver.deleted(&id).ok_or_else(not_found)?;
+            let store = driver.store(&deleted.record.layout.disk)?;
             let dir = store.dir(Kind::Volume, &id);
-            // Without this lock, another volume could be admitted on the strength of this one's space.
+            // The trash counts as available space, so without this lock a new volume could be given the same space.
             let _admission = store.admission.lock();
-            let record = driver.take_from_trash(&id, |from| fs::rename(from, &dir).at(from))?.ok_or_else(not_found)?.0;
+            let taken = driver.take_from_trash(&id, |from| fs::rename(from, &dir).at(from))?;
+            let (record, ()) = taken.ok_or_else(not_found)?;
             driver.state.lock().entries.insert((Kind::Volume, id.clone()), Entry { record, is_staged: false });
             info!(id, "took a volume out of the trash");
             driver.notify();
@@ -179,9 +182,15 @@ impl Driver {
     pub async fn sweep(self: &Arc<Self>, now: SystemTime) -> Result<(), Error> {
         self.blocking(move |driver| {
             let mounted = driver.stores.iter().filter(|store| driver.refresh(store).is_ok());
-            // A failure on one disk must not keep the trash of the others from giving way.
-            let outcomes: Vec<_> = mounted.map(|store| driver.sweep_disk(store, now)).collect();
-            outcomes.into_iter().collect()
+            // All disks are swept even if one of them fails. The first error is returned.
+            let mut outcome = Ok(());
+            for store in mounted {
+                let swept = driver.sweep_disk(store, now);
+                if outcome.is_ok() {
+                    outcome = swept;
+                }
+            }
+            outcome
         })
         .await
     }
@@ -191,11 +200,18 @@ impl Driver {
         let excess = trash.len().saturating_sub(MAX_RECORDS);
         for (index, Deleted { record, time, allocated_bytes: measured }) in trash.iter().enumerate() {
             let age = now.duration_since(*time).unwrap_or_default();
-            // Only the oldest volume is checked against the free space. Erasing it may be enough.
-            let must_give_way = index < excess || (index == 0 && self.is_short_of_space(store)?);
-            if age >= self.settings.deleted_volume_retention || must_give_way {
+            // The free space is checked only at the oldest volume, because the loop below erases as many as needed.
+            let must_make_room = index < excess || (index == 0 && self.is_short_of_space(store)?);
+            if must_make_room {
                 self.purge(&record.id)?;
-                while must_give_way && self.is_short_of_space(store)? && self.purge_oldest(store)? {}
+                while self.is_short_of_space(store)? {
+                    let has_erased = self.purge_oldest(store)?;
+                    if !has_erased {
+                        break;
+                    }
+                }
+            } else if age >= self.settings.deleted_volume_retention {
+                self.purge(&record.id)?;
             } else if measured.is_none() {
                 let bytes = allocated_bytes(&store.trash_dir(&record.id));
                 if let Some(deleted) = self.state.lock().trash.get_mut(&record.id) {

@@ -76,6 +76,7 @@ pub struct Freezer {
 impl Freezer {
     pub fn close(&self) {
         self.is_closed.store(true, Ordering::SeqCst);
+        // Taking the write lock waits for the freezes that are being started.
         drop(self.starting.write());
     }
 

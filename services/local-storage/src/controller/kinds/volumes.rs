@@ -53,7 +53,7 @@ pub struct Claim {
     pub metadata: ObjectMeta,
     pub spec: ClaimSpec,
     pub status: ClaimStatus,
-    /// The cache fills this in before it trims the metadata.
+    /// What a restore needs to create the claim again. [`Cached::trim`] fills this in before it trims the metadata.
     #[serde(skip)]
     pub template: ClaimTemplate,
     /// True if some labels or annotations were too large for the template.
@@ -154,7 +154,8 @@ impl Cached for Claim {
             access_modes: self.spec.access_modes.clone(),
             storage: self.spec.resources.requests.storage.clone(),
         };
-        self.is_template_truncated = !self.template.sanitize();
+        let is_complete = self.template.sanitize();
+        self.is_template_truncated = !is_complete;
         keep_only(&mut self.metadata.labels, &[BACKUP_LABEL]);
         let annotations = [CLASS_ANNOTATION, RESTORE_ANNOTATION, SELECTED_NODE, STORAGE_PROVISIONER];
         keep_only(&mut self.metadata.annotations, &annotations);

@@ -32,15 +32,17 @@ fn a_volume_names_its_cluster_and_follows_the_metadata_of_its_claim() {
 fn a_backup_is_in_use_while_a_claim_or_a_volume_waits_for_it() {
     run_scenario("Delete", async |world| {
         let name = world.create_bound_claim(SHOP).await;
+        // The ID of a backup has the form `node/namespace/claim/volume/time`.
         let backup = |day: u8| format!("a/shop/data/{name}/2026010{day}T000000Z").parse::<BackupId>().unwrap();
-        // These claims stay unbound. The one in the other namespace may not restore its backup.
+        // These claims stay unbound, because their class does not exist. The claim in `OTHER` is not allowed to restore
+        // a backup of `SHOP`, so backup 2 does not count as in use.
         for (namespace, day) in [(SHOP, 1), (OTHER, 2)] {
             let mut copy = claim(namespace, "copy");
             copy["metadata"]["annotations"] = json!({RESTORE_ANNOTATION: backup(day)});
             copy["spec"]["storageClassName"] = "later".into();
             world.cluster.create(Claim::RESOURCE, copy);
         }
-        // Without its node, the restore into the bound claim does not finish.
+        // Backup 3 is restored into the bound claim, on node `b`. That node is deleted, so the restore never finishes.
         world.cluster.delete(Node::RESOURCE, "", "b");
         world.start_replacement(json!({"backup": backup(3)}));
         assert_eq!(settled_spec(world, &name).await.backups_in_use, [backup(1), backup(3)]);

@@ -10,6 +10,7 @@ use super::world::{CLAIM, SHOP, World, claim, run_scenario};
 use crate::controller::colocation::NODE_CONFLICT;
 use crate::controller::kinds::{Claim, SNAPSHOT_GROUP, UnscheduledPod, VolumeSnapshot};
 
+/// The `dataSource` of a claim that starts empty instead of as a copy.
 const EMPTY: Value = Value::Null;
 
 fn clone_of(name: &str) -> Value {

@@ -100,6 +100,7 @@ impl Disks {
             return status;
         }
         let record = &mut data.record;
+        // The simulation has no pods that use a volume, and no schedule for backups.
         let (is_in_use, period_start) = (false, None);
         if let Some(request) = plan::pending_request(local.spec(), record)
             && plan::is_backup_due(local.spec(), record, is_in_use, period_start)
@@ -117,7 +118,7 @@ impl Disks {
         status
     }
 
-    /// Returns false if there is nothing more to do.
+    /// Carries out the next step that the real agent would take for `local`. Returns true if another step may follow.
     fn take_step<T: LocalData>(&mut self, local: &T, status: &mut Status) -> bool {
         let (id, spec) = (local.name(), local.spec());
         let data = self.data.get_mut(id).filter(|data| data.node == spec.node_name);

@@ -39,10 +39,13 @@ impl App<'_> {
         let name = self.world.bound_volume(SHOP)?;
         let disks = self.world.disks.lock();
         let data = disks.data.get(&name)?;
-        (!data.is_in_trash && !data.record.sealed && data.node != disks.stopped_node).then(|| data.clone())
+        if data.is_in_trash || data.record.sealed || data.node == disks.stopped_node {
+            return None;
+        }
+        Some(data.clone())
     }
 
-    /// Writes once, if a pod can start and finds its last write.
+    /// Writes once, if a pod can start and finds its last write. Returns true if it has written.
     fn write(&mut self) -> bool {
         let Some(data) = self.mountable().filter(|data| data.content == self.latest) else { return false };
         self.latest += 1;
@@ -160,7 +163,7 @@ fn an_aborted_move_does_not_run_again() {
         world.settle().await;
         assert!(app.write());
 
-        // The volume's own node reports last, so the target is filled before anyone knows that the move is outdated.
+        // The old volume's node `a` is stopped, so node `b` fills the target before `a` reports the move as outdated.
         world.set_stopped_node("a");
         app.restore_store(&snapshot);
         world.settle().await;
@@ -327,8 +330,8 @@ fn abort_replacements(world: &World) {
     }
 }
 
-/// Ends the faults. Unless the claim then has its last write, a warning must name a volume that has it. After the
-/// remedies that the warnings name, none may be left.
+/// Suspends the faults, and acts as the administrator. If the claim's volume lacks the last write, a warning must name
+/// a volume that has that write. Once the remedies from the warnings have been applied, no warning may be left.
 async fn recover(app: &mut App<'_>) {
     let world = app.world;
     world.set_stopped_node("");
@@ -342,7 +345,8 @@ async fn recover(app: &mut App<'_>) {
         let on_disks = world.disks.lock().data.clone();
         let mut named: Vec<&String> =
             on_disks.keys().filter(|id| warnings.contains(&format!("--volume {id}`"))).collect();
-        // Before it asks, `cortenctl volumes bind` says which volume has replaced the named one.
+        // Before it asks for confirmation, `cortenctl volumes bind` says which volume has replaced the named one. The
+        // administrator thus also learns of each successor of a named volume.
         for _ in 0..on_disks.len() {
             let successors: Vec<_> =
                 named.iter().filter_map(|id| on_disks.get(*id)?.record.replaced_by.as_ref()).collect();
@@ -351,9 +355,11 @@ async fn recover(app: &mut App<'_>) {
             named.dedup();
         }
         let newest = app.newest();
-        let named = newest.iter().filter(|data| named.contains(&&data.record.id));
-        let named = named.min_by_key(|data| data.record.replaced_by.is_some());
-        app.bind(named.unwrap_or_else(|| panic!("no warning names the data:\n{warnings}\n{}", app.describe()))).await;
+        let candidates: Vec<&Data> = newest.iter().filter(|data| named.contains(&&data.record.id)).collect();
+        assert!(!candidates.is_empty(), "no warning names the data:\n{warnings}\n{}", app.describe());
+        // Prefer a volume that has not been replaced.
+        let not_replaced = candidates.iter().copied().find(|data| data.record.replaced_by.is_none());
+        app.bind(not_replaced.unwrap_or(candidates[0])).await;
     }
     for volume in world.cluster.list::<LocalVolume>() {
         if volume.is_lost() {

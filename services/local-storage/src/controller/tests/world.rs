@@ -109,7 +109,7 @@ impl World {
     /// Stops the agent of one node, and starts that of the other. An empty name starts both.
     pub fn set_stopped_node(&self, name: &'static str) {
         self.disks.lock().stopped_node = name;
-        // The simulated nodes act only after a change of an object.
+        // The simulated nodes act only after a change of an object, so change an unrelated label to wake them.
         let label = self.cluster.random(usize::MAX).to_string();
         self.cluster.patch(Namespace::RESOURCE, "", OTHER, &json!({"metadata": {"labels": {"changed": label}}}));
     }
@@ -170,8 +170,12 @@ fn local_volume_of(objects: &Objects, claim: &Claim) -> Option<String> {
 }
 
 fn assert_bound_claims_have_data(objects: &Objects, disks: &Disks) {
+    // A restored store can bind a claim to data that has been erased since the snapshot.
+    if disks.is_store_restored {
+        return;
+    }
     for claim in objects.list::<Claim>() {
-        if let Some(id) = local_volume_of(objects, &claim).filter(|_| !disks.is_store_restored) {
+        if let Some(id) = local_volume_of(objects, &claim) {
             let has_data = disks.data.get(&id).is_some_and(|data| !data.is_in_trash);
             assert!(has_data, "the claim in {} has lost its data:\n{objects}", claim.namespace());
         }

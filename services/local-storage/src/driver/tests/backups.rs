@@ -112,7 +112,7 @@ fn a_backup_is_recorded_and_restored_only_in_its_namespace() {
         assert!(status.failure.is_some() && status.last == second.last && status.request == second.request);
         assert_eq!(lab.driver.record(Kind::Volume, "a").unwrap().claim_template, spec.claim_template);
 
-        // Only one backup is kept, so the second replaces the first once that is no longer in use.
+        // The retention is one backup, so pruning deletes the first backup, but only once it is no longer in use.
         let pruned = first.last.unwrap();
         let last = second.last.unwrap();
         lab.driver.prune(&last, std::slice::from_ref(&pruned)).await.unwrap();

@@ -56,9 +56,9 @@ fn concurrent_creations_get_all_the_space_and_no_more() {
             let results = join_all(wanted.map(|wanted| lab.driver.create(wanted))).await;
             let (made, refused): (Vec<_>, Vec<_>) = results.into_iter().partition(Result::is_ok);
             assert_eq!(made.len(), 5, "{disk}");
-            refused
-                .into_iter()
-                .for_each(|result| assert_fails(result, Code::ResourceExhausted, "are needed; request less"));
+            for result in refused {
+                assert_fails(result, Code::ResourceExhausted, "are needed; request less");
+            }
             let id = &made[0].as_ref().unwrap().id;
             assert_fails(lab.driver.create(snapshot("s", id)).await, Code::ResourceExhausted, "has room for");
             assert_fails(lab.driver.expand(id, 2 * each_mib * MIB).await, Code::ResourceExhausted, "has room for");

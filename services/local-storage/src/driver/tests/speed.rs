@@ -28,17 +28,23 @@ fn a_large_and_fragmented_volume_is_copied_while_it_is_written() {
             let table = File::options().write(true).custom_flags(nix::libc::O_DIRECT).open(path.join("table")).unwrap();
             // Multiplying by a prime scatters the writes over the file's 2^20 pages, which fragments the image.
             let scatter = |number: u64| table.write_all_at(&Page([1; PAGE]).0, number * 7919 % (1 << 20) * PAGE as u64);
-            (0..5000).try_for_each(scatter).and_then(|()| table.sync_all()).unwrap();
+            for number in 0..5000 {
+                scatter(number).unwrap();
+            }
+            table.sync_all().unwrap();
             let (source, is_done) = (lab.driver.volume(Kind::Volume, "a").unwrap(), AtomicBool::new(false));
             // One thread keeps writing while the snapshot is taken, to measure how long a write can be blocked.
             let (copy, longest_write) = std::thread::scope(|scope| {
                 let writer = scope.spawn(|| {
-                    let numbers = (0..).take_while(|_| !is_done.load(Ordering::Relaxed));
-                    let time_write = |number: u64| {
+                    let mut longest = Duration::ZERO;
+                    let mut number = 0;
+                    while !is_done.load(Ordering::Relaxed) {
                         let start = Instant::now();
-                        scatter(2 * number).map(|()| start.elapsed()).unwrap()
-                    };
-                    numbers.map(time_write).max().unwrap_or(Duration::ZERO)
+                        scatter(number).unwrap();
+                        longest = longest.max(start.elapsed());
+                        number += 2;
+                    }
+                    longest
                 });
                 let copy = crate::driver::draft::Draft::temporary(&lab.driver, &source);
                 is_done.store(true, Ordering::Relaxed);

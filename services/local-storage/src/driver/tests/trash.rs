@@ -1,4 +1,6 @@
 //! Tests of the trash, in which deleted volumes wait until they expire or their space is needed.
+//!
+//! `lab` is a driver with two test disks, `DATA` and `OLD`. `volume` takes an ID, a disk, a format and a size in MiB.
 
 use std::time::{Duration, SystemTime};
 
@@ -31,6 +33,7 @@ fn a_deleted_volume_survives_a_power_cut_and_comes_back_until_it_expires() {
             lab.driver.sweep(SystemTime::now() + retention).await.unwrap();
             assert_fails(lab.driver.undelete(id).await, Code::NotFound, id);
         }
+        // A retention of zero switches the trash off, so the volume is erased at once.
         lab.settings.deleted_volume_retention = Duration::ZERO;
         lab.reopen().await;
         lab.create(volume("a", DATA, Format::Block, 16)).await;
@@ -60,7 +63,7 @@ fn the_oldest_deleted_volume_gives_way_when_its_space_is_needed() {
         lab.create(volume("a", OLD, Format::Block, empty - 500)).await;
         assert_eq!(in_trash(), ["second", "third"]);
 
-        // Something other than a volume fills the disk.
+        // A sweep erases nothing until something other than a volume fills the disk.
         driver.sweep(SystemTime::now()).await.unwrap();
         assert_eq!(in_trash(), ["second", "third"]);
         shell(&lab.root, "fallocate -l 1G var/mnt/old/filler || true");
