@@ -296,10 +296,10 @@ fn control_plane_services_take_flags_and_files() {
 #[test]
 fn the_signer_of_pod_certificates_finds_its_own_ca_during_a_rotation() {
     let config = config::check("c", &document().0).unwrap();
-    let pair =
-        [keys(&config).service_account_key.clone(), pki::service_account_key().unwrap().private_pem().to_owned()];
+    let old_key = keys(&config).service_account_key.clone();
+    let new_key = pki::service_account_key().unwrap().private_pem().to_owned();
     // The CA's key must match the certificate whichever of the two service account keys is the signing key.
-    for [signing, accepted] in [[0, 1], [1, 0]].map(|order| order.map(|at| pair[at].clone())) {
+    for (signing, accepted) in [(old_key.clone(), new_key.clone()), (new_key, old_key)] {
         let mut keys = keys(&config).clone();
         keys.service_account_key = signing;
         keys.accepted_service_account_keys = vec![accepted];
@@ -483,14 +483,14 @@ async fn only_administrators_of_this_cluster_may_call() {
         reader.get_config(GetConfigRequest {}).await.unwrap_err().message(),
         "\"someone\" is not in the group os:admin"
     );
-    let stranger = Ca::generate("other").unwrap().issue(IssueRequest {
+    let foreign_certificate = Ca::generate("other").unwrap().issue(IssueRequest {
         common_name: "admin".into(),
         organizations: vec!["os:admin".into()],
         valid_for_days: 1,
         ..IssueRequest::default()
     });
-    let mut stranger = served.connect(Some(stranger.unwrap())).await;
-    let refused = stranger.version(VersionRequest {}).await.unwrap_err();
+    let mut foreign_admin = served.connect(Some(foreign_certificate.unwrap())).await;
+    let refused = foreign_admin.version(VersionRequest {}).await.unwrap_err();
     let text = daemon::chain(&refused);
     assert!(text.contains("UnknownCA") || text.contains("DecryptError"), "{text}");
 }

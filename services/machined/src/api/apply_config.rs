@@ -50,7 +50,7 @@ pub(super) async fn call(
         str::from_utf8(&request.config).map_err(|_| Status::invalid_argument("the configuration is not UTF-8"))?;
     let request = apply::Request {
         // An empty text with patches means that the stored configuration is to be patched.
-        text: Some(text).filter(|text| !text.is_empty() || request.patches.is_empty()),
+        text: if text.is_empty() && !request.patches.is_empty() { None } else { Some(text) },
         patches: &request.patches,
         mode: ApplyMode::try_from(request.mode).map_err(|_| Status::invalid_argument("unknown mode"))?,
         dry_run: request.dry_run,
@@ -225,8 +225,8 @@ async fn check(
     review::run(machine, proposal, force).await
 }
 
-/// Lists the static addresses and the host name that the proposal adds, so that a client which changes several machines
-/// can detect duplicates.
+/// Lists the static addresses and the host name that the proposal newly claims for this machine, so that a client which
+/// changes several machines can detect duplicates.
 fn claims(proposal: &Proposal) -> Vec<String> {
     let claims_of = |config: &Config| -> Vec<String> {
         let network = &config.machine.network;

@@ -39,7 +39,10 @@ pub(super) struct Grant {
 
 impl Grant {
     pub(super) fn new(user: &str, groups: &[String], ttl_seconds: u64) -> Result<Self, Status> {
-        groups.iter().map(String::as_str).chain([user]).try_for_each(check_name)?;
+        for group in groups {
+            check_name(group)?;
+        }
+        check_name(user)?;
         let seconds = i64::try_from(ttl_seconds).ok().filter(|seconds| (1..=MAX_TTL_SECONDS).contains(seconds));
         let seconds = seconds.ok_or_else(|| Status::invalid_argument("the lifetime must be between 1s and 8760h"))?;
         Ok(Self { user: user.to_owned(), groups: groups.to_vec(), seconds })

@@ -55,7 +55,7 @@ fn summary(machine: &metal_api::Machine) -> FleetMachine {
     // A condition may already report the same failure.
     failures.retain(|failure| !problems.contains(failure));
     problems.extend(failures);
-    if machine.spec.accepted && is_unattended(&machine.status) {
+    if machine.spec.accepted && lacks_boot_server(&machine.status) {
         problems.push(
             "no control plane serves network boot; check cluster.machines.netboot and cortenctl health".to_owned(),
         );
@@ -68,7 +68,7 @@ fn summary(machine: &metal_api::Machine) -> FleetMachine {
         phase: fleet.phase.clone(),
         power: fleet.power.as_ref().map(|power| power.state.clone()).unwrap_or_default(),
         pool: fleet.pool.clone().unwrap_or_default(),
-        // A URL with credentials or a query is never used, but may contain a real password.
+        // A BMC URL with credentials or a query is invalid. The summary hides it, since it may contain a real password.
         bmc: if url.contains(['@', '?']) { "(invalid)" } else { url }.to_owned(),
         last_operation: operations.join("; "),
         problems,
@@ -78,7 +78,7 @@ fn summary(machine: &metal_api::Machine) -> FleetMachine {
 
 /// Returns true for an Available Machine that has never had a Node and has no provisioning status, which suggests that
 /// no network boot server is running. The CPU count comes from the Node, so it is empty if there never was one.
-fn is_unattended(status: &MachineStatus) -> bool {
+fn lacks_boot_server(status: &MachineStatus) -> bool {
     status.fleet.phase == "Available" && status.provisioning.is_none() && status.fleet.hardware.cpu.is_empty()
 }
 
@@ -99,7 +99,7 @@ impl Activity {
         let has_failed = has_failed_step || FAILURE_REASONS.contains(&reason);
         // The message of a failure is shown among the problems, so the description does not repeat it.
         let detail = if has_failed || message.is_empty() { String::new() } else { format!(" ({message})") };
-        let failure = has_failed.then(|| message.to_owned());
+        let failure = if has_failed { Some(message.to_owned()) } else { None };
         Some(Activity { description: format!("{controller}: {reason}{detail}"), failure })
     }
 }
@@ -131,8 +131,11 @@ fn problem(condition: &Condition) -> Option<String> {
     } else {
         status == "False" && !EXPECTED_REASONS.contains(&reason.as_str())
     };
+    if !is_bad {
+        return None;
+    }
     let text = if message.is_empty() { reason } else { message };
-    is_bad.then(|| text.clone())
+    Some(text.clone())
 }
 
 #[cfg(test)]

@@ -40,10 +40,13 @@ pub(super) async fn call(all: bool) -> Result<MountsResponse, Status> {
 fn select(mounted: Vec<Mounted>, all: bool) -> Vec<Mounted> {
     let is_of_pod =
         |path: &Path| path.parent().is_some_and(|parent| POD_DIRECTORIES.iter().any(|top| parent.starts_with(top)));
-    let wanted = mounted.into_iter().filter(|mount| all || !is_of_pod(&mount.target));
-    // The kernel lists the topmost mount last, so it replaces the earlier entries for its path.
     let mut topmost = BTreeMap::new();
-    topmost.extend(wanted.map(|mount| (mount.target.clone(), mount)));
+    for mount in mounted {
+        if all || !is_of_pod(&mount.target) {
+            // The kernel lists the topmost mount last, so that mount replaces the earlier entries for its path.
+            topmost.insert(mount.target.clone(), mount);
+        }
+    }
     topmost.into_values().collect()
 }
 

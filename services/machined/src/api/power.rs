@@ -25,14 +25,16 @@ pub(super) async fn reset(api: &Api, request: &ResetRequest) -> Result<ResetResp
     disks::check_reset(machine).await?;
     let node_to_delete = if let State::Joining(unjoined) = &api.state {
         // If this machine has never joined, any Node with its name belongs to another machine.
-        STATE_READS.run_with(&machine.paths, join::has_joined).await.then(|| unjoined.hostname.clone())
+        let has_joined = STATE_READS.run_with(&machine.paths, join::has_joined).await;
+        if has_joined { Some(unjoined.hostname.clone()) } else { None }
     } else {
         let running = api.configured()?.running();
-        let is_worker = running.config.role == Role::Worker;
-        if !is_worker {
+        if running.config.role == Role::Worker {
+            Some(running.node.hostname.clone())
+        } else {
             membership::leave(machine, &running, request).await?;
+            None
         }
-        is_worker.then(|| running.node.hostname.clone())
     };
     // A machine whose key is unreadable must still be able to reset.
     let mut leave = None;

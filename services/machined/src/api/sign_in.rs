@@ -31,9 +31,13 @@ pub(super) fn link(machine: &Machine, running: &Running, caller: &CertInfo) -> R
     };
     let sign_in = issue(config, keys, caller).map_err(|error| Status::internal(error.to_string()))?;
     let directory = machine.paths.at(web::LINKS);
-    let entries = std::fs::read_dir(&directory).into_iter().flatten().flatten();
-    let mut links: Vec<_> =
-        entries.filter_map(|entry| Some((entry.metadata().ok()?.modified().ok()?, entry.path()))).collect();
+    let mut links = Vec::new();
+    for entry in std::fs::read_dir(&directory).into_iter().flatten().flatten() {
+        if let Ok(modified) = entry.metadata().and_then(|metadata| metadata.modified()) {
+            links.push((modified, entry.path()));
+        }
+    }
+    // Sort the links by their time of modification, oldest first.
     links.sort();
     // Remove the oldest links to make room. Errors are ignored, since the dashboard may be removing the same files.
     for (_, path) in links.iter().rev().skip(MAX_LINKS - 1) {
@@ -74,7 +78,8 @@ fn issue(config: &Config, keys: &ControlPlane, caller: &CertInfo) -> Result<Sign
         Grant { user, groups: roles.iter().cloned().chain(extra_group.map(str::to_owned)).collect(), seconds }
             .sign(&ca, &csr)
     };
-    let masters = roles.iter().any(|role| role == ADMIN).then_some("system:masters");
+    let is_admin = roles.iter().any(|role| role == ADMIN);
+    let masters = if is_admin { Some("system:masters") } else { None };
     let machine_ca = Ca::from_pem(&config.machine.ca_cert, &keys.machine_ca_key)?;
     let cluster_ca = Ca::from_pem(&config.cluster.ca_cert, &keys.cluster_ca_key)?;
     Ok(SignIn {

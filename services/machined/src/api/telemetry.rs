@@ -188,7 +188,15 @@ async fn json(response: Response<Incoming>) -> Result<Value, Failure> {
 /// Returns the texts of headers such as `299 - "node a does not answer"`.
 fn warnings<B>(response: &Response<B>) -> Vec<String> {
     let values = response.headers().get_all(WARNING).iter().filter_map(|value| value.to_str().ok());
-    values.filter_map(|value| Some(value.split_once('"')?.1.strip_suffix('"')?.replace("\\\"", "\""))).collect()
+    let mut texts = Vec::new();
+    for value in values {
+        if let Some((_, after_quote)) = value.split_once('"')
+            && let Some(text) = after_quote.strip_suffix('"')
+        {
+            texts.push(text.replace("\\\"", "\""));
+        }
+    }
+    texts
 }
 
 fn to_protobuf(found: Vec<alerts::Alert>) -> Vec<Alert> {

@@ -27,8 +27,13 @@ pub(super) async fn call(api: &Api) -> VersionResponse {
     };
     let secure_boot = crate::disks::secure_boot_state(&api.machine).await.ok();
     // If the cluster has a virtual IP, the client also learns this machine's own address.
-    let virtual_and_own =
-        api.member().ok().and_then(|running| Some((running.config.cluster.virtual_ip?, running.node.ip)));
+    let (virtual_ip, own_address) = if let Ok(running) = api.member()
+        && let Some(virtual_ip) = running.config.cluster.virtual_ip
+    {
+        (virtual_ip.address.to_string(), running.node.ip.to_string())
+    } else {
+        (String::new(), String::new())
+    };
     // The hardware's identity and the certificate's fingerprint are reported only in maintenance mode.
     let is_in_maintenance = mode == Mode::Maintenance;
     let smbios = |name: &str| {
@@ -43,8 +48,8 @@ pub(super) async fn call(api: &Api) -> VersionResponse {
         uuid: smbios("product_uuid"),
         model: ["sys_vendor", "product_name"].map(smbios).join(" ").trim().to_owned(),
         fingerprint: fingerprint.unwrap_or_default(),
-        virtual_ip: virtual_and_own.map(|(virtual_ip, _)| virtual_ip.address.to_string()).unwrap_or_default(),
-        own_address: virtual_and_own.map(|(_, own)| own.to_string()).unwrap_or_default(),
+        virtual_ip,
+        own_address,
         version: crate::upgrade::version(&api.machine),
         kubernetes: KUBERNETES.to_owned(),
         kernel: std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default().trim().to_owned(),

@@ -27,7 +27,7 @@ pub(super) async fn records(machine: &Machine, running: Option<&Running>, is_adm
     let mut found = storage::records::read(&machine.paths).await;
     for volume in found.volumes.iter_mut().chain(&mut found.deleted) {
         volume.node = running.map(|running| running.node.hostname.clone()).unwrap_or_default();
-        // A record has the labels and annotations of its claim.
+        // Only administrators get the record, because it contains the labels and annotations of the volume's claim.
         if !is_admin {
             volume.record.clear();
         }

@@ -106,7 +106,7 @@ pub(crate) fn stored_ca(paths: &Paths) -> Option<String> {
     read_document(&paths.stored_config()).ok()?.machine_ca()
 }
 
-/// Loads the configuration that this boot has used so far, else the stored one.
+/// Loads the kept configuration or, if this boot has none yet, the stored one. Returns `None` if neither exists.
 ///
 /// # Errors
 /// A file exists, but is unreadable or invalid.
@@ -140,7 +140,7 @@ pub(crate) async fn store_first(machine: &Arc<Machine>, checked: &ValidConfig) -
     }
     // The caller is not authenticated, and must not take over a machine whose disk has been mounted in the meantime.
     // If that disk has a configuration, `disks::resume` restarts machined with it, and returns the caller's error.
-    let resume = |paths: &Paths| is_stored(paths).then(|| disks::resume(paths));
+    let resume = |paths: &Paths| if is_stored(paths) { Some(disks::resume(paths)) } else { None };
     if let Some(error) = CONFIG_WRITES.run_with(&machine.paths, resume).await {
         return Err(error.into());
     }

@@ -67,8 +67,8 @@ impl Publisher {
     /// Waits until all subsystems have acted on the current generation. Returns their problems, and a line for each
     /// subsystem that is still busy after `timeout`.
     pub(crate) async fn applied(&self, timeout: Duration) -> Vec<String> {
-        let generation = Some(*self.generation.borrow());
-        let is_done = |status: &SubsystemStatus| status.observed_generation >= generation;
+        let current = *self.generation.borrow();
+        let is_done = |status: &SubsystemStatus| status.observed_generation.is_some_and(|observed| observed >= current);
         let _ =
             tokio::time::timeout(timeout, self.statuses.subscribe().wait_for(|all| all.values().all(is_done))).await;
         let mut lines = Vec::new();

@@ -33,7 +33,8 @@ pub(crate) enum Written {
 /// Checks that this machine can boot with these arguments. Under Secure Boot, they need a signed addon.
 pub(crate) fn check(machine: &Machine, args: &KernelArgs) -> Result<(), Error> {
     // The Secure Boot state is read only if there are arguments, since it does not matter otherwise.
-    choose(args, !args.list.is_empty() && efi::is_secure_boot(machine)?).map(drop)
+    let secure_boot = !args.list.is_empty() && efi::is_secure_boot(machine)?;
+    choose(args, secure_boot).map(drop)
 }
 
 /// Returns false if [`write`] would find no ESP.
@@ -64,7 +65,7 @@ pub(super) fn write(machine: &Machine, args: &KernelArgs) -> Result<Written, Err
     Ok(Written::Changed)
 }
 
-/// Returns the device of the ESP, or `None` if machined does not own the kernel or the machine has no UEFI.
+/// Returns the device of the ESP, or `None` if the machine shares its host's kernel or has no UEFI.
 fn esp_device(machine: &Machine) -> Result<Option<String>, Error> {
     if !machine.owns_kernel || efi::Variables::open(&machine.paths)?.is_none() {
         return Ok(None);
@@ -75,11 +76,17 @@ fn esp_device(machine: &Machine) -> Result<Option<String>, Error> {
 /// Finds the ESP from which the machine will boot next. The installed data disk is preferred to the boot medium,
 /// because the installation has put that disk first in the boot order.
 fn next_boot(disks: &[Disk]) -> Option<&str> {
-    let mut candidates = super::plan::data_disks(disks).into_iter().chain(disks.iter().filter(|d| d.is_boot_medium));
-    candidates.find_map(|disk| match &disk.contents {
-        Contents::Corten(table) if table.is_formatted(ESP) => disk.block.partition(table.find(ESP)?.number),
-        _ => None,
-    })
+    let boot_media = disks.iter().filter(|disk| disk.is_boot_medium);
+    for disk in super::plan::data_disks(disks).into_iter().chain(boot_media) {
+        if let Contents::Corten(table) = &disk.contents
+            && table.is_formatted(ESP)
+            && let Some(partition) = table.find(ESP)
+            && let Some(device) = disk.block.partition(partition.number)
+        {
+            return Some(device);
+        }
+    }
+    None
 }
 
 fn choose(args: &KernelArgs, secure_boot: bool) -> Result<Addon<'_>, Error> {

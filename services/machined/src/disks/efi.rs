@@ -23,10 +23,11 @@ const GLOBAL: &str = "8be4df61-93ca-11d2-aa0d-00e098032b8c";
 /// The attribute bits of a variable that is non-volatile and is visible both before and after the operating system
 /// starts.
 const ATTRIBUTES: [u8; 4] = [7, 0, 0, 0];
-// The descriptions by which Corten recognizes its boot entries: the normal one, the one for the system image that is
-// known to work, and the one that tries a new boot loader once.
+/// The description of Corten's normal boot entry. Corten recognizes each of its entries by the description.
 const DESCRIPTION: &str = "Corten";
+/// The description of the entry that directly starts the system image that is known to work.
 const FALLBACK_DESCRIPTION: &str = "Corten, good slot";
+/// The description of the entry that tries a new boot loader once.
 const ONCE_DESCRIPTION: &str = "Corten, loader on trial";
 
 /// The directory of efivarfs, in which a file holds a variable's attributes and then its value.

@@ -119,7 +119,9 @@ pub(super) fn fill(paths: &Paths, device: &Path, image: &Uki) -> Result<(), Erro
     if image.is_signed() {
         copy_keys(paths, &mounted)?;
     }
-    files.iter().try_for_each(|(name, bytes)| mounted.write(name, bytes))?;
+    for (name, bytes) in files {
+        mounted.write(name, bytes)?;
+    }
     // Unmounting drops the cached pages, so the comparison reads the disk.
     drop(mounted);
     let mounted = Mounted::new(paths, device, "vfat", MsFlags::MS_RDONLY)?;

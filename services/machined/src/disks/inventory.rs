@@ -62,7 +62,7 @@ impl Disk {
     }
 
     pub(crate) fn describe_contents(&self) -> String {
-        let contents = match &self.contents {
+        let mut text = match &self.contents {
             Contents::Blank => disk_contents::BLANK.to_owned(),
             Contents::Corten(table) if table.is_encrypted() => "Corten with encrypted data".to_owned(),
             Contents::Corten(_) | Contents::Legacy { .. } if self.has_data() => "Corten with data".to_owned(),
@@ -77,7 +77,13 @@ impl Disk {
             (self.is_in_use, "in use"),
             (self.block.read_only, "read-only"),
         ];
-        notes.iter().filter(|(applies, _)| *applies).fold(contents, |text, (_, note)| format!("{text}, {note}"))
+        for (applies, note) in notes {
+            if applies {
+                text.push_str(", ");
+                text.push_str(note);
+            }
+        }
+        text
     }
 }
 
@@ -165,8 +171,11 @@ impl Booted {
         let line = paths.kernel_command_line();
         let root =
             line.split_ascii_whitespace().find_map(|word| word.strip_prefix(verity::ARGUMENT)?.strip_prefix('='));
-        let root = root.and_then(verity::Root::parse).filter(|_| efi::has_booted_from_medium(paths));
-        Booted { partition: efi::boot_partition(paths), root_hash: root.map(|root| root.hash) }
+        let root_hash = match root.and_then(verity::Root::parse) {
+            Some(root) if efi::has_booted_from_medium(paths) => Some(root.hash),
+            _ => None,
+        };
+        Booted { partition: efi::boot_partition(paths), root_hash }
     }
 
     fn is_from(&self, contents: &Contents) -> bool {
@@ -271,10 +280,14 @@ fn contents(paths: &Paths, disk: &block::Disk) -> io::Result<Contents> {
     Ok(legacy(&disk.device, &ends).unwrap_or(Contents::Foreign(description)))
 }
 
+/// Recognizes the file system of an earlier version of Corten by its label.
 fn legacy(device: &str, ends: &Ends) -> Option<Contents> {
     let label = ext4::label(&ends.head)?;
     let was_reset = label == ext4::LEGACY_RESET_LABEL;
-    (was_reset || label == ext4::LEGACY_LABEL).then(|| Contents::Legacy { device: device.to_owned(), was_reset })
+    if !was_reset && label != ext4::LEGACY_LABEL {
+        return None;
+    }
+    Some(Contents::Legacy { device: device.to_owned(), was_reset })
 }
 
 /// Reads the first MiB and the last `tail_bytes` of a device that has `size` bytes.
@@ -301,7 +314,8 @@ mod tests {
             fs::create_dir_all(dir.join(file).parent().unwrap()).unwrap();
             fs::write(dir.join(file), text).unwrap();
         }
-        ["/sys/block", "/dev"].iter().for_each(|dir| fs::create_dir_all(paths.at(dir)).unwrap());
+        fs::create_dir_all(paths.at("/sys/block")).unwrap();
+        fs::create_dir_all(paths.at("/dev")).unwrap();
         std::os::unix::fs::symlink(&dir, paths.at("/sys/block").join(name)).unwrap();
         let device = File::create_new(paths.at("/dev").join(name)).unwrap();
         device.set_len(SIZE).unwrap();

@@ -86,10 +86,10 @@ pub(crate) async fn ensure(
         let (disk, plan) = plan::for_configuration(&disks, install.as_ref(), mount_failure)?;
         let writer = Writer { paths, disk: &disk.block, report: &|step| machine.console_info(step) };
         // Encryption is set up only when DATA is formatted, so a disk that has data gets no new keys.
-        let keys = encrypt
-            .filter(|_| !disk.has_data())
-            .map(|request| encryption::Prepared::new(paths, request))
-            .transpose()?;
+        let keys = match encrypt {
+            Some(request) if !disk.has_data() => Some(encryption::Prepared::new(paths, request)?),
+            _ => None,
+        };
         let format = |table: &mut disk_layout::Table| match &keys {
             Some(keys) => keys.format(&writer, table),
             None => writer.format(table),
@@ -214,12 +214,16 @@ async fn wait_for_data(machine: &Arc<Machine>) -> Result<(), Error> {
     let has_data_disk = |machine: &Machine| {
         let disks = inventory::scan(&machine.paths)?;
         let data = plan::data_disks(&disks);
-        // Calling `is_mounted` asks PID 1 to mount the disk.
-        // Only a rejection counts as failure. A timeout means that PID 1 is still checking the file system.
-        let is_mounted = || !matches!(mount(&machine.paths), Err(init_api::Error::Rejected(_)));
-        let is_locked = encryption::is_locked(&machine.paths);
+        if encryption::is_locked(&machine.paths) {
+            return Ok(true);
+        }
         let has_one_unused_disk = matches!(data[..], [disk] if !disk.is_in_use);
-        Ok(is_locked || (has_one_unused_disk && is_mounted()))
+        if !has_one_unused_disk {
+            return Ok(false);
+        }
+        // Only a rejection counts as failure. A timeout means that PID 1 is still checking the file system.
+        let is_rejected = matches!(mount(&machine.paths), Err(init_api::Error::Rejected(_)));
+        Ok(!is_rejected)
     };
     let mut changes = Changes::since(&machine.paths, Vec::new())?;
     loop {

@@ -72,7 +72,8 @@ impl Ends {
             Some(("vfat", std::str::from_utf8(label).ok()?.trim_end()))
         };
         let iso = self.iso_label().map(|label| (ISO, label));
-        iso.or_else(|| Some(("ext4", ext4::label(&self.head)?))).or_else(|| fat(43)).or_else(|| fat(71))
+        let ext = ext4::label(&self.head).map(|label| ("ext4", label));
+        iso.or(ext).or_else(|| fat(43)).or_else(|| fat(71))
     }
 
     /// Returns the volume identifier of an ISO 9660 file system.
@@ -103,7 +104,9 @@ mod tests {
         // 1144.
         let ends = |parts: &[(usize, &[u8])]| {
             let mut head = vec![0; 1 << 18];
-            parts.iter().for_each(|(offset, bytes)| head[*offset..][..bytes.len()].copy_from_slice(bytes));
+            for (offset, bytes) in parts {
+                head[*offset..][..bytes.len()].copy_from_slice(bytes);
+            }
             Ends { head, tail: vec![0; 8192] }
         };
         assert!(ends(&[]).is_blank());

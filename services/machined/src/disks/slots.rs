@@ -34,9 +34,11 @@ use crate::host::files;
 use crate::machine::{Machine, Paths};
 
 const DIRECTORY: &str = "EFI/Linux";
-// The endings of a slot's file names. `+0` is a boot counter with no tries left.
+/// The ending of the good slot's file name, which has no boot counter.
 const GOOD: &str = ".efi";
+/// The ending of the spare slot's file name. `+0` is a boot counter with no tries left.
 const SPARE: &str = "+0.efi";
+/// The ending of a temporary file, into which a new image is written until it has been verified.
 const UNVERIFIED: &str = ".new";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -167,10 +169,14 @@ pub(crate) async fn write_spare(
         let mut directory = esp.mount()?;
         let name = spare.file(UNVERIFIED);
         let path = directory.path(&spare.file(UNVERIFIED));
-        let remove_old = |directory: &SlotDirectory| {
+        let remove_old = |directory: &SlotDirectory| -> Result<(), Error> {
             replacing(machine)?;
-            let old = directory.files()?.into_iter().filter(|file| Slot::of(file) == Some(spare) && *file != name);
-            old.into_iter().try_for_each(|file| files::remove(&directory.path(&file)).map_err(Error::from))
+            for file in directory.files()? {
+                if Slot::of(&file) == Some(spare) && file != name {
+                    files::remove(&directory.path(&file))?;
+                }
+            }
+            Ok(())
         };
         let is_intact = || hash(&path).map(|found| found == (size, sha256.clone())).map_err(Error::at(&path));
         files::remove(&path)?;
@@ -239,8 +245,9 @@ fn renames(files: &[String], running: Slot) -> Option<[Option<(String, String)>;
     let image = running.image(files)?;
     let good = running.file(GOOD);
     let other = running.other().file(GOOD);
-    let demotion = files.contains(&other).then(|| (other, running.other().file(SPARE)));
-    Some([(*image != good).then(|| (image.clone(), good)), demotion])
+    let promotion = if *image == good { None } else { Some((image.clone(), good)) };
+    let demotion = if files.contains(&other) { Some((other, running.other().file(SPARE))) } else { None };
+    Some([promotion, demotion])
 }
 
 /// Returns the size and the SHA-256 of a file.
@@ -287,7 +294,10 @@ impl<'a> Esp<'a> {
             return Err(Error::Slots("it booted from another medium than its data disk; remove that and reboot"));
         }
         let Contents::Corten(table) = &disk.contents else { return Err(no_slot()) };
-        let partition = table.find(ESP).filter(|_| table.is_formatted(ESP)).ok_or_else(no_slot)?.clone();
+        if !table.is_formatted(ESP) {
+            return Err(no_slot());
+        }
+        let partition = table.find(ESP).ok_or_else(no_slot)?.clone();
         let device = paths.at(disk.block.partition(partition.number).ok_or_else(no_slot)?);
         Ok(Self { machine, variables, running, device, partition, sector_size: table.sector_size })
     }

@@ -22,14 +22,17 @@ pub(super) fn read(paths: &Paths, label: &str, name: &str) -> Result<Option<(Str
         // Without O_NONBLOCK, opening a CD drive closes its tray. A device that cannot be read has no label.
         let file = File::options().read(true).custom_flags(nix::libc::O_NONBLOCK).open(paths.at(device)).ok()?;
         let (fstype, found) = identify(&file, size)?;
-        found.eq_ignore_ascii_case(label).then(|| (device.clone(), fstype))
+        if found.eq_ignore_ascii_case(label) { Some((device.clone(), fstype)) } else { None }
     };
-    // A hybrid ISO image has the label on the disk and on a partition, which must not count as two volumes.
-    let on_disk = |disk: linux::block::Disk| {
-        let partitions = disk.partitions.iter().filter_map(|partition| labelled(&partition.device, partition.size));
-        labelled(&disk.device, disk.size).map_or_else(|| partitions.collect(), |whole| vec![whole])
-    };
-    let volumes: Vec<_> = inventory::devices(paths).into_iter().flat_map(on_disk).collect();
+    let mut volumes = Vec::new();
+    for disk in inventory::devices(paths) {
+        // A hybrid ISO image has the label on the disk and on a partition, which must not count as two volumes.
+        if let Some(whole_disk) = labelled(&disk.device, disk.size) {
+            volumes.push(whole_disk);
+        } else {
+            volumes.extend(disk.partitions.iter().filter_map(|partition| labelled(&partition.device, partition.size)));
+        }
+    }
     let (device, fstype) = match &volumes[..] {
         [] => return Ok(None),
         [volume] => volume,

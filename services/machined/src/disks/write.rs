@@ -66,7 +66,9 @@ impl Writer<'_> {
         let was_flashed = table.is_image();
         if was_flashed {
             table.guid = random_guid();
-            table.partitions.iter_mut().for_each(|partition| partition.guid = random_guid());
+            for partition in &mut table.partitions {
+                partition.guid = random_guid();
+            }
         }
         if !table.is_formatted(DATA) {
             table.grow();
@@ -97,9 +99,10 @@ impl Writer<'_> {
     /// Formats STATE and DATA, or a user volume, unless they are formatted.
     pub(super) fn format(&self, table: &mut Table) -> Result<(), Error> {
         // On a system disk (`is_corten`), STATE and DATA are formatted even if it also has a VOLUME partition.
-        let volume = table.find(VOLUME).filter(|_| !table.is_corten());
-        let parts =
-            volume.map_or(vec![(STATE, "STATE"), (DATA, "DATA")], |volume| vec![(VOLUME, volume.name.as_str())]);
+        let parts = match table.find(VOLUME) {
+            Some(volume) if !table.is_corten() => vec![(VOLUME, volume.name.as_str())],
+            _ => vec![(STATE, "STATE"), (DATA, "DATA")],
+        };
         let kinds: Vec<Guid> = parts.iter().map(|(kind, _)| *kind).collect();
         for (kind, label) in parts {
             if !table.is_formatted(kind) {
@@ -179,7 +182,9 @@ fn make_ext4(label: &str, device: &Path, contents: Option<&Path>) -> Result<(), 
     let reserved = if label == "DATA" { reserved_percent(size_of(device)?) } else { 1 }.to_string();
     let mut arguments = vec!["-q", "-F", "-t", "ext4", "-b", "4096", "-m", &reserved, "-L", label, "-E", lazy];
     let contents = contents.map(Path::to_string_lossy);
-    arguments.extend(contents.iter().flat_map(|directory| ["-d", directory.as_ref()]));
+    if let Some(directory) = contents.as_deref() {
+        arguments.extend(["-d", directory]);
+    }
     run("/usr/sbin/mke2fs", &arguments, device)
 }
 

@@ -37,7 +37,11 @@ async fn ask(socket: &Path) -> io::Result<Vec<DeviceStatus>> {
 
 /// Returns the directory below which `device-manager` looks for `/sys` and `/dev`.
 pub(crate) fn host_root(paths: &Paths, config: Option<&Devices>) -> PathBuf {
-    paths.at(config.and_then(|own| own.extra_args.get("host-root")?.last()).map_or("/", |r| r))
+    let flag_values = config.and_then(|devices| devices.extra_args.get("host-root"));
+    match flag_values.and_then(|values| values.last()) {
+        Some(root) => paths.at(root),
+        None => paths.at("/"),
+    }
 }
 
 /// Lists the devices below `root` without classes and allocations. This may block, since drivers may ask their
@@ -80,7 +84,9 @@ pub(crate) async fn review(machine: &Machine, old: Option<&Config>, new: &Config
         notes.extend(changed.iter().filter_map(|class| selects_nothing(class, &found)));
     }
     let own: Vec<IpNet> = machine.network.borrow().addresses.iter().filter_map(|net| net.parse().ok()).collect();
-    notes.extend(own.iter().flat_map(|net| changed.iter().filter_map(move |class| pooled(class, net.addr()))));
+    for net in own {
+        notes.extend(changed.iter().filter_map(|class| own_address_note(class, net.addr())));
+    }
     Ok(notes)
 }
 
@@ -115,7 +121,7 @@ fn selects_nothing(class: &Class, found: &[Device]) -> Option<String> {
 
 /// Returns a note if an address pool of the class could give a pod `own`, which is an address of the machine. A
 /// pool never gives out its gateway, so the machine may have that address.
-fn pooled(class: &Class, own: IpAddr) -> Option<String> {
+fn own_address_note(class: &Class, own: IpAddr) -> Option<String> {
     let mut pools = class.network.pools.iter();
     let pool = pools.find(|pool| (pool.range.0..=pool.range.1).contains(&own) && pool.gateway != Some(own))?;
     Some(format!(
@@ -253,13 +259,13 @@ mod tests {
     #[test]
     fn only_a_whole_nic_that_a_class_selects_is_contested() {
         let interfaces = vec![device_api::Interface::default()];
-        let card = Device { name: "pci-1".into(), kind: Kind::Network, interfaces, ..Device::default() };
+        let nic = Device { name: "pci-1".into(), kind: Kind::Network, interfaces, ..Device::default() };
         // `expected` is true if the device is contested. A virtual function or a NIC without an interface never is.
         for (selector, device, expected) in [
-            ("kind == 'network'", card.clone(), true),
-            ("kind == 'nvme'", card.clone(), false),
-            ("true", Device { function: Some(0), ..card.clone() }, false),
-            ("true", Device { interfaces: Vec::new(), ..card.clone() }, false),
+            ("kind == 'network'", nic.clone(), true),
+            ("kind == 'nvme'", nic.clone(), false),
+            ("true", Device { function: Some(0), ..nic.clone() }, false),
+            ("true", Device { interfaces: Vec::new(), ..nic.clone() }, false),
         ] {
             let class = serde_json::json!({"name": "fast", "selector": selector, "resourceName": "a/b", "replicas": 1});
             let class: Class = serde_json::from_value(class).unwrap();

@@ -4,9 +4,14 @@
 pub(crate) fn matches(pattern: &str, text: &str) -> bool {
     let Some((prefix, rest)) = pattern.split_once('*') else { return pattern == text };
     let (middle, suffix) = rest.rsplit_once('*').unwrap_or(("", rest));
-    let Some(text) = text.strip_prefix(prefix).and_then(|text| text.strip_suffix(suffix)) else { return false };
+    let Some(text) = text.strip_prefix(prefix) else { return false };
+    let Some(mut remaining) = text.strip_suffix(suffix) else { return false };
     // The parts between the stars must appear in order in the remaining text.
-    middle.split('*').try_fold(text, |text, part| Some(text.split_once(part)?.1)).is_some()
+    for part in middle.split('*') {
+        let Some((_, after_part)) = remaining.split_once(part) else { return false };
+        remaining = after_part;
+    }
+    true
 }
 
 #[cfg(test)]

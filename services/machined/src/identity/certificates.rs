@@ -54,8 +54,13 @@ pub(crate) fn issuers(config: &Config) -> Vec<(&'static str, &str)> {
 /// Lists the fields of the CAs that have a renewed certificate in `new`. A renewal is not a rotation, because the key
 /// stays the same.
 pub(crate) fn renewed(old: &Config, new: &Config) -> Vec<String> {
-    let pairs = issuers(old).into_iter().zip(issuers(new));
-    pairs.filter(|(old, new)| pki::is_renewal(old.1, new.1)).map(|((field, _), _)| format!("{field}.crt")).collect()
+    let mut fields = Vec::new();
+    for ((field, old_cert), (_, new_cert)) in issuers(old).into_iter().zip(issuers(new)) {
+        if pki::is_renewal(old_cert, new_cert) {
+            fields.push(format!("{field}.crt"));
+        }
+    }
+    fields
 }
 
 pub(crate) fn authorities(config: &Config) -> Vec<Certificate> {

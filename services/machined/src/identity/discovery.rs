@@ -23,7 +23,8 @@ use crate::host::files;
 use crate::identity::credentials::{MACHINE_CA, MACHINE_CRT, MACHINE_KEY, Node};
 use crate::machine::{Machine, Paths};
 
-/// A name in the serving certificates of every control-plane machine, and of no worker.
+/// A subject alternative name that the serving certificates of all control-plane machines have, and that no worker's
+/// certificate has. A client that verifies this name therefore knows that it talks to the control plane.
 pub(crate) const CONTROL_PLANE_NAME: &str = "127.0.0.1";
 /// A kubeconfig that every node has, and that may read EndpointSlices.
 pub(crate) const KUBECONFIG: &str = "/etc/kubernetes/kube-proxy.conf";
@@ -83,8 +84,11 @@ fn store(paths: &Paths, all: &[IpAddr]) {
 /// Returns `current` followed by the remaining old addresses, cut to `limit`. Returns `None` if `current` has no new
 /// address.
 fn merged(old: &[IpAddr], current: &[IpAddr], limit: usize) -> Option<Vec<IpAddr>> {
+    if current.iter().all(|ip| old.contains(ip)) {
+        return None;
+    }
     let gone = old.iter().filter(|ip| !current.contains(ip));
-    current.iter().any(|ip| !old.contains(ip)).then(|| current.iter().chain(gone).copied().take(limit).collect())
+    Some(current.iter().chain(gone).copied().take(limit).collect())
 }
 
 /// Remembers the endpoints of the Service `kubernetes` as they change. This uses a plain watch, because an informer
@@ -167,8 +171,9 @@ pub(crate) async fn broadcast(config: &Config, node: &Node, window: Duration) ->
         socket.set_broadcast(true)?;
         socket.send_to(&query(config), broadcast_address(node.ip).await?).await?;
         let mut answer = [0; 64];
-        while let Ok(length) = timeout_at(deadline, socket.recv(&mut answer)).await {
-            let Ok(ip) = String::from_utf8_lossy(&answer[..length?]).parse::<IpAddr>() else { continue };
+        while let Ok(received) = timeout_at(deadline, socket.recv(&mut answer)).await {
+            let length = received?;
+            let Ok(ip) = String::from_utf8_lossy(&answer[..length]).parse::<IpAddr>() else { continue };
             if ip != node.ip && !found.contains(&ip) && found.len() < MAX_CONTROL_PLANES {
                 found.push(ip);
             }

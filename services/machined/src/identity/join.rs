@@ -108,11 +108,13 @@ async fn request_with_retry(machine: &Machine, config: &Config, node: &Node) -> 
 
 /// Explains a rejection to a worker that was off or cut off until its machine certificate expired.
 fn expiry_advice(paths: &Paths, node: &Node, error: &JoinError) -> Option<String> {
-    let end = CertInfo::from_pem(&std::fs::read_to_string(file(paths, MACHINE, "crt")).ok()?).ok()?.not_after;
-    (matches!(error, JoinError::Rejected(_)) && end <= pki::now()).then(|| {
-        let command = format!("cortenctl patch --insecure -n {} -p 'machine: {{token: TOKEN}}'", node.ip);
-        format!("; the machine's certificates expired at {}, so it needs a token again: {command}", time(end))
-    })
+    let pem = std::fs::read_to_string(file(paths, MACHINE, "crt")).ok()?;
+    let end = CertInfo::from_pem(&pem).ok()?.not_after;
+    if !matches!(error, JoinError::Rejected(_)) || end > pki::now() {
+        return None;
+    }
+    let command = format!("cortenctl patch --insecure -n {} -p 'machine: {{token: TOKEN}}'", node.ip);
+    Some(format!("; the machine's certificates expired at {}, so it needs a token again: {command}", time(end)))
 }
 
 async fn request_certificates(
@@ -141,8 +143,9 @@ async fn request_certificates(
     let mut issued = PerIdentity::new();
     for (identity, key) in keys {
         let cert_pem = match granted.remove(identity.name) {
+            Some(cert_pem) => cert_pem,
             None if identity.is_optional() => continue,
-            granted => granted.ok_or(JoinError::Missing(identity.name))?,
+            None => return Err(JoinError::Missing(identity.name)),
         };
         let issued_pair = Issued { cert_pem, key_pem: key.private_pem().to_owned() };
         let info = issued_pair.checked()?;
@@ -300,14 +303,18 @@ fn load(paths: &Paths, config: &Config, node: &Node) -> Option<PerIdentity<Issue
         let info = issued_pair.checked().ok()?;
         let fits = info.common_name == wanted.common_name && wanted.ips.iter().all(|ip| info.ips.contains(ip));
         let (_, trusted_cas) = identity.authorities(config);
-        (fits && pki::is_issued_by(&issued_pair.cert_pem, &trusted_cas)).then_some(issued_pair)
+        if fits && pki::is_issued_by(&issued_pair.cert_pem, &trusted_cas) { Some(issued_pair) } else { None }
     };
-    let wanted = node_requests(&node.hostname, &node.addresses, &[]);
-    let found = wanted.into_iter().map(|(identity, wanted)| (identity, stored(identity, &wanted)));
-    // A missing or expired optional certificate is left out. Any other missing certificate makes the result `None`.
-    let found = found
-        .filter(|(identity, issued_pair)| !identity.is_optional() || issued_pair.as_ref().is_some_and(is_unexpired));
-    found.map(|(identity, issued_pair)| Some((identity, issued_pair?))).collect()
+    let mut found = PerIdentity::new();
+    for (identity, wanted) in node_requests(&node.hostname, &node.addresses, &[]) {
+        let issued_pair = stored(identity, &wanted);
+        // A missing or expired optional certificate is left out. Any other missing certificate makes the result `None`.
+        if identity.is_optional() && !issued_pair.as_ref().is_some_and(is_unexpired) {
+            continue;
+        }
+        found.push((identity, issued_pair?));
+    }
+    Some(found)
 }
 
 /// Returns true if a certificate has not expired. Expired optional certificates are skipped when loading, so that they

@@ -23,11 +23,14 @@ pub(crate) fn sign(request: &mut JoinRequest, machine_key: &KeyPair) -> Result<(
 /// Returns the fingerprint of the machine key, provided that this key has signed exactly this request.
 pub(crate) fn signer(request: &JoinRequest) -> Option<String> {
     let csr = Requested::from_pem(request.csrs.get(MACHINE)?).ok()?;
-    (csr.common_name == digest(request)).then(|| pki::fingerprint(&csr.public_key_info))
+    if csr.common_name != digest(request) {
+        return None;
+    }
+    Some(pki::fingerprint(&csr.public_key_info))
 }
 
-/// Hashes a request, except for the machine's CSR and the token. This must never change, since a worker that was
-/// powered off may run any earlier version.
+/// Hashes a request, except for the machine's CSR and the token. The format must never change, since a worker that
+/// was powered off may run any earlier version.
 fn digest(request: &JoinRequest) -> String {
     let others: BTreeMap<_, _> = request.csrs.iter().filter(|(name, _)| *name != MACHINE).collect();
     pki::fingerprint(json!([request.hostname, request.addresses, others]).to_string().as_bytes())

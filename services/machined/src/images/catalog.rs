@@ -83,7 +83,8 @@ pub(super) enum Step {
 
 pub(super) fn step(own: &CatalogEntry, other: &CatalogEntry) -> Step {
     // The digest breaks a tie between equal versions, so that all machines choose the same entry.
-    if (other.version, &other.digest) <= (own.version, &own.digest) {
+    let is_newer = other.version > own.version || (other.version == own.version && other.digest > own.digest);
+    if !is_newer {
         Step::Ignore
     } else if other.digest == own.digest {
         Step::Note

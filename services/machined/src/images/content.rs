@@ -141,8 +141,19 @@ impl Content {
 /// Returns the position of the index entry that containerd's `images.Manifest` would choose: the entry with the best
 /// platform, or else the first entry that names no platform.
 fn choose(children: &[Descriptor]) -> Option<usize> {
-    let rank = |child: &Descriptor| child.platform.as_ref().map_or(Some(usize::MAX), |own| platform::rank(&own.name()));
-    children.iter().enumerate().filter_map(|(i, child)| Some((rank(child)?, i))).min().map(|(_, i)| i)
+    let mut runnable = Vec::new();
+    for (position, child) in children.iter().enumerate() {
+        // The lowest rank is the best. A platform that this machine cannot run has no rank.
+        let rank = match &child.platform {
+            Some(child_platform) => platform::rank(&child_platform.name()),
+            None => Some(usize::MAX),
+        };
+        if let Some(rank) = rank {
+            runnable.push((position, rank));
+        }
+    }
+    let (position, _) = runnable.into_iter().min_by_key(|&(_, rank)| rank)?;
+    Some(position)
 }
 
 /// Returns the platform and the layers of an image. Returns `None` for another kind of artifact, such as an attestation

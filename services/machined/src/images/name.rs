@@ -17,7 +17,10 @@ impl Reference {
         // The first component is a registry if it is `localhost`, or has a character that no Docker Hub user name has.
         let is_host =
             |first: &str| first.contains(['.', ':']) || first == "localhost" || first.contains(char::is_uppercase);
-        let (host, rest) = text.split_once('/').filter(|(first, _)| is_host(first)).unwrap_or(("docker.io", text));
+        let (host, rest) = match text.split_once('/') {
+            Some((first, rest)) if is_host(first) => (first, rest),
+            _ => ("docker.io", text),
+        };
         let host = if host == "index.docker.io" { "docker.io" } else { host };
         let (rest, digest) = split_off(rest, '@');
         let (path, tag) = split_off(rest, ':');

@@ -38,9 +38,16 @@ impl Image {
     /// Lists the image records to create in containerd, each with its target. Besides the image's own names, these are
     /// the names by digest that a pull would create, for the index and for this platform's manifest.
     pub(super) fn records(&self) -> BTreeMap<String, &Descriptor> {
-        let targets = [&self.target, &self.root.manifest];
-        let digests = self.references.iter().flat_map(|name| targets.map(|target| (name.at(&target.digest), target)));
-        digests.chain(self.names().into_iter().map(|name| (name, &self.target))).collect()
+        let mut records = BTreeMap::new();
+        for reference in &self.references {
+            for target in [&self.target, &self.root.manifest] {
+                records.insert(reference.at(&target.digest), target);
+            }
+        }
+        for name in self.names() {
+            records.insert(name, &self.target);
+        }
+        records
     }
 }
 

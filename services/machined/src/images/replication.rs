@@ -38,7 +38,13 @@ pub(crate) async fn follow(machine: &Arc<Machine>, sources: impl Fn() -> BTreeSe
     loop {
         let hosts = sources();
         let streams = join_all(hosts.iter().map(|host| follow_one(machine, host)));
-        let hosts_changed = async { while api_servers.changed().await.is_ok() && sources() == hosts {} };
+        let hosts_changed = async {
+            while api_servers.changed().await.is_ok() {
+                if sources() != hosts {
+                    break;
+                }
+            }
+        };
         tokio::select! {
             // Without hosts, `streams` finishes at once. `pending` keeps the loop from spinning in that case.
             _ = join(streams, std::future::pending::<()>()) => {}

@@ -158,9 +158,9 @@ impl Store {
         let unpacked = unpack(&self.channel, &image.root, lease).await;
         unpacked.map_err(|status| failed(&format!("failed to unpack {}", image.root.config), status))?;
         // The pinned names are created first, or the kubelet could garbage-collect the image before it is pinned.
-        let mut records = Vec::from_iter(image.records());
-        records.sort_by_key(|(name, _)| !pinned.contains(name));
-        for (name, target) in records {
+        let (pinned_records, other_records): (Vec<_>, Vec<_>) =
+            image.records().into_iter().partition(|(name, _)| pinned.contains(name));
+        for (name, target) in pinned_records.into_iter().chain(other_records) {
             self.set_name(&name, target.into(), pinned.contains(&name)).await?;
         }
         Ok(())

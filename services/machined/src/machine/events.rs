@@ -92,7 +92,9 @@ mod tests {
     fn the_oldest_events_are_overwritten_and_a_lagging_reader_notices() {
         let events = Events::default();
         // The events are numbered from 0, and the first two are overwritten.
-        (0..CAPACITY + 2).for_each(|number| events.record(Kind::Boot, &number.to_string()));
+        for number in 0..CAPACITY + 2 {
+            events.record(Kind::Boot, &number.to_string());
+        }
         let ring = events.0.borrow();
         assert_eq!(messages(ring.tail(usize::MAX))[0], "2");
         assert_eq!(messages(ring.tail(2)), ["1000", "1001"]);

@@ -140,12 +140,20 @@ fn log_lines(text: &str, log: Log) -> Vec<String> {
             Log::Everything => true,
         };
         // `HH:MM:SS` is the first 8 characters after the `T` of an RFC 3339 timestamp.
-        let time = time.split_once('T')?.1.get(..8)?;
-        let message = rest.split_once(": ")?.1;
-        is_shown.then(|| format!("{time} {level} {message}"))
+        let (_date, time) = time.split_once('T')?;
+        let time = time.get(..8)?;
+        let (_module, message) = rest.split_once(": ")?;
+        if is_shown { Some(format!("{time} {level} {message}")) } else { None }
     };
-    let other = |line: &str| (log == Log::Everything).then(|| line.to_owned());
-    text.lines().filter_map(|line| shorten(line).or_else(|| other(line))).collect()
+    let mut lines = Vec::new();
+    for line in text.lines() {
+        if let Some(short) = shorten(line) {
+            lines.push(short);
+        } else if log == Log::Everything {
+            lines.push(line.to_owned());
+        }
+    }
+    lines
 }
 
 #[cfg(test)]

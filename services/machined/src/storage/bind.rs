@@ -1,8 +1,8 @@
 //! Gives a claim a volume that is already on a disk, on behalf of `cortenctl volumes bind` and `undelete`.
 //!
-//! The order is a LocalVolume that names the claim, with a higher generation than the one on the disk. `local-storage`
-//! then takes the volume out of the trash if it is there, and creates or replaces the claim's PersistentVolume. The
-//! functions outside [`Operation`] are pure.
+//! machined writes a LocalVolume that names the claim, and that has a higher generation than the volume's record on the
+//! disk. `local-storage` then takes the volume out of the trash if it is there, and creates or replaces the claim's
+//! PersistentVolume. The functions outside [`Operation`] do no I/O.
 
 use apimachinery::quantity::Quantity;
 use apimachinery::tree::str_at;
@@ -31,7 +31,8 @@ impl Operation {
         let name = found.record.id.as_str();
         let mut state = self.observe().await?;
         let existing = state.volumes.iter().find(|volume| volume.metadata.name == name).cloned();
-        // A machine could name the volume of another claim as this one's. Only the user may choose such a volume.
+        // The record comes from a machine, which could falsely report another claim's volume as belonging to this
+        // claim. Such a volume is therefore accepted only if the user has chosen it by name.
         let owner = existing.as_ref().map(|volume| volume.spec.claim_ref.to_string());
         if request.volume.is_empty() && owner.is_some_and(|owner| owner != claim.to_string()) {
             return Err(Error::NoSuchVolume);
@@ -46,11 +47,11 @@ impl Operation {
             (self.report_progress)("created the claim".to_owned());
         }
         let replaced = state.bound().map(|volume| volume.metadata.name.clone()).filter(|current| current != name);
-        match (order(&state, &found, existing.as_ref())?, &existing) {
-            (None, _) => {}
-            (Some(order), None) => drop(with_timeout(api.create(LOCAL_VOLUMES, None, &order)).await?),
-            (Some(order), Some(_)) => {
-                with_timeout(api.patch(LOCAL_VOLUMES, None, name, None, &Patch::Merge(order))).await?;
+        if let Some(body) = request_body(&state, &found, existing.as_ref())? {
+            if existing.is_some() {
+                with_timeout(api.patch(LOCAL_VOLUMES, None, name, None, &Patch::Merge(body))).await?;
+            } else {
+                with_timeout(api.create(LOCAL_VOLUMES, None, &body)).await?;
             }
         }
         let outcome = self.wait(|| async { stage(&ClaimState::observe(api, claim).await?, name) }).await?;
@@ -102,7 +103,7 @@ fn new_claim(state: &ClaimState, name: &Claim, found: &Found, class: &str) -> Re
     // A node has written the template, and must not be able to steer the provisioning through it.
     template.sanitize();
     if claim_ref.to_string() != name.to_string() {
-        // Operators and deployment tools must not take a claim of another name for theirs.
+        // The new claim has another name than the original, so operators and deployment tools must not adopt it.
         template.labels.clear();
         template.annotations.clear();
     }
@@ -126,7 +127,7 @@ fn new_claim(state: &ClaimState, name: &Claim, found: &Found, class: &str) -> Re
             "accessModes": template.access_modes,
             "storageClassName": class,
             "volumeMode": layout.format.volume_mode(),
-            // A PersistentVolume of an earlier binding may still exist.
+            // The name has a random suffix, because a PersistentVolume of an earlier binding may still exist.
             "volumeName": format!("{id}-{generation}-{:04x}", rand::random::<u16>()),
             "resources": {"requests": {"storage": size}},
         },
@@ -143,8 +144,13 @@ fn requested_bytes(quantity: &str) -> u64 {
     u64::try_from(quantity.value()).unwrap_or_default()
 }
 
-/// Builds the LocalVolume to create, or the merge patch for `existing`. Returns `None` if an earlier call has done so.
-pub(super) fn order(state: &ClaimState, found: &Found, existing: Option<&LocalVolume>) -> Result<Option<Value>, Error> {
+/// Builds the LocalVolume to create, or the merge patch for `existing`. Returns `None` if an earlier command has
+/// already requested this binding.
+pub(super) fn request_body(
+    state: &ClaimState,
+    found: &Found,
+    existing: Option<&LocalVolume>,
+) -> Result<Option<Value>, Error> {
     let Found { node, record } = found;
     let claim = plan::claim(state)?;
     if let Some(other) = plan::replacement(state, claim) {
@@ -197,8 +203,10 @@ pub(super) fn stage(state: &ClaimState, name: &str) -> Result<Stage, Error> {
     let node = &volume.spec.node_name;
     let bound = state.bound().map(|bound| bound.metadata.name.as_str());
     let is_switching = volume.spec.replaces.is_some();
+    if !volume.has_current_status() {
+        return Ok(Stage::Waiting(format!("waiting for {node}")));
+    }
     match &volume.status.problem {
-        _ if !volume.has_current_status() => Ok(Stage::Waiting(format!("waiting for {node}"))),
         Some(problem) if problem.reason == Reason::Failed => Ok(Stage::Waiting(format!("{node}: {}", problem.message))),
         Some(problem) => Err(Error::CannotBind(format!("{node}: {}", problem.message))),
         None if !is_switching && bound.is_some_and(|bound| bound != name) => {

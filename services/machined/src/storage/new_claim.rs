@@ -1,4 +1,4 @@
-//! Builds the claim for a restore into one that does not exist. All functions are pure.
+//! Builds the PersistentVolumeClaim for a restore whose target claim does not exist yet. All functions are pure.
 
 use apimachinery::quantity::Quantity;
 use serde_json::{Value, json};
@@ -8,14 +8,14 @@ use super::Error;
 use super::objects::{Claim, ClaimState};
 use super::plan::{Restore, annotations, own_class, quantity};
 
-/// Builds the claim as it was at the time of the backup, so that tools such as Helm recognize it as theirs. Defaults
-/// stand in for a template that the backup lacks.
+/// Builds the claim as it was at the time of the backup, so that tools such as Helm recognize it as theirs. If the
+/// backup has no template of the claim, default values are used.
 pub(super) fn build(state: &ClaimState, name: &Claim, request: &Restore, about: &About) -> Result<Value, Error> {
     let mut template = request.template.clone().unwrap_or_default();
     // A node has written the template, and must not be able to steer the provisioning through it.
     template.sanitize();
     if name.name != request.backup.claim {
-        // This is a copy beside the original. Operators and deployment tools must not take it for theirs.
+        // This is a copy beside the original. Operators and deployment tools must not adopt it.
         template.labels.clear();
         template.annotations.clear();
     }

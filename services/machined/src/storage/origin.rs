@@ -14,7 +14,7 @@ use volume_backup::Backup;
 use super::Error;
 use super::objects::{handle, list_volumes};
 
-/// It is short, because the backups can be listed without the API server.
+/// The timeout for the requests to the API server. It is short, because the backups can be listed without an answer.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What this cluster knows about itself.
@@ -23,7 +23,7 @@ pub(crate) struct Cluster {
     pub(crate) id: String,
     /// The names of all LocalVolumes.
     volumes: HashSet<String>,
-    /// The names of those that a claim is bound to.
+    /// The names of the LocalVolumes that are bound to a claim.
     bound_volumes: HashSet<String>,
 }
 
@@ -44,7 +44,8 @@ impl Cluster {
     }
 
     pub(crate) fn describe(&self, Backup { id, cluster, is_pinned }: Backup) -> VolumeBackup {
-        // A backup of an earlier release names no cluster. It does name its volume, and that name contains a UID.
+        // A backup from an earlier release does not name its cluster. A volume's name contains a UID, so such a backup
+        // belongs to this cluster if this cluster has the backup's volume.
         let is_own = cluster == UNKNOWN_CLUSTER && self.volumes.contains(&id.volume);
         VolumeBackup {
             id: id.to_string(),

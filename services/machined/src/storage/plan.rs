@@ -137,10 +137,13 @@ pub(super) fn replacement<'a>(state: &'a ClaimState, claim: &Value) -> Option<&'
     })
 }
 
-/// Fails if a running pod prevents the replacement of `old`. It does not if the data is lost anyway or the pod's node
-/// is down.
+/// Fails if a running pod prevents the replacement of `old`. A pod is ignored if the volume's data is lost anyway, or
+/// if the pod's node is down.
 pub(super) fn check_is_unused(state: &ClaimState, old: &LocalVolume) -> Result<(), Error> {
-    if let Some(pod) = state.pods.iter().find(|pod| !old.is_lost() && is_running(pod) && state.is_ready(node_of(pod))) {
+    if old.is_lost() {
+        return Ok(());
+    }
+    if let Some(pod) = state.pods.iter().find(|pod| is_running(pod) && state.is_ready(node_of(pod))) {
         return Err(Error::InUse { pod: str_at(pod, &["metadata", "name"]).to_owned(), node: node_of(pod).to_owned() });
     }
     Ok(())
@@ -208,8 +211,11 @@ pub(super) fn own_class<'a>(state: &'a ClaimState, name: Option<&'a str>) -> Res
 }
 
 pub(super) fn annotations(request: &Restore) -> BTreeMap<String, String> {
-    let node = request.node.iter().map(|node| (SELECTED_NODE.to_owned(), node.clone()));
-    node.chain([(RESTORE_ANNOTATION.to_owned(), request.backup.to_string())]).collect()
+    let mut annotations = BTreeMap::from([(RESTORE_ANNOTATION.to_owned(), request.backup.to_string())]);
+    if let Some(node) = &request.node {
+        annotations.insert(SELECTED_NODE.to_owned(), node.clone());
+    }
+    annotations
 }
 
 pub(super) fn quantity(bytes: u64) -> String {
@@ -257,8 +263,10 @@ pub(super) fn stranded<'a>(state: &'a ClaimState, node: &str) -> Vec<StrandedPod
 pub(super) fn backup_stage(volume: &LocalVolume, generation: i64) -> Result<Stage, Error> {
     let backup = &volume.status.backup;
     let node = &volume.spec.node_name;
+    if volume.is_lost() {
+        return Err(Error::Unreachable(node.clone()));
+    }
     match (&backup.last, &backup.failure) {
-        _ if volume.is_lost() => Err(Error::Unreachable(node.clone())),
         // The node copies the request into the status once it has made the backup.
         (Some(id), _) if backup.request.is_some() && backup.request == volume.spec.backup_request => {
             Ok(Stage::Done(format!("backed up as {id}; sent {}", disk_layout::format_size(backup.sent_bytes))))
@@ -274,10 +282,16 @@ pub(super) fn replacement_stage(new: &LocalVolume, old: Option<&LocalVolume>) ->
     let LocalVolume { metadata, spec, status } = new;
     let node = &spec.node_name;
     let failure = old.and_then(|old| old.status.backup.failure.as_ref());
+    if metadata.is_terminating() {
+        return Err(Error::Aborted(metadata.name.clone()));
+    }
+    if spec.replaces.is_none() {
+        if spec.recovered {
+            return Err(Error::Superseded(metadata.name.clone()));
+        }
+        return Ok(Stage::Done(format!("the claim has LocalVolume {} on {node}", metadata.name)));
+    }
     Ok(match (&status.problem, &spec.source, failure) {
-        _ if new.metadata.is_terminating() => return Err(Error::Aborted(metadata.name.clone())),
-        _ if spec.replaces.is_none() && spec.recovered => return Err(Error::Superseded(metadata.name.clone())),
-        _ if spec.replaces.is_none() => Stage::Done(format!("the claim has LocalVolume {} on {node}", metadata.name)),
         (Some(problem), ..) if problem.reason == Reason::NoRoom => {
             return Err(Error::NoRoom(format!("{node}: {}", problem.message)));
         }

@@ -32,7 +32,7 @@ fn scan(paths: &Paths) -> VolumesResponse {
     for disk in std::iter::once(DATA.to_owned()).chain(user_volumes) {
         let store = paths.at(storage_api::directory(&disk));
         found.volumes.extend(read_all(&store.join(Kind::Volume.plural()), &disk, &mut found.failures));
-        // A damaged record in the trash puts no data at risk that anybody still wants.
+        // Errors in the trash are not reported, because those volumes have been deleted anyway.
         for volume in read_all(&store.join(TRASH), &disk, &mut Vec::new()) {
             let modified = std::fs::metadata(store.join(TRASH).join(&volume.name)).and_then(|found| found.modified());
             let Some(time) = modified.ok().and_then(|time| jiff::Timestamp::try_from(time).ok()) else { continue };

@@ -57,9 +57,10 @@ pub(super) fn compare(objects: &[Value], on_disks: &[Volume]) -> Vec<String> {
         }
     }
     for Volume { name, claim, .. } in on_disks {
-        let Some(VolumeClaim { namespace, name: claim }) = claim.as_ref().filter(|claim| !claim.name.is_empty()) else {
+        let Some(VolumeClaim { namespace, name: claim }) = claim else { continue };
+        if claim.is_empty() {
             continue;
-        };
+        }
         if objects.iter().all(|object| meta::name(object) != name) {
             found.push(format!(
                 "the volume {name} has no LocalVolume on this node; if its disk has moved here, run `cortenctl volumes \

@@ -348,18 +348,19 @@ fn a_volume_is_bound_only_if_the_choice_is_clear() {
 
 #[test]
 fn binding_outranks_the_disk_and_replaces_the_present_volume() {
-    let order = |change: Change, node: &str| {
+    let body = |change: Change, node: &str| {
         let record = serde_json::from_str(&on_disk("found", node).record).unwrap();
-        bind::order(&claim_state(change), &bind::Found { node: node.to_owned(), record }, None)
+        bind::request_body(&claim_state(change), &bind::Found { node: node.to_owned(), record }, None)
     };
-    let spec = &order(|_| {}, "n2").unwrap().unwrap()["spec"];
+    let spec = &body(|_| {}, "n2").unwrap().unwrap()["spec"];
+    // The record on the disk has generation 4.
     assert_eq!((&spec["generation"], &spec["replaces"], &spec["recovered"]), (&json!(5), &json!("old"), &json!(true)));
     // The claim requests 2Gi, so the volume has to grow.
     assert_eq!((&spec["claimRef"]["uid"], &spec["bytes"]), (&json!("u"), &json!(2_u64 << 30)));
-    assert!(matches!(order(|_| {}, "down"), Err(Error::Unreachable(_))));
-    assert!(matches!(order(|state| state.pods.push(pod("n1", "Running")), "n2"), Err(Error::InUse { .. })));
+    assert!(matches!(body(|_| {}, "down"), Err(Error::Unreachable(_))));
+    assert!(matches!(body(|state| state.pods.push(pod("n1", "Running")), "n2"), Err(Error::InUse { .. })));
     let block_mode: Change = |state| claim(state)["spec"]["volumeMode"] = "Block".into();
-    assert!(matches!(order(block_mode, "n2"), Err(Error::VolumeOfOtherMode(_))));
+    assert!(matches!(body(block_mode, "n2"), Err(Error::VolumeOfOtherMode(_))));
 }
 
 #[test]

@@ -95,8 +95,8 @@ fn candidates(config: &Config, own: IpAddr, remembered: &[IpAddr], is_member: bo
 
 /// Moves a server to the front, if it is listed.
 fn preferring(mut servers: Servers, first: Option<&String>) -> Servers {
-    // `false` sorts first, and the stable sort keeps the order of the other servers.
-    servers.sort_by_key(|server| Some(server) != first);
+    // The sort is stable, so the other servers keep their order.
+    servers.sort_by_key(|server| if Some(server) == first { 0 } else { 1 });
     servers
 }
 
@@ -126,12 +126,17 @@ async fn choose(
             if !has_choice {
                 return std::future::pending().await;
             }
-            let last_client = probe.take().filter(|(server, _)| *server == servers[0]).map(|(_, client)| client);
+            let last_client = match probe.take() {
+                Some((server, client)) if server == servers[0] => Some(client),
+                _ => None,
+            };
             probe = match ready(&machine.paths, &servers[0], last_client).await {
                 None => first_ready(&machine.paths, &servers[1..]).await,
                 found => found,
             };
-            if let Some((server, _)) = probe.as_ref().filter(|(server, _)| *server != servers[0]) {
+            if let Some((server, _)) = &probe
+                && *server != servers[0]
+            {
                 tracing::info!("the API server at {} is not ready: using {server}", servers[0]);
                 order.send_replace(preferring(servers.clone(), Some(server)));
             }
@@ -187,8 +192,8 @@ fn better(worker: &str, known: &[IpAddr], in_use: &str) -> Servers {
 async fn ready(paths: &Paths, server: &str, client: Option<Client>) -> Option<(String, Client)> {
     let new = || Client::for_server(&paths.at(discovery::KUBECONFIG), &format!("https://{server}")).ok();
     let client = client.or_else(new)?;
-    timeout(PROBE_TIMEOUT, client.get_text("/readyz")).await.ok()?.ok()?;
-    Some((server.to_owned(), client))
+    let is_ready = matches!(timeout(PROBE_TIMEOUT, client.get_text("/readyz")).await, Ok(Ok(_)));
+    if is_ready { Some((server.to_owned(), client)) } else { None }
 }
 
 async fn first_ready(paths: &Paths, servers: &[String]) -> Option<(String, Client)> {

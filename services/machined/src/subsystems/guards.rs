@@ -83,9 +83,9 @@ mod tests {
         let client = outside.join().unwrap();
         sh("ip address add 10.9.0.1/24 dev v1; ip link set v1 up");
         // This table acts like a pod's host ports: it redirects all higher UDP ports to port 9.
-        let thief = "table ip t { chain c { type nat hook prerouting priority -100; udp dport > 9 redirect to 9; }; }";
+        let pod = "table ip t { chain c { type nat hook prerouting priority -100; udp dport > 9 redirect to 9; }; }";
         let (has_bgp, has_netboot) = (true, true);
-        netlink::nft(&format!("{}{thief}\n", super::render(has_bgp, has_netboot))).await.unwrap();
+        netlink::nft(&format!("{}{pod}\n", super::render(has_bgp, has_netboot))).await.unwrap();
         // The ports of DHCP, TFTP, BFD and PXE are protected. Port 70 is not, so its packet is redirected.
         for (port, arrives_at) in [(67, 67), (69, 69), (3784, 3784), (4011, 4011), (70, 9)] {
             let server = UdpSocket::bind(("10.9.0.1", arrives_at)).unwrap();

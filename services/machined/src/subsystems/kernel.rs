@@ -111,8 +111,11 @@ pub(crate) async fn load_layer(machine: &Machine, config: &Config, name: &str, r
 /// Returns true if the text of a `modules.dep` has a line for this module. A line starts with `DIRECTORY/NAME.ko`, and
 /// `-` and `_` are interchangeable in the name.
 fn lists(index: &str, module: &str) -> bool {
-    let mut names = index.lines().filter_map(|line| line.split_once(".ko")?.0.rsplit('/').next());
-    names.any(|name| name.replace('-', "_") == module.replace('-', "_"))
+    index.lines().any(|line| {
+        let Some((path, _)) = line.split_once(".ko") else { return false };
+        let name = path.rsplit('/').next().unwrap_or(path);
+        name.replace('-', "_") == module.replace('-', "_")
+    })
 }
 
 /// Runs `modprobe` for a module, or `hotplug` for a layer. A failure of either is reported as one of modprobe.
@@ -120,8 +123,10 @@ async fn run_loader(machine: &Machine, program: &str, name: &str, parameters: &[
     let mut loader = Command::new(machine.paths.at(program));
     loader.arg(name).args(parameters);
     let output = daemon::child::run(loader, Vec::new(), MODPROBE_TIMEOUT).await?;
+    if output.status.success() {
+        return Ok(());
+    }
     match String::from_utf8_lossy(&output.stderr).trim() {
-        _ if output.status.success() => Ok(()),
         "" => Err(Error::Modprobe(format!("modprobe: {}", output.status))),
         message => Err(Error::Modprobe(message.to_owned())),
     }
@@ -150,8 +155,12 @@ fn set_sysctls_blocking(machine: &Machine, config: &Config) {
     // Save the original values before changing anything, in case machined exits halfway.
     write_originals(machine, &originals);
     let removed = originals.iter().filter(|(name, _)| !wanted.contains_key(*name));
-    let failed = |(name, value): (&String, &String)| Some((name.clone(), set(machine, name, value).err()?));
-    let failures: Failures = removed.chain(wanted).filter_map(failed).collect();
+    let mut failures = Failures::new();
+    for (name, value) in removed.chain(wanted) {
+        if let Err(error) = set(machine, name, value) {
+            failures.push((name.clone(), error));
+        }
+    }
     originals.retain(|name, _| wanted.contains_key(name));
     write_originals(machine, &originals);
     report(machine, "sysctls", wanted.len(), &failures);

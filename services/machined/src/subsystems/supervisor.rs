@@ -70,8 +70,8 @@ impl Supervisor {
     /// # Errors
     /// A graceful task has panicked.
     pub(crate) async fn stop(mut self) -> Outcome {
+        // `Config` is the first stage, so this aborts every task that is not graceful.
         self.abort_from(Stage::Config);
-        // `Config` is the first stage, so only the graceful tasks are left.
         for (row, handle) in &mut self.tasks {
             if row.lifetime == Lifetime::Graceful {
                 handle.await?;

@@ -58,7 +58,10 @@ impl Download {
         // Use raw mode, because the tar crate would otherwise read an extended header of any size into memory.
         let mut entries = archive.entries()?.raw(true);
         // Stop at the first regular file, or at the first error.
-        let entry = entries.find(|entry| entry.as_ref().map_or(true, |entry| entry.header().entry_type().is_file()));
+        let entry = entries.find(|entry| match entry {
+            Ok(entry) => entry.header().entry_type().is_file(),
+            Err(_) => true,
+        });
         let image = entry.ok_or_else(|| io::Error::other("the layer has no file"))??;
         io::copy(&mut image.take(size + 1), file).map(drop)
     }

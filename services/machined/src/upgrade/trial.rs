@@ -62,7 +62,9 @@ pub(crate) async fn guard(machine: Arc<Machine>) {
 async fn feed(machine: &Machine, hardware: &mut Option<Watchdog>) -> Infallible {
     loop {
         // Keep trying and ignore errors, because the driver may load late, and many machines have no such watchdog.
-        *hardware = hardware.take().or_else(|| Watchdog::arm(&machine.paths.at(HARDWARE_WATCHDOG)).ok());
+        if hardware.is_none() {
+            *hardware = Watchdog::arm(&machine.paths.at(HARDWARE_WATCHDOG)).ok();
+        }
         if let Some(Err(error)) = hardware.as_ref().map(Watchdog::feed) {
             tracing::warn!("{error}");
         }
@@ -124,7 +126,10 @@ pub(crate) async fn evaluate<F: Future<Output = Vec<String>>>(machine: Arc<Machi
                 kept.and(closed)
             }
         };
-        return cleanup.unwrap_or_else(|error| machine.console_warn(&format!("upgrade: {error}")));
+        if let Err(error) = cleanup {
+            machine.console_warn(&format!("upgrade: {error}"));
+        }
+        return;
     }
     let known_failures = attempt.map(|attempt| attempt.known_failures).unwrap_or_default();
     let mut healthy_rounds = 0;

@@ -121,7 +121,10 @@ fn admit(api: &Api, peer: &Peer) -> Option<Arc<()>> {
     let identity = peer.identity.as_ref().filter(|identity| is_in(identity, &[machine_api::MACHINE]))?;
     let is_control_plane = api.member().is_ok_and(|running| running.config.role != Role::Worker);
     let is_revoked = tenure::is_revoked(&api.machine.tenures.borrow(), identity);
-    (is_control_plane && !is_revoked).then(|| api.machine.callers.add(peer.address.ip()))
+    if !is_control_plane || is_revoked {
+        return None;
+    }
+    Some(api.machine.callers.add(peer.address.ip()))
 }
 
 /// One RPC in progress, with all that is needed to authorize it again while it streams.
@@ -141,13 +144,19 @@ impl Call {
     /// Returns the caller's name if the caller is a user and the RPC requires authentication. The role is checked
     /// because a machine may have the same name as a revoked user.
     fn user(&self) -> Option<&str> {
-        let identity = self.identity().filter(|_| self.rule.who != Callers::Anyone)?;
-        is_in(identity, machine_api::ROLES).then_some(identity.common_name.as_str())
+        if self.rule.who == Callers::Anyone {
+            return None;
+        }
+        let user = self.identity().filter(|identity| is_in(identity, machine_api::ROLES))?;
+        Some(user.common_name.as_str())
     }
 
     /// Returns the caller's certificate if the caller is a machine and the RPC requires authentication.
     fn machine(&self) -> Option<&CertInfo> {
-        self.identity().filter(|identity| self.rule.who != Callers::Anyone && is_in(identity, &[machine_api::MACHINE]))
+        if self.rule.who == Callers::Anyone {
+            return None;
+        }
+        self.identity().filter(|identity| is_in(identity, &[machine_api::MACHINE]))
     }
 
     /// Rejects calls from other machines if this machine is a worker, because workers do not learn which machines are
@@ -251,8 +260,10 @@ impl Call {
             }
         };
         let error_trailers = async move {
+            // Error trailers are added only if the caller has been revoked.
+            let Err(status) = self.require_unrevoked() else { return None };
             let mut trailers = http::HeaderMap::new();
-            Some(self.require_unrevoked().err()?.add_header(&mut trailers).map(|()| trailers))
+            Some(status.add_header(&mut trailers).map(|()| trailers))
         };
         Body::new(StreamBody::new(BodyStream::new(body).take_until(revoked)).with_trailers(error_trailers))
     }

@@ -132,11 +132,14 @@ pub(super) async fn call(
 fn certificate(peer: &Peer, request: &JoinRequest) -> Option<Certificate> {
     let identity = peer.identity.as_ref()?;
     let key = pki::csr_key_fingerprint(request.csrs.get(credentials::MACHINE)?).ok()?;
-    let fits = identity.common_name == request.hostname
+    let matches_request = identity.common_name == request.hostname
         && identity.organizations.iter().any(|group| group == machine_api::MACHINE)
         && pki::fingerprint(&identity.public_key_info) == key;
+    if !matches_request {
+        return None;
+    }
     // `sign` puts the key's fingerprint into the organizational unit. Certificates from older versions lack it.
-    fits.then(|| Certificate { issued_at: identity.issued_at(), names_machine: identity.unit == key })
+    Some(Certificate { issued_at: identity.issued_at(), names_machine: identity.unit == key })
 }
 
 /// Returns true if the request is signed by the key that holds its name. This uses only the cache, so that
@@ -199,14 +202,17 @@ pub(crate) fn sign(
     requests.retain(|(identity, _)| identity.name == credentials::MACHINE || csrs.contains_key(identity.name));
     // Each certificate names the machine's key in its organizational unit. A missing or invalid CSR is reported below.
     let unit = csrs.get(credentials::MACHINE).and_then(|csr| pki::csr_key_fingerprint(csr).ok()).unwrap_or_default();
-    let signed = requests.into_iter().map(|(identity, wanted)| {
+    let mut certificates = HashMap::new();
+    for (identity, wanted) in requests {
         let name = identity.name;
         let wanted = IssueRequest { unit: unit.clone(), ..wanted };
         let missing = || Status::invalid_argument(format!("missing certificate signing request for {name}"));
-        let signed = authorities.of(identity).sign_csr(csrs.get(name).ok_or_else(missing)?, &wanted);
-        Ok((name.to_owned(), signed.map_err(|error| Status::invalid_argument(format!("{name}: {error}")))?))
-    });
-    signed.collect()
+        let csr = csrs.get(name).ok_or_else(missing)?;
+        let signed = authorities.of(identity).sign_csr(csr, &wanted);
+        let certificate = signed.map_err(|error| Status::invalid_argument(format!("{name}: {error}")))?;
+        certificates.insert(name.to_owned(), certificate);
+    }
+    Ok(certificates)
 }
 
 /// Validates a bootstrap token with a SelfSubjectReview.

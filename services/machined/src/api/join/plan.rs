@@ -191,9 +191,12 @@ pub(super) fn decide(requester: &Requester, in_use: &InUse, now: Timestamp) -> R
     }
     check_name(&requester.name, in_use)?;
     check_addresses(requester, in_use)?;
-    // Another Node can list any address in its status, which must not block the renewal of a certified address.
-    for ip in requester.addresses.iter().filter(|ip| !(needs_no_token && requester.certified_addresses.contains(ip))) {
-        check_unused(&ip.to_string(), &requester.name, in_use)?;
+    for ip in &requester.addresses {
+        // Another Node can list any address in its status, which must not block the renewal of a certified address.
+        let is_renewed = needs_no_token && requester.certified_addresses.contains(ip);
+        if !is_renewed {
+            check_unused(&ip.to_string(), &requester.name, in_use)?;
+        }
     }
     if needs_no_token {
         return Ok(if is_holder { Grant::Renewal } else { Grant::Return });

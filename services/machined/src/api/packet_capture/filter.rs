@@ -108,8 +108,11 @@ fn ip(packet: &[u8]) -> Option<Summary> {
             // RFC 791: the header length is in byte 0 and counts 4-byte words, the fragment offset is in the low 13
             // bits at byte 6, the protocol is at byte 9, and the addresses are at bytes 12 and 16.
             let is_first_fragment = u16_at(packet, 6)? & 0x1fff == 0;
-            let payload = packet.get(usize::from(packet[0] & 0xf) * 4..).filter(|_| is_first_fragment);
-            Some(transport([address::<4>(packet, 12)?, address::<4>(packet, 16)?], packet[9], payload))
+            let hosts = [address::<4>(packet, 12)?, address::<4>(packet, 16)?];
+            let header_length = usize::from(packet[0] & 0xf) * 4;
+            // Only the first fragment contains the transport header.
+            let transport_header = if is_first_fragment { packet.get(header_length..) } else { None };
+            Some(transport(hosts, packet[9], transport_header))
         }
         6 => ipv6(packet),
         _ => None,

@@ -135,11 +135,14 @@ impl Capture {
         // The first message is the file header, which does not count as a record.
         let mut message = PacketCaptureResponse { bytes: file_header(self.link_type), dropped: 0 };
         let mut records = 0;
-        while out.send(Ok(message)).await.is_ok() && records < count {
+        loop {
+            let is_client_gone = out.send(Ok(message)).await.is_err();
+            if is_client_gone || records >= count {
+                return Ok(());
+            }
             message = self.next(&mut buffer).await?;
             records += 1;
         }
-        Ok(())
     }
 
     async fn next(&self, buffer: &mut [u8]) -> io::Result<PacketCaptureResponse> {

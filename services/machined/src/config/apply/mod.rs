@@ -124,7 +124,7 @@ impl Proposal {
             return Some(request.timeout.unwrap_or(TRIAL_TIMEOUT));
         }
         let may_cut_off = fallback::may_cut_off(&self.old_tree, self.new.document.tree());
-        may_cut_off.then(|| request.timeout.unwrap_or(fallback::TIMEOUT))
+        if may_cut_off { Some(request.timeout.unwrap_or(fallback::TIMEOUT)) } else { None }
     }
 
     /// Stores the configuration for the next boot. With a `timeout`, the fallback is armed first. This does blocking
@@ -182,8 +182,11 @@ struct Trial {
 }
 
 /// Applies patches to a document, and validates the result.
-pub(crate) fn patched(document: Document, patches: &[ConfigPatch]) -> Result<ValidConfig, Problems> {
-    ValidConfig::new(patches.iter().try_fold(document, |document, patch| document.patch(&patch.name, &patch.text))?)
+pub(crate) fn patched(mut document: Document, patches: &[ConfigPatch]) -> Result<ValidConfig, Problems> {
+    for patch in patches {
+        document = document.patch(&patch.name, &patch.text)?;
+    }
+    ValidConfig::new(document)
 }
 
 impl Applier {
@@ -323,9 +326,14 @@ impl Applier {
         self.running().config == self.lock().current.config
     }
 
+    /// Waits until the current configuration has taken effect.
     pub(crate) async fn settled(&self) {
         let mut running = self.running.clone();
-        while !self.is_settled() && running.changed().await.is_ok() {}
+        while !self.is_settled() {
+            if running.changed().await.is_err() {
+                return;
+            }
+        }
     }
 
     /// Ends the trial and stores its configuration. With a `revision`, only that revision is confirmed, and the call is

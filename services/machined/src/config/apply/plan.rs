@@ -47,7 +47,7 @@ pub(super) fn decide(mode: ApplyMode, changes: &[Change]) -> Result<Action, Mode
 /// Returns the comma-separated paths of the changes that have this effect, or `None` if there are none.
 pub(crate) fn fields(changes: &[Change], effect: Effect) -> Option<String> {
     let paths: Vec<&str> = changes.iter().filter(|c| c.effect == effect).map(|c| c.path.as_str()).collect();
-    (!paths.is_empty()).then(|| paths.join(", "))
+    if paths.is_empty() { None } else { Some(paths.join(", ")) }
 }
 
 #[cfg(test)]

@@ -89,12 +89,17 @@ impl Prepared {
         let new_key = || luks::new_key().map_err(EncryptionError::Random);
         let keys = [new_key()?, new_key()?];
         let Encryption { tpm, key_server, recovery_passphrase } = request.keys;
-        let slots = [
-            tpm.then(|| seal(paths, &keys[0])).transpose()?,
-            key_server.as_ref().map(bind).transpose()?,
-            recovery_passphrase.map(|passphrase| Slot { secret: passphrase.into_bytes().into(), token: None }),
-        ];
-        Ok(Prepared { keys, slots: slots.into_iter().flatten().collect(), config: request.config })
+        let mut slots = Vec::with_capacity(3);
+        if tpm {
+            slots.push(seal(paths, &keys[0])?);
+        }
+        if let Some(server) = &key_server {
+            slots.push(bind(server)?);
+        }
+        if let Some(passphrase) = recovery_passphrase {
+            slots.push(Slot { secret: passphrase.into_bytes().into(), token: None });
+        }
+        Ok(Prepared { keys, slots, config: request.config })
     }
 
     /// Formats both volumes and leaves them open. STATE is created with the configuration in it, so that a power cut
@@ -316,8 +321,12 @@ fn is_mapped(paths: &Paths, name: &str) -> bool {
 
 /// Removes the volumes' mappings, such as those left over if machined was killed while formatting.
 pub(super) fn close(paths: &Paths) -> Result<(), Error> {
-    let mut mapped = VOLUMES.iter().filter(|(_, _, name)| is_mapped(paths, name));
-    Ok(mapped.try_for_each(|(_, _, name)| dm::remove(name))?)
+    for (_, _, name) in VOLUMES {
+        if is_mapped(paths, name) {
+            dm::remove(name)?;
+        }
+    }
+    Ok(())
 }
 
 /// If a volume is open but not mounted, closes both volumes and returns an error. That state means that PID 1 has
@@ -336,12 +345,17 @@ pub(crate) fn close_unless_mounted(paths: &Paths) -> Result<(), Error> {
 /// Finds the encrypted disk. If there are several, it prefers the one that the machine has booted from, as PID 1 does.
 fn encrypted_disk(paths: &Paths) -> Option<(block::Disk, Table)> {
     let usable = inventory::devices(paths).into_iter().filter(|disk| !disk.read_only && !disk.is_optical());
-    let encrypted = usable.filter_map(|disk| {
-        let table = Table::read(&mut File::open(paths.at(&disk.device)).ok()?, disk.sector_size, disk.size).ok()??;
-        table.is_encrypted().then_some((disk, table))
-    });
-    // `false` sorts first, so the minimum is the disk that has the boot partition.
-    encrypted.min_by_key(|(_, table)| !table.has_partition(&efi::boot_partition(paths)))
+    let mut encrypted = Vec::new();
+    for disk in usable {
+        let Ok(mut file) = File::open(paths.at(&disk.device)) else { continue };
+        if let Ok(Some(table)) = Table::read(&mut file, disk.sector_size, disk.size)
+            && table.is_encrypted()
+        {
+            encrypted.push((disk, table));
+        }
+    }
+    let booted = encrypted.iter().position(|(_, table)| table.has_partition(&efi::boot_partition(paths)));
+    encrypted.into_iter().nth(booted.unwrap_or(0))
 }
 
 /// Looks up STATE and DATA as the kernel knows them now.
@@ -349,7 +363,7 @@ fn partitions(disk: &block::Disk, table: &Table) -> Result<[block::Partition; 2]
     let known = block::Disk::read(&disk.sysfs).map(|disk| disk.partitions).unwrap_or_default();
     let find = |kind| known.iter().find(|known| table.find(kind).is_some_and(|p| p.number == known.number)).cloned();
     let missing = || Error::Unsuitable { disk: disk.device.clone(), reason: "lacks a partition of its table" };
-    find(STATE).zip(find(DATA)).map(Into::into).ok_or_else(missing)
+    Ok([find(STATE).ok_or_else(missing)?, find(DATA).ok_or_else(missing)?])
 }
 
 fn open_device(path: &Path) -> Result<File, Error> {

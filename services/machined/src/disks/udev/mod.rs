@@ -123,15 +123,16 @@ impl State {
     /// due.
     fn take_due(&mut self) -> Vec<Disk> {
         let mut taken = Vec::new();
-        self.due.retain(|name| {
+        for name in std::mem::take(&mut self.due) {
             // A disk that is gone, or that must not be opened, stops being due without a read.
-            let Some(disk) = self.disks.get(name).filter(|disk| disk.may_be_read) else { return false };
+            let Some(disk) = self.disks.get(&name).filter(|disk| disk.may_be_read) else { continue };
             let is_already_being_read = !self.reading.insert((name.clone(), disk.sequence.clone()));
-            if !is_already_being_read {
+            if is_already_being_read {
+                self.due.insert(name);
+            } else {
                 taken.push(disk.clone());
             }
-            is_already_being_read
-        });
+        }
         taken
     }
 

@@ -77,14 +77,13 @@ fn is_allowed(character: char) -> bool {
 
 /// Escapes a label reversibly, with `\xNN` for each character that udev does not allow.
 pub(super) fn encode(label: &str) -> String {
-    label
-        .chars()
-        .map(
-            |character| {
-                if is_allowed(character) { character.to_string() } else { format!("\\x{:02x}", u32::from(character)) }
-            },
-        )
-        .collect()
+    let escape = |character: char| {
+        if is_allowed(character) {
+            return character.to_string();
+        }
+        format!("\\x{:02x}", u32::from(character))
+    };
+    label.chars().map(escape).collect()
 }
 
 /// Turns a model or a serial number into a name, with underscores for whitespace and other disallowed characters.

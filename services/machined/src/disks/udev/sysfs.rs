@@ -220,7 +220,8 @@ fn path_id(directory: &Path) -> Option<String> {
         // The host number is assumed to be 0: udev counts each controller's SCSI hosts from 0, and most have only one.
         (None, [_, channel, target, lun]) => Some(format!("{pci}-scsi-0:{channel}:{target}:{lun}")),
         _ if below_controller.starts_with("nvme/") => Some(format!("{pci}-nvme-{}", text(directory, "nsid"))),
-        _ => below_controller.starts_with("virtio").then_some(pci),
+        _ if below_controller.starts_with("virtio") => Some(pci),
+        _ => None,
     }
 }
 
@@ -233,6 +234,8 @@ fn iscsi_path(session: &Path, lun: u64) -> Option<String> {
     // udev writes a LUN above 255 in the hexadecimal form of SCSI's 8-byte addressing.
     let lun =
         if lun < 256 { lun.to_string() } else { format!("0x{:04x}{:04x}00000000", lun & 0xffff, lun >> 16 & 0xffff) };
-    (!target.is_empty() && !address.is_empty())
-        .then(|| sanitize(&format!("ip-{address}:{port}-iscsi-{target}-lun-{lun}")))
+    if target.is_empty() || address.is_empty() {
+        return None;
+    }
+    Some(sanitize(&format!("ip-{address}:{port}-iscsi-{target}-lun-{lun}")))
 }

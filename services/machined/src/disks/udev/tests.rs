@@ -25,10 +25,10 @@ impl Root {
         Self { temporary: directory, paths }
     }
 
-    /// Adds a disk of 320 MiB at `location` in /sys/devices. `CARD` in the location stands for the PCI controller. The
+    /// Adds a disk of 320 MiB at `location` in /sys/devices. `$PCI` in the location stands for the PCI controller. The
     /// `files` are sysfs attributes, each as a path relative to the disk's directory and a content.
     fn add(&self, location: &str, files: &[(&str, &str)]) -> Disk {
-        let directory = self.paths.at("/sys/devices").join(location.replace("CARD", CONTROLLER));
+        let directory = self.paths.at("/sys/devices").join(location.replace("$PCI", CONTROLLER));
         // sysfs gives the size in sectors of 512 bytes.
         for (file, text) in [("dev", "8:0\n"), ("size", "655360\n")].iter().chain(files) {
             fs::create_dir_all(directory.join(file).parent().unwrap()).unwrap();
@@ -80,20 +80,20 @@ fn links_have_the_names_of_udev() {
             "by-id/wwn-0x6001405a by-id/scsi-36001405a by-path/ip-10.0.0.1:3260-iscsi-iqn.2019-10.io.longhorn:v-lun-1",
         ),
         (
-            "CARD/virtio1/host4/target4:0:0/4:0:0:1/block/sdb",
+            "$PCI/virtio1/host4/target4:0:0/4:0:0:1/block/sdb",
             &qemu,
             "by-id/scsi-0QEMU_QEMU_HARDDISK_d1 by-path/pci-0000:00:04.0-scsi-0:0:0:1",
         ),
         (
-            "CARD/ata3/host5/target5:0:0/5:0:0:0/block/sdc",
+            "$PCI/ata3/host5/target5:0:0/5:0:0:0/block/sdc",
             &ata,
             "by-id/ata-Big_Disk_W1 by-path/pci-0000:00:04.0-ata-2.0",
         ),
         // USB is an unsupported transport for `by-path`, and this disk has no attributes for a `by-id` link.
-        ("CARD/usb1/1-1/host6/target6:0:0/6:0:0:0/block/sdd", &[], ""),
-        ("CARD/virtio1/block/vda", &[("serial", "a b")], "by-id/virtio-a_b by-path/pci-0000:00:04.0"),
+        ("$PCI/usb1/1-1/host6/target6:0:0/6:0:0:0/block/sdd", &[], ""),
+        ("$PCI/virtio1/block/vda", &[("serial", "a b")], "by-id/virtio-a_b by-path/pci-0000:00:04.0"),
         (
-            "CARD/nvme/nvme0/nvme0n1",
+            "$PCI/nvme/nvme0/nvme0n1",
             &nvme,
             "by-id/nvme-eui.01 by-id/nvme-Fast_One_S4_ by-id/nvme-Fast_One_S4__1 by-path/pci-0000:00:04.0-nvme-1",
         ),
@@ -142,7 +142,7 @@ fn contents_are_described_as_by_blkid() {
 fn every_device_has_a_record_that_ceph_volume_can_parse_and_files_follow_changes() {
     let root = Root::new();
     let partition = [("vda1/dev", "8:1"), ("vda1/size", "8192"), ("vda1/start", "2048"), ("vda1/partition", "1")];
-    let disk = root.add("CARD/virtio1/block/vda", &partition);
+    let disk = root.add("$PCI/virtio1/block/vda", &partition);
     root.add("virtual/block/loop0", &[("dev", "7:0"), ("size", "0")]);
     // A disk is "due" if its contents must be read. `take_due` begins the read, and `finish` ends it.
     let mut state = State::default();

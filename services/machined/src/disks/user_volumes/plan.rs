@@ -100,7 +100,7 @@ fn new<'a>(
 ) -> Result<Step<'a>, Error> {
     let matching = || disks.iter().filter(|disk| fits(disk, &volume.disk));
     let free: Vec<&Disk> = matching().filter(|disk| reason(disk).is_none()).collect();
-    let first_objection = matching().find_map(|disk| Some(unsuitable(disk, reason(disk)?)));
+    let first_objection = matching().find_map(|disk| reason(disk).map(|text| unsuitable(disk, text)));
     let disk = match (&free[..], first_objection) {
         (&[disk], _) => disk,
         ([], Some(objection)) => return Err(objection),
@@ -136,7 +136,8 @@ impl Step<'_> {
     pub(super) fn formats(&self) -> Option<&Disk> {
         match self {
             Step::Create(disk) => Some(disk),
-            Step::Reuse(disk, table) => (!table.is_formatted(VOLUME)).then_some(*disk),
+            Step::Reuse(disk, table) if !table.is_formatted(VOLUME) => Some(*disk),
+            Step::Reuse(..) => None,
         }
     }
 }

@@ -81,7 +81,8 @@ fn evaluate(mut all: Vec<Usage>, overlaps: Vec<String>) -> Option<Verdict> {
     all.sort_by_key(|usage| std::cmp::Reverse(per_million(usage)));
     let scarce = all.iter().filter(|usage| per_million(usage) >= WARN_AT_PERCENT * PPM_PER_PERCENT);
     let warnings = scarce.map(|usage| format!("{}: {}", text(usage), usage.remedy)).chain(overlaps);
-    Some(worst(warnings.map(|warning| (Status::Warning, warning)), text(all.first()?)))
+    let most_used = all.first()?;
+    Some(worst(warnings.map(|warning| (Status::Warning, warning)), text(most_used)))
 }
 
 /// Counts pod CIDRs and Service addresses, on a control-plane machine only. Adds a warning to `overlaps` for each
@@ -99,10 +100,12 @@ async fn cluster_usage(machine: &Machine, running: &Running, overlaps: &mut Vec<
         remedy: "append a subnet to cluster.network.podSubnets on every machine".to_owned(),
     }));
     let ranges = service_ranges(&api).await.unwrap_or_default();
-    overlaps.extend(ranges.iter().filter_map(|range| {
-        let subnet = subnets.iter().find(|subnet| subnet.contains(range) || range.contains(*subnet))?;
-        Some(format!("the ServiceCIDR {range} overlaps the pod subnet {subnet}: remove the one that was added last"))
-    }));
+    for range in &ranges {
+        if let Some(subnet) = subnets.iter().find(|subnet| subnet.contains(range) || range.contains(*subnet)) {
+            let remedy = "remove the one that was added last";
+            overlaps.push(format!("the ServiceCIDR {range} overlaps the pod subnet {subnet}: {remedy}"));
+        }
+    }
     all.extend(service_addresses(&api, &IpNet::aggregate(&ranges)).await.unwrap_or_default());
     // Drop the IP family that the cluster does not use.
     all.retain(|usage| usage.limit > 0);

@@ -27,10 +27,13 @@ pub(super) async fn check(machine: &Machine) -> Option<Verdict> {
 
 /// `now` is the time since boot, like the time of the jump.
 fn evaluate(time: &TimeResponse, jump: Option<ClockJump>, now: Duration) -> Verdict {
-    let jumped = jump.and_then(|jump| {
+    let mut warnings = Vec::new();
+    if let Some(jump) = jump {
         let age = now.saturating_sub(jump.at);
-        (age < JUMP_SHOWN_FOR).then(|| format!("{} {} s ago", describe(jump.by), age.as_secs()))
-    });
+        if age < JUMP_SHOWN_FOR {
+            warnings.push(format!("{} {} s ago", describe(jump.by), age.as_secs()));
+        }
+    }
     let (unsynchronized, ok_reason) = match time.state() {
         TimeState::Disabled => (None, "synchronization is disabled".to_owned()),
         TimeState::Synchronized => (None, format!("synchronized with {}", time.server)),
@@ -38,7 +41,8 @@ fn evaluate(time: &TimeResponse, jump: Option<ClockJump>, now: Duration) -> Verd
         _ if time.error.is_empty() => (Some("not synchronized yet".to_owned()), String::new()),
         _ => (Some(format!("not synchronized: {}", time.error)), String::new()),
     };
-    worst(jumped.into_iter().chain(unsynchronized).map(|reason| (Status::Warning, reason)), ok_reason)
+    warnings.extend(unsynchronized);
+    worst(warnings.into_iter().map(|reason| (Status::Warning, reason)), ok_reason)
 }
 
 fn describe(by: SignedDuration) -> String {

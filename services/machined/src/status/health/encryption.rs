@@ -20,11 +20,14 @@ pub(super) async fn check(machine: &Machine, running: &Running) -> Option<Verdic
 
 fn evaluate(keys: &Encryption, is_secure_boot: bool, tpm_error: Option<String>) -> Verdict {
     let exposed = "Secure Boot is off, so the TPM gives the disk's key to any system that is booted on this machine";
-    let warnings = [
-        (keys.tpm && !is_secure_boot).then(|| exposed.to_owned()),
-        tpm_error.map(|reason| format!("the TPM did not unlock the disk at this boot ({reason})")),
-    ];
-    worst(warnings.into_iter().flatten().map(|reason| (Status::Warning, reason)), "STATE and DATA are encrypted")
+    let mut warnings = Vec::new();
+    if keys.tpm && !is_secure_boot {
+        warnings.push((Status::Warning, exposed.to_owned()));
+    }
+    if let Some(reason) = tpm_error {
+        warnings.push((Status::Warning, format!("the TPM did not unlock the disk at this boot ({reason})")));
+    }
+    worst(warnings, "STATE and DATA are encrypted")
 }
 
 #[cfg(test)]

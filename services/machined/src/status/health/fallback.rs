@@ -5,5 +5,6 @@ use super::{Status, Verdict};
 use crate::machine::Machine;
 
 pub(super) async fn check(machine: &Machine) -> Option<Verdict> {
-    Some((Status::Warning, crate::config::apply::fallback::last(&machine.paths).await?))
+    let last_fallback = crate::config::apply::fallback::last(&machine.paths).await?;
+    Some((Status::Warning, last_fallback))
 }

@@ -124,7 +124,10 @@ pub(crate) fn report(checks: &[Check]) -> Vec<HealthCheck> {
 /// OK with `ok_reason`.
 fn worst(problems: impl IntoIterator<Item = Verdict>, ok_reason: impl Into<String>) -> Verdict {
     let (statuses, reasons): (Vec<Status>, Vec<String>) = problems.into_iter().unzip();
-    statuses.into_iter().max().map_or_else(|| (Status::Ok, ok_reason.into()), |status| (status, reasons.join("; ")))
+    match statuses.into_iter().max() {
+        Some(status) => (status, reasons.join("; ")),
+        None => (Status::Ok, ok_reason.into()),
+    }
 }
 
 #[cfg(test)]

@@ -34,7 +34,7 @@ mod tests {
         for (json, has_clients, status, reason) in [
             ("", true, Status::Warning, "netboot has not started"),
             (r#"{"error": "no link"}"#, false, Status::Warning, "cannot serve: no link"),
-            (r#"{"clients": {"stranger": {"error": "BIOS"}}}"#, true, Status::Ok, "serving"),
+            (r#"{"clients": {"unknown": {"error": "BIOS"}}}"#, true, Status::Ok, "serving"),
             ("{}", false, Status::Ok, "standing by"),
         ] {
             assert_eq!(evaluate(json.as_bytes(), has_clients), (status, reason.to_owned()));

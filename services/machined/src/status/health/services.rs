@@ -24,8 +24,12 @@ pub(super) async fn check(machine: &Machine, running: &Running) -> Findings {
     // A target is a set of services, like a runlevel. A machine runs the services of its target and of all lower ones.
     let target = args::target(&running.config);
     services.retain(|service| SERVICES.iter().any(|spec| spec.name == service.name && spec.target <= target));
-    let finding = |service: &Service| Some((Some(service.name.clone()), problem(service, linux::clock::since_boot())?));
-    let problems: Findings = services.iter().filter_map(finding).collect();
+    let mut problems = Findings::new();
+    for service in &services {
+        if let Some(verdict) = problem(service, linux::clock::since_boot()) {
+            problems.push((Some(service.name.clone()), verdict));
+        }
+    }
     if problems.is_empty() { vec![(None, (Status::Ok, format!("{} running", services.len())))] } else { problems }
 }
 

@@ -12,5 +12,5 @@ pub(super) async fn check(machine: &Machine) -> Option<Verdict> {
     let statuses = machine.reports.subsystems.borrow();
     let shown = statuses.iter().filter(|(name, _)| !CHECKED_ELSEWHERE.contains(*name));
     let problems: Vec<&str> = shown.flat_map(|(_, status)| &status.problems).map(String::as_str).collect();
-    (!problems.is_empty()).then(|| (Status::Warning, problems.join("; ")))
+    if problems.is_empty() { None } else { Some((Status::Warning, problems.join("; "))) }
 }

@@ -8,7 +8,9 @@ use crate::machine::reports::Backup;
 pub(super) async fn check(machine: &Machine) -> Option<Verdict> {
     let backups = machine.reports.snapshots.borrow();
     let (statuses, reasons): (Vec<Status>, Vec<String>) = backups.iter().map(evaluate).unzip();
-    Some((statuses.into_iter().max()?, reasons.join("; ")))
+    // There is no verdict if there is no destination.
+    let worst_status = statuses.into_iter().max()?;
+    Some((worst_status, reasons.join("; ")))
 }
 
 fn evaluate((destination, backup): (&String, &Backup)) -> Verdict {

@@ -13,7 +13,8 @@ use crate::config::Running;
 use crate::machine::Machine;
 use crate::storage::{self, records};
 
-/// Together with the timeout for reading the records, this is shorter than that of a check, which would be a failure.
+/// The timeout for the requests to the API server. This timeout plus the timeout of [`records::read`] must be shorter
+/// than the timeout of a health check, because a check that times out counts as failed.
 const API_TIMEOUT: Duration = Duration::from_millis(1500);
 
 pub(super) async fn check(machine: &Machine, running: &Running) -> Option<Verdict> {

@@ -35,7 +35,9 @@ pub(super) fn usage(page: &mut Page, paths: &Paths) {
     let read = |file: &'static str, key: &'static str| {
         SERVICES.iter().filter_map(move |spec| {
             let text = std::fs::read_to_string(paths.at(format!("/sys/fs/cgroup/system/{}/{file}", spec.name))).ok()?;
-            Some((spec.name, text.lines().find_map(|line| line.strip_prefix(key))?.parse::<f64>().ok()?))
+            let number = text.lines().find_map(|line| line.strip_prefix(key))?;
+            let number: f64 = number.parse().ok()?;
+            Some((spec.name, number))
         })
     };
     let seconds = read("cpu.stat", "usage_usec ").map(|(name, micros)| (name, micros / 1e6));

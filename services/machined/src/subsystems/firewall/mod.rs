@@ -96,9 +96,14 @@ async fn enforce(machine: &Machine, updates: &mut Subscription, mut nodes: watch
         let outcome = converge(machine, &mut table, rules::render(firewall, &config, &subnets), listed).await;
         machine.reports.firewall.send_modify(|status| {
             // `since` is the time at which these settings took effect, so it is kept while they stay the same.
-            let since =
-                status.take().filter(|old| old.in_force == *firewall).map_or_else(Instant::now, |old| old.since);
-            *status = outcome.is_ok().then(|| FirewallStatus { in_force: firewall.clone(), since, knows_nodes });
+            let since = match status.take() {
+                Some(old) if old.in_force == *firewall => old.since,
+                _ => Instant::now(),
+            };
+            *status = match &outcome {
+                Ok(()) => Some(FirewallStatus { in_force: firewall.clone(), since, knows_nodes }),
+                Err(_) => None,
+            };
         });
         report(machine, updates, &outcome);
         // After a failure, retry with backoff, or at once if the configuration changes.

@@ -59,7 +59,10 @@ pub(super) struct Nodes {
 impl Nodes {
     /// Returns `None` until the first list of Nodes is complete.
     pub(super) fn addresses(&self) -> Option<Vec<IpAddr>> {
-        self.is_listed.then(|| self.by_name.values().flatten().copied().collect())
+        if !self.is_listed {
+            return None;
+        }
+        Some(self.by_name.values().flatten().copied().collect())
     }
 
     /// Applies an event of the watch. Returns true if [`Self::addresses`] may have changed.

@@ -95,7 +95,7 @@ pub(super) fn external_rules(firewall: &Firewall, config: &Config, subnets: &[Ip
     if config.cluster.virtual_ip.is_some() {
         nearby.push(VRRP);
     }
-    // These two are not part of `nearby`, because everything in `nearby` is closed to other sources below.
+    // `api` and `answer` are not part of `nearby`, because everything in `nearby` is closed to other sources below.
     let mut rules = [accept(subnets, &api), accept(subnets, &answer)].concat();
     if let Some(netboot) = &config.cluster.netboot
         && config.role != Role::Worker
@@ -107,7 +107,9 @@ pub(super) fn external_rules(firewall: &Firewall, config: &Config, subnets: &[Ip
     }
     rules.extend(nearby.iter().flat_map(|packets| accept(subnets, packets)));
     let routers = routers(config);
-    rules.extend(routers.iter().flat_map(|router| ROUTING.map(|packets| format!("{router} {packets} accept"))));
+    for router in &routers {
+        rules.extend(ROUTING.map(|packets| format!("{router} {packets} accept")));
+    }
     rules.extend(firewall.rules.iter().flat_map(|rule| accept(&rule.from, &ports(rule))));
 
     // The following ports are closed to all sources that were not accepted above.
@@ -127,7 +129,7 @@ pub(super) fn external_rules(firewall: &Firewall, config: &Config, subnets: &[Ip
     rules
 }
 
-/// Lists a match for each BGP peer.
+/// Returns, for each BGP peer, an nft expression that matches the packets from that peer.
 fn routers(config: &Config) -> Vec<String> {
     let peers = config.machine.network.bgp.iter().flat_map(|bgp| &bgp.peers);
     let matches = peers.map(|peer| match &peer.remote {

@@ -37,7 +37,8 @@ pub(crate) fn require_trial(proposal: &Proposal) -> Result<(), Status> {
 /// the change is made through the dashboard, whose connections come from the cluster and are always admitted.
 pub(crate) fn require_caller_admitted(proposal: &Proposal, caller: IpAddr) -> Result<(), Status> {
     let port = machine_api::PORT;
-    let rules = changed(proposal).into_iter().flat_map(|firewall| &firewall.rules);
+    let Some(firewall) = changed(proposal) else { return Ok(()) };
+    let rules = firewall.rules.iter();
     let rules: Vec<_> =
         rules.filter(|rule| rule.protocol == "tcp" && rule.ports.iter().any(|range| range.contains(&port))).collect();
     // The check applies only if some rule covers the port.

@@ -122,8 +122,12 @@ async fn converge_with_retry(machine: &Machine, config: &Config, layer: &Layer, 
         let may_fetch = true;
         let is_done = converge(machine, config, layer, may_fetch).await;
         let report = machine.reports.layers.borrow().get(&layer.name).cloned();
-        let failed = report.filter(|report| !is_done || report.state() == LayerState::Failed);
-        let problem = failed.map(|report| format!("layer {}", sentence(&report)));
+        let problem = match &report {
+            Some(report) if !is_done || report.state() == LayerState::Failed => {
+                Some(format!("layer {}", sentence(report)))
+            }
+            _ => None,
+        };
         attempts.send_modify(|all| {
             all.insert(layer.name.clone(), problem);
         });
@@ -268,7 +272,9 @@ pub(crate) async fn prepare(machine: &Machine, config: &Config, next: &Release, 
             fetch(machine, config, layer, next).await.map(drop)
         };
         let name = &layer.name;
-        missing.extend(outcome.err().map(|error| format!("layer {name}: {}", daemon::chain(&*error))));
+        if let Err(error) = outcome {
+            missing.push(format!("layer {name}: {}", daemon::chain(&*error)));
+        }
     }
     if missing.is_empty() {
         return Ok(());

@@ -27,7 +27,7 @@ pub(super) fn point(paths: &Paths, name: &str) -> PathBuf {
 pub(super) fn manifest(paths: &Paths, name: &str) -> Option<LayerManifest> {
     let recorded = serde_json::from_slice(&fs::read(paths.at(RECORDS).join(name)).ok()?).ok()?;
     let is_mounted = mount::is_mount_point(&point(paths, name)).ok()?;
-    is_mounted.then_some(recorded)
+    if is_mounted { Some(recorded) } else { None }
 }
 
 /// Returns when the layer of this name was mounted.

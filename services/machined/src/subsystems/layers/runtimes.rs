@@ -14,7 +14,10 @@ const DIRECTORY: &str = "etc/containerd/conf.d";
 pub(super) async fn announce(machine: &Machine, layer: &str) -> Outcome {
     // The modification time of containerd's socket is the time at which containerd started.
     let started = std::fs::metadata(machine.paths.containerd()).and_then(|socket| socket.modified());
-    let is_newer = started.ok().zip(mount::time(&machine.paths, layer)).is_some_and(|(start, mount)| start < mount);
+    let is_newer = match (started, mount::time(&machine.paths, layer)) {
+        (Ok(started), Some(mounted)) => mounted > started,
+        _ => false,
+    };
     let handlers = mount::point(&machine.paths, layer).join(DIRECTORY);
     if is_newer && tokio::fs::metadata(handlers).await.is_ok_and(|found| found.is_dir()) {
         tracing::info!("restarting containerd for the layer {layer}");

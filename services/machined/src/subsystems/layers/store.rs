@@ -89,8 +89,8 @@ impl Store {
             let manifest: LayerManifest = release_signing::verify(&signed, keys).ok()?;
             manifest.layer.fits(&self.layer.name, system).ok()?;
             let written = fs::metadata(&image).ok().filter(fs::Metadata::is_file)?.modified().ok()?;
-            // An image that names this kernel ranks first. An image without modules fits too, but may have been meant
-            // for another kernel.
+            // An image that names this kernel is preferred, because an image without modules may have been meant for
+            // another kernel. Among images of the same kind, the newest one is preferred.
             let rank = (manifest.layer.kernel.is_some(), written);
             Some((rank, Stored { image, manifest }))
         };
@@ -269,7 +269,7 @@ mod tests {
         let mut fixture = Fixture::new();
         fixture.add("old", None, b"image").await.unwrap();
         assert!(fixture.fallback_image(&layer("new"), "1").is_some());
-        assert_eq!(fixture.fallback_image(&Layer { name: "card".to_owned(), ..layer("new") }, "1"), None);
+        assert_eq!(fixture.fallback_image(&Layer { name: "other".to_owned(), ..layer("new") }, "1"), None);
         // The key that signed the image is no longer trusted.
         fixture.key = Fixture::new().key;
         assert_eq!(fixture.fallback_image(&layer("new"), "1"), None);

@@ -29,14 +29,19 @@ fn is_wanted(config: &Config) -> bool {
 /// Returns the problem of a configuration that asks for the program but not for its layer.
 pub(super) fn missing_layer(config: &Config) -> Option<String> {
     let is_missing = is_wanted(config) && config.machine.settings.layers.iter().all(|layer| layer.name != NAME);
-    is_missing.then(|| format!("cluster.telemetry.victoriaMetrics.enabled needs the layer {NAME} in machine.layers"))
+    if !is_missing {
+        return None;
+    }
+    Some(format!("cluster.telemetry.victoriaMetrics.enabled needs the layer {NAME} in machine.layers"))
 }
 
 /// Starts the service if the configuration enables it and it does not run yet. This is called for each configuration
 /// once the layer is mounted. Stopping a disabled service is left to the subsystem `services`.
 pub(super) async fn start(machine: &Machine, config: &Config) -> Outcome {
-    let spec = SERVICES.iter().find(|spec| spec.switch == Some(Switch::VictoriaMetrics));
-    let Some(spec) = spec.filter(|spec| is_wanted(config) && machine.is_switched_off(spec)) else { return Ok(()) };
+    let Some(spec) = SERVICES.iter().find(|spec| spec.switch == Some(Switch::VictoriaMetrics)) else { return Ok(()) };
+    if !is_wanted(config) || !machine.is_switched_off(spec) {
+        return Ok(());
+    }
     let disk = blocking::statvfs(machine.paths.at("/var")).await?;
     let args = args(linux::memory::total()?, disk.blocks().saturating_mul(disk.fragment_size()));
     let password = Entry::secret(PASSWORD_FILE, format!("{:032x}", rand::random::<u128>()));

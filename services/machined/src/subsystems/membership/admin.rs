@@ -189,9 +189,10 @@ async fn delete_node(machine: &Machine, via: &str, name: &str) -> Result<(), Sta
     let client = api_client(&machine.paths, via)?;
     let mut backoff = RETRY;
     let mut reason = "no answer".to_owned();
-    // The `Tenure` records which machine holds the node name. `vacate` revokes that machine, and all certificates that
-    // were issued up to the given time. A replacement machine may already have certificates for this name, so the time
-    // is 0, which revokes nothing more. Only if there is no record are all certificates up to now revoked.
+    // The `Tenure` records which machine holds the node name. `vacate` revokes that machine, and also all certificates
+    // for the name that were issued up to the given time. That time is normally 0, because a replacement machine may
+    // already have certificates for this name. If the name has no tenure, the old machine is unknown, so all
+    // certificates up to now are revoked.
     let vacate = |tenure: &mut Tenure| tenure.vacate(if *tenure == Tenure::default() { pki::now() } else { 0 });
     let deleted = async {
         loop {

@@ -65,7 +65,9 @@ pub(super) fn mark_removed(paths: &Paths) -> Result<(), FileError> {
 
 /// Reads the stored [`Record`]. Returns `None` if none has been written yet, or if [`exists`] is false.
 pub(crate) fn record(paths: &Paths) -> Option<Record> {
-    serde_json::from_slice(&fs::read(paths.at(RECORD)).ok()?).ok().filter(|_| exists(paths))
+    let json = fs::read(paths.at(RECORD)).ok()?;
+    let record = serde_json::from_slice(&json).ok()?;
+    if exists(paths) { Some(record) } else { None }
 }
 
 /// Writes the [`Record`] durably.

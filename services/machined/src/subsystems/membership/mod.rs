@@ -120,7 +120,7 @@ pub(crate) async fn connect(machine: &Machine, running: &Running) -> Result<Chan
 
 /// Reconciles the membership of a control-plane machine, and answers the discovery broadcasts of other machines.
 pub(crate) async fn run(machine: Arc<Machine>, running: watch::Receiver<Arc<Running>>) {
-    let own_ip_if_member = || async { has_store(&machine).await.then(|| running.borrow().node.ip) };
+    let own_ip_if_member = || async { if has_store(&machine).await { Some(running.borrow().node.ip) } else { None } };
     let config = || running.borrow().config.clone();
     let answering =
         crate::host::retry::until_ok("answering discovery", || discovery::answer(&machine, config, own_ip_if_member));
@@ -266,10 +266,10 @@ async fn join(machine: &Machine, running: &Running, views: &[View], endpoint_ans
 async fn add(machine: &Machine, running: &Running, views: &[View]) -> Result<(), Status> {
     let paths = &machine.paths;
     let url = peers::url(running.node.ip);
-    let plan::Entry { via, leftover } = plan::join(&running.node.hostname, &url, views)?;
-    check_name(paths, &running.node.hostname, views).await?;
     // `via` is the member to send the requests to. `leftover` is a member that this machine has added before and
     // never started.
+    let plan::Entry { via, leftover } = plan::join(&running.node.hostname, &url, views)?;
+    check_name(paths, &running.node.hostname, views).await?;
     if let Some(id) = leftover {
         peers::remove(paths, &via.host, id).await?;
     }

@@ -26,11 +26,15 @@ pub(crate) fn path(paths: &Paths, name: &str) -> PathBuf {
 pub(crate) fn list(paths: &Paths) -> std::io::Result<Vec<StoreBackup>> {
     let describe = |directory: PathBuf| {
         let name = directory.extension()?.to_str()?.to_owned();
-        let time = Timestamp::from_millisecond(name.split_once('-')?.1.parse().ok()?).ok()?;
+        let (_prefix, millis) = name.split_once('-')?;
+        let time = Timestamp::from_millisecond(millis.parse().ok()?).ok()?;
         // The directory must be named `store.NAME`. A database is recognized by its subdirectory `member`.
         let is_data = directory == path(paths, &name) && directory.join("member").exists();
+        if !is_data {
+            return None;
+        }
         let place = Path::new(STORE_DATA).with_extension(&name).display().to_string();
-        is_data.then(|| (time, StoreBackup { name, time: apimachinery::time::rfc3339(time), place }))
+        Some((time, StoreBackup { name, time: apimachinery::time::rfc3339(time), place }))
     };
     let mut found = Vec::new();
     let parent = paths.at(STORE_DATA).with_file_name("");

@@ -52,7 +52,8 @@ pub(crate) fn url(ip: IpAddr) -> String {
 
 /// Returns the host of a member's peer URL.
 pub(crate) fn host(member: &StoreMember) -> Option<String> {
-    let (host, _) = member.peer_urls.first()?.split_once("://")?.1.rsplit_once(':')?;
+    let (_scheme, authority) = member.peer_urls.first()?.split_once("://")?;
+    let (host, _port) = authority.rsplit_once(':')?;
     Some(host.trim_matches(['[', ']']).to_owned())
 }
 
@@ -88,7 +89,7 @@ pub(crate) async fn connect(paths: &Paths, host: &str, port: u16) -> Result<Chan
 /// Opens a connection. If the host does not accept it quickly, this also calls the host's machine API, because the
 /// host's firewall admits a machine after any such call.
 async fn dial(paths: &Paths, host: &str, port: u16) -> std::io::Result<TcpStream> {
-    let introduction = async {
+    let open_firewall = async {
         tokio::time::sleep(FIREWALL_SUSPECTED_AFTER).await;
         if let Ok(mut client) = discovery::connect(paths, host).await {
             let _ = client.version(VersionRequest {}).await;
@@ -98,7 +99,7 @@ async fn dial(paths: &Paths, host: &str, port: u16) -> std::io::Result<TcpStream
     tokio::select! {
         biased;
         connected = TcpStream::connect((host, port)) => connected,
-        never = introduction => never,
+        never = open_firewall => never,
     }
 }
 

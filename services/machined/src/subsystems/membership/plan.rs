@@ -75,7 +75,8 @@ pub(crate) struct Cluster {
     pub(crate) members: Vec<StoreMember>,
 }
 
-/// Selects the most reliable view of the cluster that `record` names.
+/// Selects the most reliable view of the cluster that `record` names. A view with a quorum is better than any view
+/// without one. Among the remaining candidates, the view with the highest revision is the best.
 fn best<'a>(record: &Record, views: &'a [View]) -> Option<&'a View> {
     let of_cluster = views.iter().filter(|view| view.cluster == record.cluster && !view.members.is_empty());
     of_cluster.max_by_key(|view| (view.has_quorum, view.revision))

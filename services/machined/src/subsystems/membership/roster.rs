@@ -92,7 +92,9 @@ pub(crate) fn machines(nodes: &[Node], members: &[StoreMember], own_name: &str) 
             zone: node.metadata.label("topology.kubernetes.io/zone").unwrap_or_default().to_owned(),
         });
     }
-    for (name, address) in members.iter().filter_map(|member| Some((member.name.clone(), peers::host(member)?))) {
+    for member in members {
+        let Some(address) = peers::host(member) else { continue };
+        let name = member.name.clone();
         // A member that has never started has no name.
         if !name.is_empty() && all.iter().all(|known| known.name != name && known.address != address) {
             all.push(ClusterMachine { answering: name == own_name, name, address, ..ClusterMachine::default() });

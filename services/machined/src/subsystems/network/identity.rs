@@ -29,9 +29,14 @@ impl Family {
 /// Chooses the configured name, else the `stored` name, else a name from DHCP, else `fallback_name`. `stored` is the
 /// name that the machine has had in the cluster. That name wins over DHCP, since the Node and certificates use it.
 pub(super) fn hostname(desired: &Desired, stored: Option<&str>, plan: &Plan, fallback_name: &str) -> String {
-    let leased = || plan.record.bindings.iter().find_map(|binding| usable_name(binding.lease.hostname.as_ref()?));
-    let fixed = desired.network.hostname.clone().or_else(|| usable_name(stored?));
-    fixed.or_else(leased).unwrap_or_else(|| fallback_name.to_owned())
+    if let Some(name) = &desired.network.hostname {
+        return name.clone();
+    }
+    if let Some(name) = stored.and_then(usable_name) {
+        return name;
+    }
+    let mut leased_names = plan.record.bindings.iter().filter_map(|binding| binding.lease.hostname.as_deref());
+    leased_names.find_map(usable_name).unwrap_or_else(|| fallback_name.to_owned())
 }
 
 /// Selects the Node's addresses. Returns `None` while the machine has no address of the cluster's primary family. The
@@ -45,7 +50,7 @@ pub(super) fn node(desired: &Desired, plan: &Plan, snapshot: &Snapshot, hostname
         None => ip_of(primary.other())?,
     };
     let other = Family::of(ip).other();
-    let secondary_ip = ip_of(other).filter(|_| desired.families.contains(&other));
+    let secondary_ip = if desired.families.contains(&other) { ip_of(other) } else { None };
     let mut addresses: Vec<IpAddr> = plan.addresses.iter().map(IpNet::addr).collect();
     // The plan has only static and leased addresses, so a configured or SLAAC node IP may have to be added.
     for own in secondary_ip.into_iter().chain([ip]) {
@@ -59,14 +64,17 @@ pub(super) fn node(desired: &Desired, plan: &Plan, snapshot: &Snapshot, hostname
 /// Chooses the configured node IP, else a static address, else a leased one, else one from SLAAC. The choice must not
 /// depend on which arrives first, or it would change from boot to boot.
 fn node_ip(family: Family, desired: &Desired, plan: &Plan, snapshot: &Snapshot) -> Option<IpAddr> {
-    let slaac = plan.wanted.iter().filter(|wanted| wanted.settings.slaac);
-    let links = slaac.filter_map(|wanted| snapshot.named(&wanted.name));
+    let mut candidates = desired.node_ips.clone();
+    candidates.extend(plan.addresses.iter().map(IpNet::addr));
     // SLAAC addresses count only if no link gets a static or leased IPv6 address, which might arrive later.
-    let advertised = links
-        .filter_map(|link| snapshot.global_addresses(link.index).map(|net| net.addr()).filter(IpAddr::is_ipv6).min())
-        .filter(|_| !settings(desired).any(|settings| assigns(settings, Family::Ipv6)));
-    let mut all = desired.node_ips.iter().copied().chain(plan.addresses.iter().map(IpNet::addr)).chain(advertised);
-    let ip = all.find(|ip| is_routable(*ip, family))?;
+    if !settings(desired).any(|settings| assigns(settings, Family::Ipv6)) {
+        for wanted in plan.wanted.iter().filter(|wanted| wanted.settings.slaac) {
+            let Some(link) = snapshot.named(&wanted.name) else { continue };
+            let lowest = snapshot.global_addresses(link.index).map(|net| net.addr()).filter(IpAddr::is_ipv6).min();
+            candidates.extend(lowest);
+        }
+    }
+    let ip = candidates.into_iter().find(|ip| is_routable(*ip, family))?;
     // Nothing can listen at an address during duplicate address detection.
     let is_tentative = snapshot.addresses.iter().any(|entry| entry.address.addr() == ip && entry.tentative);
     if is_tentative { None } else { Some(ip) }
@@ -103,7 +111,7 @@ fn usable_name(name: &str) -> Option<String> {
         && !name.starts_with('-')
         && !name.ends_with('-')
         && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
-    (is_valid && name != "localhost").then_some(name)
+    if is_valid && name != "localhost" { Some(name) } else { None }
 }
 
 #[cfg(test)]

@@ -29,9 +29,9 @@ pub(super) fn hide(snapshot: &mut Snapshot, paths: &Paths) -> bool {
     }
     let records: BTreeMap<String, Record> = serde_json::from_slice(&json).unwrap_or_default();
     let count = snapshot.links.len();
-    let is_lent =
+    let is_in_pod =
         |index| snapshot.nics.get(index).is_some_and(|nic| records.values().any(|r| r.device == nic.bus_path));
-    let kept = snapshot.links.iter().filter(|link| !is_lent(&link.index)).cloned().collect();
+    let kept = snapshot.links.iter().filter(|link| !is_in_pod(&link.index)).cloned().collect();
     snapshot.links = kept;
     snapshot.links.len() < count
 }

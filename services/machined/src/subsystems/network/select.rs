@@ -40,9 +40,13 @@ pub(super) fn select(interfaces: &[Interface], snapshot: &Snapshot) -> (Vec<Desi
         let is_static = !interface.settings.addresses.is_empty()
             || interface.vlans.iter().any(|vlan| !vlan.settings.addresses.is_empty());
         for name in nics.take(&interface.device, is_static) {
-            let (create, primary) = interface.master.as_ref().map(creation).unzip();
-            let own = plain(&name, &interface.settings);
-            wanted.push(DesiredLink { create, primary: primary.flatten(), members: members.clone(), ..own });
+            let mut link = DesiredLink { members: members.clone(), ..plain(&name, &interface.settings) };
+            if let Some(master) = &interface.master {
+                let (create, primary) = creation(master);
+                link.create = Some(create);
+                link.primary = primary;
+            }
+            wanted.push(link);
             // A VLAN needs its parent's interface index, so it is left out until the parent exists.
             let Some(parent) = snapshot.named(&name) else { continue };
             wanted.extend(interface.vlans.iter().map(|vlan| DesiredLink {

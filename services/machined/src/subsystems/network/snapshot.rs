@@ -45,13 +45,14 @@ impl Snapshot {
 
     /// Reads what sysfs and the sysctls say about the links. This call blocks the thread.
     fn of_links(links: Vec<Link>, paths: &Paths) -> Self {
-        let slaac = |link: &Link| linux::sysctl::get(&ipv6_sysctl(&link.name, "accept_ra")).ok();
-        Self {
-            nics: links.iter().filter_map(|link| Some((link.index, Nic::read(link, paths)?))).collect(),
-            slaac: links.iter().filter_map(|link| Some((link.index, slaac(link)? == ACCEPT_RA))).collect(),
-            links,
-            ..Self::default()
+        let nics = links.iter().filter_map(|link| Some((link.index, Nic::read(link, paths)?))).collect();
+        let mut slaac = BTreeMap::new();
+        for link in &links {
+            if let Ok(accept_ra) = linux::sysctl::get(&ipv6_sysctl(&link.name, "accept_ra")) {
+                slaac.insert(link.index, accept_ra == ACCEPT_RA);
+            }
         }
+        Self { links, nics, slaac, ..Self::default() }
     }
 
     pub(super) fn named(&self, name: &str) -> Option<&Link> {
@@ -87,7 +88,10 @@ impl Nic {
         let nic = Self { hardware_address: mac_text(address), ..Self::default() };
         let Some(device) = device else { return Some(nic) };
         // A virtio device is the child of the device on the real bus.
-        let on_bus = device.parent().filter(|_| file_name(&device).starts_with("virtio")).unwrap_or(&device);
+        let on_bus = match device.parent() {
+            Some(parent) if file_name(&device).starts_with("virtio") => parent,
+            _ => device.as_path(),
+        };
         Some(Self {
             driver: fs::read_link(device.join("driver")).map(|driver| file_name(&driver)).unwrap_or_default(),
             bus_path: file_name(on_bus),

@@ -254,8 +254,11 @@ impl Task {
 
     fn describe(&self, snapshot: &Snapshot) -> String {
         let describe = |link: &Link| {
-            let own = format!("{} ({}) {}", link.name, snapshot::mac_text(&link.address), snapshot::state(link));
-            snapshot.global_addresses(link.index).fold(own, |text, address| format!("{text} {address}"))
+            let mut text = format!("{} ({}) {}", link.name, snapshot::mac_text(&link.address), snapshot::state(link));
+            for address in snapshot.global_addresses(link.index) {
+                text += &format!(" {address}");
+            }
+            text
         };
         let links: Vec<String> =
             snapshot.links.iter().filter(|link| self.is_relevant(link, snapshot)).map(describe).collect();

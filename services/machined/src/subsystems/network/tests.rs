@@ -96,7 +96,8 @@ impl Lab {
     async fn plug(&self, name: &str, bus_path: &str) {
         let device = self.paths.at("/sys/devices").join(bus_path);
         let class = self.paths.at("/sys/class/net").join(name);
-        [&device, &class].iter().for_each(|directory| fs::create_dir_all(directory).unwrap());
+        fs::create_dir_all(&device).unwrap();
+        fs::create_dir_all(&class).unwrap();
         symlink("../drivers/igb", device.join("driver")).unwrap();
         symlink(device, class.join("device")).unwrap();
         let port = format!("to-{name}");

@@ -91,7 +91,8 @@ pub(super) async fn create_maintenance_image(regular_image: &Path) -> Result<Mai
 /// A section of a PE file cannot grow. The old command line section is therefore renamed, and a new one is appended.
 fn add_maintenance_argument(mut file: Vec<u8>) -> Result<(Vec<u8>, bool), pe::Error> {
     let was_signed = pe::remove_signature(&mut file)?;
-    let old = String::from_utf8_lossy(Program::parse(&file)?.section(CMDLINE).ok_or(pe::Error::NotAProgram)?);
+    let old_section = Program::parse(&file)?.section(CMDLINE).ok_or(pe::Error::NotAProgram)?;
+    let old = String::from_utf8_lossy(old_section);
     let new = format!("{MAINTENANCE_ARGUMENT} {old}");
     // The first occurrence of the section's name is in the section table, which precedes the contents of all sections.
     let name_offset =

@@ -30,10 +30,13 @@ pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> CheckResult
     }
     // A new virtual IP is compared only with the gateways, and is not probed.
     let before = proposal.old.as_ref().and_then(|old| old.cluster.virtual_ip);
-    match new.cluster.virtual_ip.filter(|shared| Some(*shared) != before && is_gateway(shared.address.into())) {
-        Some(shared) => Err(refuse(format!("cluster.virtualIP.address: {} is the machine's gateway", shared.address))),
-        None => Ok(Vec::new()),
+    if let Some(virtual_ip) = new.cluster.virtual_ip
+        && Some(virtual_ip) != before
+        && is_gateway(virtual_ip.address.into())
+    {
+        return Err(refuse(format!("cluster.virtualIP.address: {} is the machine's gateway", virtual_ip.address)));
     }
+    Ok(Vec::new())
 }
 
 /// Returns true if some host has the address, that is, if a TCP connection is either accepted or actively refused.

@@ -18,8 +18,10 @@ pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> CheckResult
     let new = &proposal.new.config;
     let own_ip = machine.network.borrow().node_address.parse::<IpAddr>();
     // Only a control-plane machine that is already a member, and has an address, is checked.
-    let old = proposal.old.as_ref().filter(|old| proposal.is_member && old.role != Role::Worker);
-    let (Some(old), Ok(own_ip)) = (old, own_ip) else { return Ok(Vec::new()) };
+    let (Some(old), Ok(own_ip)) = (proposal.old.as_ref(), own_ip) else { return Ok(Vec::new()) };
+    if !proposal.is_member || old.role == Role::Worker {
+        return Ok(Vec::new());
+    }
     let virtual_ip = |config: &Config| config.cluster.virtual_ip.map(|shared| shared.address.to_string());
     let new_virtual_ip = if virtual_ip(new) == virtual_ip(old) { None } else { virtual_ip(new) };
     let new_name =

@@ -44,9 +44,9 @@ pub(crate) async fn firmware(machine: &Arc<Machine>, proposal: &Proposal) -> Che
         Ok::<_, disks::Error>(())
     };
     SYSTEM.run(check).await?;
-    let are_changed = proposal.old.as_ref().is_some_and(|old| old.machine.settings.kernel.args != *args);
+    let args_changed = proposal.old.as_ref().is_some_and(|old| old.machine.settings.kernel.args != *args);
     // Kernel arguments are stored on the EFI system partition (ESP), so they have no effect without one.
-    if are_changed && !args.list.is_empty() && !disks::has_esp(machine).await? {
+    if args_changed && !args.list.is_empty() && !disks::has_esp(machine).await? {
         return Ok(vec![kernel_args::NO_ESP.to_owned()]);
     }
     Ok(Vec::new())

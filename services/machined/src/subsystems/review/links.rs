@@ -49,10 +49,17 @@ pub(crate) fn gateways(proposal: &Proposal) -> CheckResult {
 
 /// Lists the destination and gateway of each route whose gateway cannot be reached on its link.
 fn unreachable_routes(network: &Network) -> Vec<(IpNet, IpAddr)> {
-    let routes = network.links().flat_map(|link| link.routes.iter().map(move |route| (link, route)));
-    routes
-        .filter_map(|(link, route)| Some((route.network, next_hop(route).filter(|ip| !may_reach(link, *ip))?)))
-        .collect()
+    let mut unreachable = Vec::new();
+    for link in network.links() {
+        for route in &link.routes {
+            if let Some(gateway) = next_hop(route)
+                && !may_reach(link, gateway)
+            {
+                unreachable.push((route.network, gateway));
+            }
+        }
+    }
+    unreachable
 }
 
 fn next_hop(route: &Route) -> Option<IpAddr> {

@@ -37,16 +37,20 @@ impl Listener {
 
     /// Like [`Self::new`], for a setting that is `host:port` or a bare address.
     fn at(owner: &'static str, text: Option<String>, default: u16) -> Self {
-        match text.as_ref().filter(|text| text.parse::<IpAddr>().is_err()).and_then(|text| text.rsplit_once(':')) {
-            Some((host, port)) => Self::new(owner, Some(host.to_owned()), Some(port.to_owned()), default),
-            None => Self::new(owner, text, None, default),
+        // A bare IPv6 address contains colons too, and must not be split.
+        if let Some(setting) = &text
+            && setting.parse::<IpAddr>().is_err()
+            && let Some((host, port)) = setting.rsplit_once(':')
+        {
+            return Self::new(owner, Some(host.to_owned()), Some(port.to_owned()), default);
         }
+        Self::new(owner, text, None, default)
     }
 
     /// Returns true if both would bind the same socket. A listener does not clash with itself.
     fn clashes_with(&self, other: &Self) -> bool {
-        let are_apart = self.address.zip(other.address).is_some_and(|(own, other)| own != other);
-        self.port == other.port && !are_apart && !std::ptr::eq(self, other)
+        let addresses_differ = self.address.zip(other.address).is_some_and(|(own, other)| own != other);
+        self.port == other.port && !addresses_differ && !std::ptr::eq(self, other)
     }
 }
 

@@ -75,9 +75,9 @@ pub(crate) async fn run(machine: &Arc<Machine>, proposal: &Proposal, force: bool
     Ok(notes)
 }
 
-/// Checks a first configuration that the machine has fetched by itself, from a URL or a volume. A rejection leaves the
-/// machine in maintenance mode, open to anyone. So this runs only the checks for mistakes that the owner could not
-/// repair later.
+/// Checks a first configuration in an unattended installation, where the machine fetches the configuration from a URL
+/// or a volume. A rejection leaves the machine in maintenance mode, open to anyone. So this function runs only the
+/// checks for mistakes that the owner could not repair later.
 pub(crate) async fn unattended(machine: &Arc<Machine>, found: &ValidConfig) -> Result<(), ConfigError> {
     let proposal = Proposal::new(None, found.clone());
     for check in checks() {
@@ -105,7 +105,7 @@ fn patched(before: &str, patch: &str) -> Proposal {
     Proposal { is_member: true, ..Proposal::new(Some(&ValidConfig::new(old).unwrap()), new) }
 }
 
-/// Asserts an error that contains `expected`, or success if that is empty.
+/// Asserts that `result` is an error whose message contains `expected`, or a success if `expected` is empty.
 #[cfg(test)]
 #[track_caller]
 fn assert_result(result: CheckResult, expected: &str) {

@@ -12,6 +12,7 @@ pub(crate) fn check(machine: &Machine, proposal: &Proposal) -> CheckResult {
     evaluate(proposal, &own)
 }
 
+/// Checks the proposal. `own` lists the machine's addresses, with their prefix lengths.
 fn evaluate(proposal: &Proposal, own: &[IpNet]) -> CheckResult {
     // Only a machine that is already a member of a cluster has subnets that must be kept.
     let old = match &proposal.old {
@@ -41,6 +42,7 @@ mod tests {
     #[test]
     fn subnets_cannot_be_removed_or_overlap_the_machines_networks() {
         let patch = |more: &str| format!("cluster: {{network: {{podSubnets: [10.244.0.0/16, {more}]}}}}");
+        let own_addresses: [IpNet; 1] = ["192.0.2.7/23".parse().unwrap()];
         // `before` and `after` are the subnets in addition to 10.244.0.0/16. An empty `expected` means success.
         for (before, after, expected) in [
             ("", "10.8.0.0/16", ""),
@@ -48,10 +50,7 @@ mod tests {
             ("", "192.0.3.0/24", "192.0.3.0/24 overlaps 192.0.2.0/23"),
             ("10.8.0.0/16, 10.9.0.0/16", "", "removes 10.8.0.0/16, 10.9.0.0/16, but subnets can only be appended"),
         ] {
-            assert_result(
-                evaluate(&patched(&patch(before), &patch(after)), &["192.0.2.7/23".parse().unwrap()]),
-                expected,
-            );
+            assert_result(evaluate(&patched(&patch(before), &patch(after)), &own_addresses), expected);
         }
     }
 }

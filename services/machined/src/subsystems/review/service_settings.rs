@@ -30,7 +30,7 @@ const CHECK_FILES: &str = "--check-config";
 
 /// A service to check.
 #[derive(Clone, Copy)]
-struct Subject {
+struct ServiceCheck {
     service: &'static str,
     /// The service's section of the machine configuration.
     section: &'static str,
@@ -39,9 +39,9 @@ struct Subject {
 }
 
 /// Lists the services for which the configuration has settings that only the service itself can validate.
-fn subjects(config: &Config) -> Vec<Subject> {
+fn service_checks(config: &Config) -> Vec<ServiceCheck> {
     let mut all = Vec::new();
-    let mut add = |service, section, check_flag| all.push(Subject { service, section, check_flag });
+    let mut add = |service, section, check_flag| all.push(ServiceCheck { service, section, check_flag });
     let kubelet = &config.machine.kubelet;
     if !kubelet.extra_args.is_empty() || !kubelet.extra_config.is_empty() {
         add("kubelet", "machine.kubelet", CHECK_FILES);
@@ -94,12 +94,12 @@ fn inputs(config: &Config, service: &str) -> Vec<Entry> {
 /// Checks the services whose settings change.
 pub(crate) async fn check(paths: &Paths, proposal: &Proposal) -> CheckResult {
     let new = &proposal.new.config;
-    for subject in subjects(new) {
-        let service = subject.service;
+    for service_check in service_checks(new) {
+        let service = service_check.service;
         let inputs = inputs(new, service);
         if proposal.old.as_ref().is_none_or(|old| self::inputs(old, service) != inputs) {
             let scratch = paths.at(SCRATCH).join(format!("{:x}", rand::random::<u64>()));
-            let outcome = run_check(paths, subject, &inputs, &own_credentials(new), &scratch).await;
+            let outcome = run_check(paths, service_check, &inputs, &own_credentials(new), &scratch).await;
             let _ = std::fs::remove_dir_all(scratch);
             outcome?;
         }
@@ -111,7 +111,7 @@ pub(crate) async fn check(paths: &Paths, proposal: &Proposal) -> CheckResult {
 /// that machined will write, and which therefore need not exist yet.
 async fn run_check(
     paths: &Paths,
-    Subject { service, section, check_flag }: Subject,
+    ServiceCheck { service, section, check_flag }: ServiceCheck,
     inputs: &[Entry],
     generated: &[String],
     scratch: &Path,

@@ -24,12 +24,17 @@ fn outputs(config: &Config) -> Vec<Output<'_>> {
     if let Role::ControlPlane(own) = &config.role {
         flags.push(("cluster.apiServer", &own.api_server.extra_args, "audit-log-path"));
     }
-    let outputs = flags.into_iter().filter_map(|(section, args, flag)| {
+    let mut outputs = Vec::new();
+    for (section, args, flag) in flags {
+        let Some(path) = args.get(flag).and_then(|values| values.last()) else { continue };
         // An empty value means no log, and `-` means standard output.
-        let path = args.get(flag)?.last().filter(|path| !["", "-"].contains(&path.as_str()))?;
-        Some(Output { field: format!("{section}.extraArgs.{flag}"), path, is_directory: flag.ends_with("-dir") })
-    });
-    outputs.collect()
+        if path.is_empty() || path == "-" {
+            continue;
+        }
+        let field = format!("{section}.extraArgs.{flag}");
+        outputs.push(Output { field, path, is_directory: flag.ends_with("-dir") });
+    }
+    outputs
 }
 
 pub(crate) async fn check(paths: &Paths, proposal: &Proposal) -> CheckResult {

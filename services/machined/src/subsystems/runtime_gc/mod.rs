@@ -81,10 +81,10 @@ async fn watch_restarts(machine: &Machine, socket: &Path) -> std::io::Result<()>
     loop {
         daemon::fs::wait_until_exists(socket).await?;
         let watcher = Watcher::new(dir, Events::Any)?;
-        let started = listening_since(socket);
-        if started.is_some() && started != seen {
-            seen = started;
-            let started = started.unwrap_or_default();
+        if let Some(started) = listening_since(socket)
+            && seen != Some(started)
+        {
+            seen = Some(started);
             collect_garbage(machine, socket, started).await;
             let restarted = async { while listening_since(socket) == seen && watcher.changed().await.is_ok() {} };
             // If the runtime restarts in the meantime, the next iteration starts over.
@@ -113,10 +113,11 @@ fn listening_since(socket: &Path) -> Option<FileTime> {
 /// Runs the first pass after a runtime start. Mounted network namespaces are left for the second pass.
 async fn collect_garbage(machine: &Machine, socket: &Path, started: FileTime) {
     run_blocking(machine, move |paths| collect_namespaces(paths, started, None)).await;
-    // The runtime listens before it is ready and sends no readiness event.
+    let (started_seconds, _) = started;
+    // The runtime listens before it is ready and sends no readiness event, so the first attempts may fail.
     let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
     for _ in 0..LEASE_ATTEMPTS {
-        match collect_leases(&mut LeasesClient::new(cri_api::connect_unix(socket)), started.0).await {
+        match collect_leases(&mut LeasesClient::new(cri_api::connect_unix(socket)), started_seconds).await {
             Ok(()) => break,
             Err(status) => tracing::debug!("leases: {status}"),
         }

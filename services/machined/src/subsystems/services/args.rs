@@ -49,7 +49,9 @@ pub(crate) fn files(config: &Config, node: &Node, cgroup_v2: bool) -> Vec<Entry>
     files.extend(containerd::files(&config.machine.settings.registries, &config.machine.settings.runtimes));
     files.extend(proxy_configuration(config, node));
     let devices = &config.machine.devices;
-    files.extend(devices.enabled.then(|| Entry::secret(DEVICES, format!("{:#}\n", json!(devices.settings)))));
+    if devices.enabled {
+        files.push(Entry::secret(DEVICES, format!("{:#}\n", json!(devices.settings))));
+    }
     files.extend(bgp::file(config));
     files.extend(local_storage::file(config));
     files.extend(telemetry::file(config));
@@ -138,13 +140,20 @@ fn commas(values: &[impl ToString]) -> String {
 /// Lists the flags of pod-network that differ from its defaults.
 fn cni_flags(cni: &Cni) -> Vec<String> {
     let cidrs = &cni.non_masquerade_cidrs;
-    let flags = [
-        cni.encapsulation.as_ref().map(|name| format!("--encapsulation={name}")),
-        cni.mtu.map(|mtu| format!("--mtu={mtu}")),
-        (!cidrs.is_empty()).then(|| format!("--non-masquerade-cidrs={}", commas(cidrs))),
-        (!cni.network_policy).then(|| "--network-policy=false".to_owned()),
-    ];
-    flags.into_iter().flatten().collect()
+    let mut flags = Vec::new();
+    if let Some(name) = &cni.encapsulation {
+        flags.push(format!("--encapsulation={name}"));
+    }
+    if let Some(mtu) = cni.mtu {
+        flags.push(format!("--mtu={mtu}"));
+    }
+    if !cidrs.is_empty() {
+        flags.push(format!("--non-masquerade-cidrs={}", commas(cidrs)));
+    }
+    if !cni.network_policy {
+        flags.push("--network-policy=false".to_owned());
+    }
+    flags
 }
 
 fn proxy_configuration(config: &Config, node: &Node) -> Option<Entry> {
@@ -213,7 +222,9 @@ fn device_manager(config: &Config, node: &Node) -> Vec<String> {
 fn with_extra(mut args: Vec<String>, extra: &ExtraArgs) -> Vec<String> {
     for (name, values) in extra {
         let flag = format!("--{name}");
-        args.retain(|arg| ADDITIVE_FLAGS.contains(&name.as_str()) || arg.split('=').next() != Some(&flag));
+        if !ADDITIVE_FLAGS.contains(&name.as_str()) {
+            args.retain(|arg| arg.split('=').next() != Some(&flag));
+        }
         args.extend(values.iter().map(|value| format!("{flag}={value}")));
     }
     args
@@ -452,7 +463,9 @@ fn kubelet_configuration(config: &Config, node: &Node, cgroup_v2: bool) -> Strin
 fn overlay(base: &mut Value, overrides: Value) {
     match overrides {
         Value::Object(fields) if base.is_object() => {
-            fields.into_iter().for_each(|(name, value)| overlay(&mut base[name], value))
+            for (name, value) in fields {
+                overlay(&mut base[name], value);
+            }
         }
         value => *base = value,
     }

@@ -45,6 +45,9 @@ pub(super) fn args(config: &Config, node: &Node) -> Vec<String> {
 
 pub(super) fn file(config: &Config) -> Option<Entry> {
     let storage = &config.cluster.storage;
+    if !storage.enabled {
+        return None;
+    }
     let (keep_free_percent, keep_free_bytes) = keep_free(&config.machine.kubelet);
     let settings = Settings {
         cluster_name: config.cluster.name.clone(),
@@ -55,7 +58,7 @@ pub(super) fn file(config: &Config) -> Option<Entry> {
         deleted_volume_retention: storage.deleted_volume_retention,
         backups: storage.backups.clone(),
     };
-    storage.enabled.then(|| Entry::secret(FILE, format!("{:#}\n", json!(settings))))
+    Some(Entry::secret(FILE, format!("{:#}\n", json!(settings))))
 }
 
 /// Returns the kubelet's highest eviction threshold in percent, and its highest in bytes. Malformed thresholds are
@@ -71,15 +74,31 @@ fn keep_free(kubelet: &Kubelet) -> (u8, u64) {
     let eviction: Eviction = serde_json::from_value(fields).unwrap_or_default();
     // Setting any hard threshold disables the kubelet's defaults, unless it is told to merge them.
     let has_defaults = eviction.eviction_hard.is_null() || eviction.merge_default_eviction_settings;
-    let thresholds = SIGNALS.iter().flat_map(|(signal, default)| {
-        let hard = eviction.eviction_hard[signal].as_str().or(has_defaults.then_some(*default));
-        hard.into_iter().chain(eviction.eviction_soft[signal].as_str())
-    });
+    let mut thresholds: Vec<&str> = Vec::new();
+    for (signal, default) in SIGNALS {
+        match eviction.eviction_hard[signal].as_str() {
+            Some(hard) => thresholds.push(hard),
+            None if has_defaults => thresholds.push(default),
+            None => {}
+        }
+        thresholds.extend(eviction.eviction_soft[signal].as_str());
+    }
     // The kubelet takes 100% to mean no threshold.
-    let percents = thresholds.clone().filter(|text| *text != "100%");
-    let percents = percents.filter_map(|text| Quantity::parse(text.strip_suffix('%')?).ok()?.value().try_into().ok());
-    let bytes = thresholds.filter_map(|text| Quantity::parse(text).ok()?.value().try_into().ok());
-    (percents.max().unwrap_or_default(), bytes.max().unwrap_or_default())
+    thresholds.retain(|text| *text != "100%");
+    let percent = thresholds.iter().copied().filter_map(parse_percent).max();
+    let bytes = thresholds.iter().copied().filter_map(parse_bytes).max();
+    (percent.unwrap_or_default(), bytes.unwrap_or_default())
+}
+
+/// Parses a threshold such as `2.5%`, and rounds it up.
+fn parse_percent(threshold: &str) -> Option<u8> {
+    let number = threshold.strip_suffix('%')?;
+    Quantity::parse(number).ok()?.value().try_into().ok()
+}
+
+/// Parses a threshold such as `1Gi`.
+fn parse_bytes(threshold: &str) -> Option<u64> {
+    Quantity::parse(threshold).ok()?.value().try_into().ok()
 }
 
 #[cfg(test)]

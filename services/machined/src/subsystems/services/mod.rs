@@ -104,7 +104,8 @@ pub(crate) async fn start(
         None => files::write_all(&machine.paths, &files)?,
         Some(trial) => {
             let on_disk = |entry: Entry| {
-                Some(Entry { content: std::fs::read_to_string(machine.paths.at(&entry.path)).ok()?, ..entry })
+                let content = std::fs::read_to_string(machine.paths.at(&entry.path)).ok()?;
+                Some(Entry { content, ..entry })
             };
             let old: Vec<Entry> = settings(machine, trial, &running.node).into_iter().filter_map(on_disk).collect();
             replace(machine, &old, &files, &plan::restarts(&old, &files)).await?;
@@ -287,7 +288,9 @@ async fn replace(machine: &Machine, old: &[Entry], new: &[Entry], restarts: &[&s
         files::remove(&path)?;
         // Remove the directory too if it is now empty. As long as a registry has its own directory, even an empty one,
         // containerd does not use the default mirror for that registry.
-        let _ = path.parent().map(std::fs::remove_dir);
+        if let Some(directory) = path.parent() {
+            let _ = std::fs::remove_dir(directory);
+        }
     }
     let Reply::Services(services) = machine.init.call(Request::ServiceList).await? else {
         return Err("unexpected reply from init to ServiceList".into());

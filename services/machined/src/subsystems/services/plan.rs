@@ -15,13 +15,18 @@ use crate::identity::kubeconfig;
 /// leaf certificate or its key to the certificate's names, since services reload the rest. CAs and signing keys are
 /// kept whole.
 pub(super) fn restart_triggers(credentials: &[Entry]) -> Vec<Entry> {
+    // Returns the reduced content of a file, or `None` if the file is kept whole.
     let trigger = |entry: &Entry| {
         if entry.path.ends_with(".conf") {
             return Some(kubeconfig::server(&entry.content));
         }
         let stem = entry.path.strip_suffix(".crt").or_else(|| entry.path.strip_suffix(".key"))?;
-        let leaf = CertInfo::from_pem(content(credentials, &format!("{stem}.crt"))?).ok().filter(|info| !info.is_ca)?;
-        Some(format!("{:?} {:?}", BTreeSet::from_iter(leaf.dns_names), BTreeSet::from_iter(leaf.ips)))
+        let pem = content(credentials, &format!("{stem}.crt"))?;
+        let info = CertInfo::from_pem(pem).ok()?;
+        if info.is_ca {
+            return None;
+        }
+        Some(format!("{:?} {:?}", BTreeSet::from_iter(info.dns_names), BTreeSet::from_iter(info.ips)))
     };
     let reduce =
         |entry: &Entry| trigger(entry).map_or_else(|| entry.clone(), |content| Entry { content, ..entry.clone() });

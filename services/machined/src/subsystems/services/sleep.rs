@@ -55,7 +55,9 @@ async fn follow(machine: &Machine, name: &str) -> Outcome {
         // may thus be left from an earlier boot, and is removed. If the request was meant for this boot, the controller
         // sets the annotation again.
         let mut current = nodes.wait_for("", name, |node| node.is_some()).await;
-        while let Some(stale) = current.filter(|node| is_requested(node)) {
+        while let Some(stale) = current
+            && is_requested(&stale)
+        {
             let patch = Patch::Merge(json!({"metadata": {"annotations": {ANNOTATION: null}}}));
             api.patch(NODES, None, name, None, &patch).await?;
             let is_newer = |node: &NodeMetadata| node.metadata.resource_version != stale.metadata.resource_version;

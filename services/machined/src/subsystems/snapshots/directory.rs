@@ -22,7 +22,9 @@ pub(super) async fn list(directory: &Path) -> io::Result<Vec<String>> {
     };
     let mut names = Vec::new();
     while let Some(entry) = entries.next_entry().await? {
-        names.extend(entry.file_name().into_string());
+        if let Ok(name) = entry.file_name().into_string() {
+            names.push(name);
+        }
     }
     Ok(names)
 }
@@ -51,7 +53,7 @@ pub(super) async fn get(path: &Path) -> io::Result<Chunks> {
     Ok(Box::pin(futures_util::stream::try_unfold(file, |mut file| async move {
         let mut chunk = Vec::with_capacity(machine_api::CHUNK);
         let count = file.read_buf(&mut chunk).await?;
-        Ok((count > 0).then_some((chunk.into(), file)))
+        if count == 0 { Ok(None) } else { Ok(Some((chunk.into(), file))) }
     })))
 }
 

@@ -68,9 +68,11 @@ enum Error {
 pub(crate) async fn run(machine: Arc<Machine>, mut running: watch::Receiver<Arc<Running>>) {
     // Extracts the settings that the jobs depend on. Returns `None` on a worker, or if snapshots are not configured.
     let settings_of = |running: &Running| {
-        let cluster = &running.config.cluster;
-        let role = &running.config.role;
-        Some((running.config.cluster_identity(), cluster.snapshots.clone().filter(|_| *role != Role::Worker)?))
+        if running.config.role == Role::Worker {
+            return None;
+        }
+        let snapshots = running.config.cluster.snapshots.clone()?;
+        Some((running.config.cluster_identity(), snapshots))
     };
     loop {
         let current = running.borrow_and_update().clone();
@@ -145,10 +147,9 @@ impl Job<'_> {
     }
 
     fn publish(&self, backup: &Backup) {
-        self.machine
-            .reports
-            .snapshots
-            .send_modify(|all| drop(all.insert(self.destination.to_string(), backup.clone())));
+        self.machine.reports.snapshots.send_modify(|all| {
+            all.insert(self.destination.to_string(), backup.clone());
+        });
     }
 
     /// Ensures that the destination has a snapshot from `period`, and deletes the snapshots beyond the retention count.

@@ -17,10 +17,11 @@ pub(super) fn name(cluster: &str, time: Timestamp) -> String {
 /// Returns the times of the cluster's own snapshots in ascending order. Files with any other name are never touched.
 pub(super) fn own(cluster: &str, names: &[String]) -> Vec<Timestamp> {
     let time = |file: &String| {
-        let text = file.strip_suffix(".snapshot")?.rsplit_once('-')?.1;
-        let time = Offset::UTC.to_timestamp(text.strip_suffix('Z')?.parse::<DateTime>().ok()?).ok()?;
+        let (_, text) = file.strip_suffix(".snapshot")?.rsplit_once('-')?;
+        let date_time: DateTime = text.strip_suffix('Z')?.parse().ok()?;
+        let time = Offset::UTC.to_timestamp(date_time).ok()?;
         // Formatting the name again rejects other clusters and other spellings of the time.
-        (name(cluster, time) == *file).then_some(time)
+        if name(cluster, time) == *file { Some(time) } else { None }
     };
     let mut times: Vec<Timestamp> = names.iter().filter_map(time).collect();
     times.sort();

@@ -13,7 +13,7 @@ const DISK_SHARE_DIVISOR: u64 = 10;
 const HEADROOM_BYTES: u64 = 1 << 30;
 
 /// Frees space for a new snapshot of `bytes` by deleting as many of the `old` ones as needed. `old` lists their names,
-/// oldest first. Deletes nothing if that would not free enough.
+/// oldest first. Deletes nothing if the space would still be insufficient.
 pub(super) async fn enforce(directory: &Path, old: &[String], bytes: u64) -> io::Result<()> {
     tokio::fs::create_dir_all(directory).await?;
     let mut sizes = Vec::new();
@@ -79,7 +79,9 @@ mod tests {
     async fn nothing_is_deleted_if_the_new_snapshot_cannot_fit() {
         let directory = tempfile::tempdir().unwrap();
         let old = ["a", "b"].map(str::to_owned);
-        old.iter().for_each(|name| std::fs::write(directory.path().join(name), "x").unwrap());
+        for name in &old {
+            std::fs::write(directory.path().join(name), "x").unwrap();
+        }
         assert!(enforce(directory.path(), &old, 1 << 60).await.unwrap_err().to_string().contains("too little room"));
         assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 2);
     }

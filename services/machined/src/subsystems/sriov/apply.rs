@@ -28,7 +28,7 @@ pub(super) async fn apply(machine: &Machine, handle: &Handle, pf: &PhysicalFunct
     let file = |address: &str, name: &str| pf::directory(&machine.paths, address).join(name);
     let link = pf.link.unwrap_or_default();
     match *step {
-        Step::Raise => Ok(handle.set_up(link).await?),
+        Step::LinkUp => Ok(handle.set_up(link).await?),
         Step::Autoprobe(on) => write(file(&pf.address, "sriov_drivers_autoprobe"), u8::from(on).to_string()).await,
         Step::Count(count) => write(file(&pf.address, "sriov_numvfs"), count.to_string()).await,
         Step::Unbind(number) => write(file(address(number), "driver/unbind"), address(number).to_owned()).await,

@@ -88,10 +88,11 @@ pub(super) fn jobs(entries: &[SriovCard], devices: &[Device], record: &Record) -
         }
         let has_problem = problems.len() > earlier_problems;
         if !has_problem && (chosen.is_some() || record.contains_key(&device.address)) {
-            let entry = chosen.map(|index| &entries[index]);
-            let functions =
-                entry.into_iter().flat_map(|entry| (0..entry.count).map(move |n| DesiredFunction::of(entry, n)));
-            jobs.push(Job { address: device.address.clone(), entry: chosen, functions: functions.collect() });
+            let functions = match chosen.map(|index| &entries[index]) {
+                Some(entry) => (0..entry.count).map(|number| DesiredFunction::of(entry, number)).collect(),
+                None => Vec::new(),
+            };
+            jobs.push(Job { address: device.address.clone(), entry: chosen, functions });
         }
     }
     let unused = (0..entries.len()).filter(|index| !is_used[*index]);

@@ -45,7 +45,7 @@ pub(super) fn skip(step: &Step, rest: &mut VecDeque<Step>) {
 /// Returns the number of the function that a step changes, or `None` if the step concerns the PF.
 fn function_number(step: &Step) -> Option<u16> {
     match *step {
-        Step::Raise | Step::Autoprobe(_) | Step::Count(_) => None,
+        Step::LinkUp | Step::Autoprobe(_) | Step::Count(_) => None,
         Step::Unbind(number) | Step::Set(number, _) | Step::Override(number, _) | Step::Bind(number, _) => Some(number),
     }
 }

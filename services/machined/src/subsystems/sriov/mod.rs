@@ -87,7 +87,7 @@ async fn scan(paths: &Paths) -> Vec<Device> {
 async fn holders(machine: &Machine) -> Holders {
     let held = |status: DeviceStatus| {
         let names: Vec<String> = status.allocations.iter().map(ToString::to_string).collect();
-        (!names.is_empty()).then(|| (status.device.address, names.join(", ")))
+        if names.is_empty() { None } else { Some((status.device.address, names.join(", "))) }
     };
     if crate::host::devices::is_switched_off(&machine.paths) {
         return Holders::Unmanaged;

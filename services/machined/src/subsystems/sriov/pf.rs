@@ -37,7 +37,7 @@ pub(super) struct Function {
     pub(super) driver_override: Option<String>,
     pub(super) settings: Vec<FunctionSetting>,
     /// True if its interface is in another network namespace.
-    pub(super) is_away: bool,
+    pub(super) in_other_netns: bool,
     /// True if its interface has an IP address, or carries a bond, a bridge or a VLAN of the machine.
     pub(super) is_used_by_machine: bool,
     pub(super) has_iommu: bool,
@@ -49,7 +49,9 @@ impl PhysicalFunction {
         let addressed: Vec<u32> = global.map(|entry| entry.interface).collect();
         let address = address.to_owned();
         let mut pf = NETWORK.run_with(paths, move |paths| Self::from_sysfs(paths, &address, &addressed)).await;
-        if let Some(index) = pf.link.filter(|_| !pf.functions.is_empty()) {
+        if let Some(index) = pf.link
+            && !pf.functions.is_empty()
+        {
             let mut settings = handle.function_settings(index).await?;
             for (number, function) in (0..).zip(&mut pf.functions) {
                 function.settings = settings.remove(&number).unwrap_or_default();
@@ -65,7 +67,7 @@ impl PhysicalFunction {
         let indexed = |interface: PathBuf| Some((index(&interface)?, interface));
         // In switchdev mode, the PF also has a representor interface for each function. The PF's own interface was
         // created first, and so has the lowest index.
-        let link = entries(&directory.join("net")).filter_map(indexed).min();
+        let link = entries(&directory.join("net")).filter_map(indexed).min_by_key(|(index, _)| *index);
         let flags = link.as_ref().and_then(|(_, interface)| text(&interface.join("flags")));
         let flags = flags.and_then(|flags| i32::from_str_radix(flags.strip_prefix("0x")?, 16).ok());
         // The symbolic links `virtfn0`, `virtfn1` and so on point to the PCI addresses of the virtual functions.
@@ -100,7 +102,7 @@ impl Function {
             driver_override: text(&directory.join("driver_override")).filter(|name| name != "(null)"),
             settings: Vec::new(),
             // sysfs hides the interfaces of other network namespaces, which leaves `net` empty.
-            is_away: net.exists() && entries(&net).next().is_none(),
+            in_other_netns: net.exists() && entries(&net).next().is_none(),
             is_used_by_machine: entries(&net).any(is_used),
             has_iommu: directory.join("iommu_group").exists(),
         }

@@ -21,7 +21,7 @@ pub(super) const NO_DRIVER: &str = "none";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Step {
     /// Sets the PF's link up.
-    Raise,
+    LinkUp,
     /// Sets whether the kernel binds drivers to new functions automatically.
     Autoprobe(bool),
     /// Sets the number of functions.
@@ -71,12 +71,15 @@ impl Holders {
             Self::Known(holders) => holders.get(&function.address).cloned(),
             Self::Unknown => Some("a pod, which must be assumed while device-manager does not answer".to_owned()),
             // sysfs does not show whether a VFIO device is in use, so it has to be assumed.
-            Self::Unmanaged => {
-                is_vfio(driver).then(|| "a pod, which must be assumed while machine.devices is disabled".to_owned())
+            Self::Unmanaged if is_vfio(driver) => {
+                Some("a pod, which must be assumed while machine.devices is disabled".to_owned())
             }
+            Self::Unmanaged => None,
         };
-        // `is_away` means that the function's interface has been moved out of the host's network namespace.
-        holder.or_else(|| function.is_away.then(|| "another network namespace".to_owned()))
+        if holder.is_none() && function.in_other_netns {
+            return Some("another network namespace".to_owned());
+        }
+        holder
     }
 }
 
@@ -103,7 +106,7 @@ pub(super) fn plan(
     let mut plan = Plan::default();
     // The functions of a PF that is down have no link, and their drivers learn no MAC address.
     if pf.link.is_some() && !pf.is_up && !wanted.is_empty() {
-        plan.steps.push(Step::Raise);
+        plan.steps.push(Step::LinkUp);
     }
     if wanted.len() != pf.functions.len() {
         // The kernel changes the number of functions only to or from 0.
@@ -139,7 +142,7 @@ pub(super) fn plan(
 /// Lists the reasons to leave a PF as it is.
 fn blockers(pf: &PhysicalFunction, wanted: &[DesiredFunction], holders: &Holders) -> Vec<Reason> {
     let count_changes = wanted.len() != pf.functions.len();
-    if let Some(holder) = holders.of_pf(pf).filter(|_| count_changes) {
+    if count_changes && let Some(holder) = holders.of_pf(pf) {
         vec![Reason::InUse { field: "count", device: "the card".to_owned(), holder }]
     } else if !pf.has_driver {
         vec![Reason::NoDriver]
@@ -149,10 +152,17 @@ fn blockers(pf: &PhysicalFunction, wanted: &[DesiredFunction], holders: &Holders
         vec![Reason::NoInterface]
     } else if !pf.is_network && wanted.iter().any(|function| !function.settings.is_empty()) {
         vec![Reason::NotANic]
-    } else {
+    } else if count_changes {
         // Changing the count destroys all functions, and the kernel would silently remove them from their pods.
-        let doomed = (0..).zip(&pf.functions).filter(|_| count_changes);
-        doomed.filter_map(|(number, function)| Some(in_use("count", number, function, holders.of(function)?))).collect()
+        let mut reasons = Vec::new();
+        for (number, function) in (0..).zip(&pf.functions) {
+            if let Some(holder) = holders.of(function) {
+                reasons.push(in_use("count", number, function, holder));
+            }
+        }
+        reasons
+    } else {
+        Vec::new()
     }
 }
 
@@ -191,8 +201,15 @@ impl Change {
     /// Returns the name of a changed field that would disconnect a pod that uses the function, if any.
     fn disruptive_field(&self) -> Option<&'static str> {
         let has_vlan = self.settings.iter().any(|setting| matches!(setting, FunctionSetting::Vlan(_)));
-        let fields = [(self.has_wrong_driver, "driver"), (self.has_mac(), "mac"), (has_vlan, "vlan")];
-        fields.into_iter().find_map(|(is_changed, field)| is_changed.then_some(field))
+        if self.has_wrong_driver {
+            Some("driver")
+        } else if self.has_mac() {
+            Some("mac")
+        } else if has_vlan {
+            Some("vlan")
+        } else {
+            None
+        }
     }
 }
 
@@ -210,12 +227,12 @@ impl Plan {
     /// Adds the steps for one function. Its `Bind` step is returned instead, because all bindings come last in a plan.
     fn change(&mut self, number: u16, function: &Function, change: Change) -> Option<Step> {
         // A driver reads the MAC address when it binds.
-        let is_bound_anew = function.driver.is_none() || change.has_wrong_driver || change.has_mac();
-        if is_bound_anew && function.driver.is_some() {
+        let needs_bind = function.driver.is_none() || change.has_wrong_driver || change.has_mac();
+        if needs_bind && function.driver.is_some() {
             self.steps.push(Step::Unbind(number));
         }
         self.steps.extend(change.settings.iter().map(|setting| Step::Set(number, *setting)));
-        if !is_bound_anew {
+        if !needs_bind {
             return None;
         }
         if function.driver_override != change.driver {
@@ -235,7 +252,7 @@ impl Plan {
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Raise => write!(f, "link up"),
+            Self::LinkUp => write!(f, "link up"),
             Self::Autoprobe(on) => write!(f, "autoprobe {on}"),
             Self::Count(count) => write!(f, "count {count}"),
             Self::Unbind(number) => write!(f, "function {number} unbind"),

@@ -41,7 +41,7 @@ pub(crate) async fn run(machine: Arc<Machine>, mut updates: Subscription) {
     let record = read_record(&machine.paths);
     let mut task = Task { machine, record, failed: BTreeMap::new(), problems: Vec::new() };
     let mut is_first = true;
-    let mut events = None;
+    let mut events: Option<Uevents> = None;
     let mut recheck = RECHECK;
     loop {
         let config = updates.begin();
@@ -50,8 +50,9 @@ pub(crate) async fn run(machine: Arc<Machine>, mut updates: Subscription) {
             events = None;
             task.problems.clear();
         } else {
-            let subscribe = || Uevents::new(is_of_hardware).inspect_err(|error| tracing::error!("{error}")).ok();
-            events = events.or_else(subscribe);
+            if events.is_none() {
+                events = Uevents::new(is_hardware_event).inspect_err(|error| tracing::error!("{error}")).ok();
+            }
             let problems = task.converge(entries).await;
             task.report(problems, is_first);
         }
@@ -60,6 +61,7 @@ pub(crate) async fn run(machine: Arc<Machine>, mut updates: Subscription) {
         let nothing_is_in_use = !task.problems.iter().any(Problem::is_in_use);
         tokio::select! {
             () = updates.changed(|new| *new != *config) => task.failed.clear(),
+            // This branch is disabled while there is no subscription to uevents.
             Some(()) = async { events.as_ref()?.changed().await.ok() } => {}
             // Poll only while a change waits for a function that is in use. `wait_after(true)` never completes.
             () = recheck.wait_after(nothing_is_in_use) => {}
@@ -68,7 +70,7 @@ pub(crate) async fn run(machine: Arc<Machine>, mut updates: Subscription) {
 }
 
 /// Returns false for the uevents of virtual devices, which every pod causes.
-fn is_of_hardware(uevent: &str) -> bool {
+fn is_hardware_event(uevent: &str) -> bool {
     uevent.contains("@/devices/") && !uevent.contains("@/devices/virtual/")
 }
 

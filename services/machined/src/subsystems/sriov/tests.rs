@@ -112,7 +112,7 @@ impl Model {
     fn apply(&mut self, step: &Step) {
         let pf = &mut self.pf;
         match step.clone() {
-            Step::Raise => pf.is_up = true,
+            Step::LinkUp => pf.is_up = true,
             Step::Autoprobe(on) => pf.autoprobe = on,
             Step::Count(0) => pf.functions.clear(),
             Step::Count(count) => {
@@ -155,7 +155,7 @@ const ONE: &str = "count: 1";
 const MAC: &str = "count: 1, functions: [{number: 0, mac: '02:00:00:00:00:01'}]";
 const VFIO: &str = "count: 1, driver: vfio-pci";
 /// The steps that create one function on a PF whose link needs no change.
-const MADE: &str = "autoprobe false, count 1, autoprobe true, 0 driver default";
+const CREATE_STEPS: &str = "autoprobe false, count 1, autoprobe true, 0 driver default";
 
 /// The fields of the earlier entry, a change to the model, the fields of the next entry, and the steps and problems
 /// that the next entry must cause. Empty fields mean that the PF has no entry.
@@ -200,7 +200,7 @@ fn the_link_is_set_up_first_and_drivers_are_bound_last() {
             "it has no driver",
         ),
         // The PF's driver is bound again, but the functions are still gone.
-        (ONE, |m| m.pf.functions.clear(), ONE, MADE),
+        (ONE, |m| m.pf.functions.clear(), ONE, CREATE_STEPS),
         (
             "",
             |m| {
@@ -208,7 +208,7 @@ fn the_link_is_set_up_first_and_drivers_are_bound_last() {
                 m.pf.link = None;
             },
             ONE,
-            MADE,
+            CREATE_STEPS,
         ),
         // machined was killed after it had created the function, but before it had bound a driver.
         (
@@ -277,7 +277,7 @@ fn functions_in_use_stay_as_they_are() {
         ("", |m| m.hold(PF_ADDRESS), ONE, "count cannot change while the card is held by pod a/b"),
         (
             ONE,
-            |m| m.pf.functions[0].is_away = true,
+            |m| m.pf.functions[0].in_other_netns = true,
             "",
             "count cannot change while function 0 (0000:01:10.0) is held by another network namespace",
         ),
@@ -296,7 +296,7 @@ fn functions_in_use_stay_as_they_are() {
                 m.holders = Holders::Unknown;
             },
             ONE,
-            MADE,
+            CREATE_STEPS,
         ),
     ]);
 }
@@ -433,7 +433,7 @@ fn functions_are_read_from_sysfs() {
         fs::create_dir_all(file.parent().unwrap()).unwrap();
         fs::write(file, content).unwrap();
     }
-    // An empty `net` directory means that the interface is in another network namespace (`is_away`).
+    // An empty `net` directory means that the interface is in another network namespace.
     fs::create_dir(pf::directory(&paths, first).join("net")).unwrap();
     symlink(format!("../{first}"), pf::directory(&paths, PF_ADDRESS).join("virtfn0")).unwrap();
     symlink(format!("../{second}"), pf::directory(&paths, PF_ADDRESS).join("virtfn1")).unwrap();
@@ -441,7 +441,7 @@ fn functions_are_read_from_sysfs() {
     let pf = PhysicalFunction::from_sysfs(&paths, PF_ADDRESS, &[3]);
     assert_eq!((pf.limit, pf.link, pf.is_up), (7, Some(3), true));
     let functions = [
-        Function { address: first.to_owned(), is_away: true, ..Function::default() },
+        Function { address: first.to_owned(), in_other_netns: true, ..Function::default() },
         Function { address: second.to_owned(), driver_override: Some("vfio-pci".to_owned()), ..Function::default() },
     ];
     assert_eq!(pf.functions, functions);

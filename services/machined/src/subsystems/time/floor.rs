@@ -57,8 +57,13 @@ pub(crate) async fn wait_for_sync(machine: &Machine, config: &Config) {
 /// Returns the period in which all CAs are valid, in Unix seconds.
 pub(super) fn authorities(config: &Config) -> RangeInclusive<i64> {
     let authorities = [&config.machine.ca_cert, &config.cluster.ca_cert];
-    let valid = authorities.into_iter().filter_map(|pem| CertInfo::from_pem(pem).ok());
-    valid.fold(0..=i64::MAX, |all, ca| ca.not_before.max(*all.start())..=ca.not_after.min(*all.end()))
+    let mut start = 0;
+    let mut end = i64::MAX;
+    for ca in authorities.into_iter().filter_map(|pem| CertInfo::from_pem(pem).ok()) {
+        start = ca.not_before.max(start);
+        end = ca.not_after.min(end);
+    }
+    start..=end
 }
 
 /// Reads a file that holds a time in Unix seconds.

@@ -68,7 +68,10 @@ pub(super) struct Limit {
 impl Limit {
     /// Returns `None` if the configuration allows large steps.
     pub(super) fn of(config: &Config) -> Option<Self> {
-        (!config.machine.settings.time.allow_large_steps).then(|| Self { authorities: floor::authorities(config) })
+        if config.machine.settings.time.allow_large_steps {
+            return None;
+        }
+        Some(Self { authorities: floor::authorities(config) })
     }
 
     /// Returns the range of times to accept from a single server, or `None` to accept any.
@@ -78,8 +81,10 @@ impl Limit {
     pub(super) fn credible(&self, history: History) -> Option<RangeInclusive<i64>> {
         let History { clock, uptime, boot_time, last_synchronized } = history;
         // The last known time is the present if this boot has been synchronized, and otherwise the stored time.
-        let known = boot_time.map(|time| time.saturating_add(uptime)).or(last_synchronized);
-        let known = known.filter(|time| self.authorities.contains(time))?;
+        let known = boot_time.map(|time| time.saturating_add(uptime)).or(last_synchronized)?;
+        if !self.authorities.contains(&known) {
+            return None;
+        }
         let latest = match boot_time {
             Some(_) => known + FORWARD,
             // According to the clock, this boot began before the previous one ended. So the clock was reset, and

@@ -112,7 +112,7 @@ impl Discipline {
 /// kernel would apply it at the next midnight.
 pub(super) fn leap_today(announced: Option<Leap>, now: Timestamp) -> Option<Leap> {
     let today = now.to_zoned(TimeZone::UTC).date();
-    announced.filter(|_| today == today.last_of_month())
+    if today == today.last_of_month() { announced } else { None }
 }
 
 /// Converts to nanoseconds, saturating at 292 years.

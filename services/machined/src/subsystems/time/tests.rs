@@ -208,7 +208,7 @@ fn a_single_server_is_believed_only_near_the_last_known_time() {
     // - otherwise 30 days after `clock`, if the clock kept running while the machine was off (`clock` is past `last`);
     // - otherwise 365 days after the last known time, since a clock without a battery cannot tell how long it was off.
     // There is no limit if no time is known, or if the CAs are not valid at the last known time.
-    for (case, clock, boot_time, last, told, expected) in [
+    for (case, clock, boot_time, last, reported, expected) in [
         ("never synchronized", 2000, None, None, 4000, true),
         ("a paused machine", 2000, Some(2000), Some(2000), 2020, true),
         ("years ahead", 2000, Some(2000), Some(2000), 3000, false),
@@ -229,7 +229,7 @@ fn a_single_server_is_believed_only_near_the_last_known_time() {
             boot_time: boot_time.map(days),
             last_synchronized: last.map(days),
         };
-        assert_eq!(limit.credible(history).is_none_or(|times| times.contains(&days(told))), expected, "{case}");
+        assert_eq!(limit.credible(history).is_none_or(|times| times.contains(&days(reported))), expected, "{case}");
     }
 }
 

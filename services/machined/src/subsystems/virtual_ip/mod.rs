@@ -34,7 +34,7 @@ const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(
 
 /// Follows the configuration until shutdown, and then hands the address over.
 pub(crate) async fn run(machine: Arc<Machine>, mut updates: Subscription, shutdown: Shutdown) {
-    let virtual_ip_of = |config: &Config| config.cluster.virtual_ip.filter(|_| config.role != Role::Worker);
+    let virtual_ip_of = |config: &Config| if config.role == Role::Worker { None } else { config.cluster.virtual_ip };
     loop {
         let wanted = virtual_ip_of(&updates.begin());
         // `None` means that the configuration has not been tried yet. An empty list will mean that it is applied.

@@ -36,7 +36,8 @@ pub(super) fn encode(shared: VirtualIp, priority: u8) -> Vec<u8> {
 pub(super) fn decode(packet: &[u8], address: Ipv4Addr) -> Option<Advertisement> {
     // The low four bits of an IP header give its length in 32-bit words. The header has the TTL at byte 8, the source
     // address at 12..16, and the destination address at 16..20.
-    let (header, message) = packet.split_at_checked(usize::from(packet.first()? & 0xf) * 4)?;
+    let header_length = usize::from(packet.first()? & 0xf) * 4;
+    let (header, message) = packet.split_at_checked(header_length)?;
     let &[VERSION_AND_TYPE, _, priority, count, interval_high, interval_low, _, _, ref addresses @ ..] = message else {
         return None;
     };
@@ -49,7 +50,10 @@ pub(super) fn decode(packet: &[u8], address: Ipv4Addr) -> Option<Advertisement> 
     let is_intact = internet_checksum(message) == 0 || internet_checksum(&with_pseudo_header) == 0;
     let is_valid = header[8] == TTL && is_intact && addresses.len() == 4 * usize::from(count) && !interval.is_zero();
     let is_ours = addresses.chunks(4).any(|octets| octets == address.octets());
-    (is_valid && is_ours).then_some(Advertisement { from, priority, interval })
+    if !is_valid || !is_ours {
+        return None;
+    }
+    Some(Advertisement { from, priority, interval })
 }
 
 #[cfg(test)]

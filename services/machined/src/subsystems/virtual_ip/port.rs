@@ -99,9 +99,10 @@ impl Port {
         let mut buffer = [0; 1500];
         loop {
             let length = self.vrrp.recv(&mut buffer).await?;
-            let heard = packet::decode(&buffer[..length], self.virtual_ip.address);
-            if let Some(heard) = heard.filter(|heard| heard.from != self.interface.own) {
-                return Ok(heard);
+            if let Some(advertisement) = packet::decode(&buffer[..length], self.virtual_ip.address)
+                && advertisement.from != self.interface.own
+            {
+                return Ok(advertisement);
             }
         }
     }

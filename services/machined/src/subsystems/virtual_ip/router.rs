@@ -39,7 +39,7 @@ pub(super) enum Action {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum State {
-    /// Stands by. The address is that of the router that was last heard to be active.
+    /// Stands by. The field is the IP address of the active router, once an advertisement has arrived from one.
     Backup(Option<Ipv4Addr>),
     /// Holds the virtual IP. The number counts the gratuitous ARP announcements that remain to be sent.
     Active(u8),
@@ -174,7 +174,11 @@ mod tests {
                 if router.deadline <= *now {
                     actions.extend(router.step(Event::Timer, *now));
                 }
-                wire.extend(actions.iter().filter_map(|a| if let Advertise(p) = a { Some((index, *p)) } else { None }));
+                for action in actions {
+                    if let Advertise(priority) = action {
+                        wire.push((index, priority));
+                    }
+                }
             }
         }
         (0..routers.len()).filter(|index| matches!(routers[*index].state, Active(_))).collect()

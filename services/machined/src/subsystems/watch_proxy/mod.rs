@@ -113,7 +113,10 @@ fn events(chunks: BoxStream<'static, Result<Bytes, client::Error>>) -> Events {
     let next = stream::unfold(reader, |mut reader| async move {
         let mut line = Vec::new();
         (&mut reader).take(LINE_LIMIT_BYTES as u64).read_until(b'\n', &mut line).await.ok()?;
-        line.ends_with(b"\n").then(|| (Event::new(line.into()), reader))
+        if !line.ends_with(b"\n") {
+            return None;
+        }
+        Some((Event::new(line.into()), reader))
     });
     next.boxed()
 }

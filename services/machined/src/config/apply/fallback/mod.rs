@@ -86,7 +86,7 @@ fn pending(paths: &Paths) -> Option<Pending> {
     // `config::kept` is the configuration that this boot uses, apart from any temporary configuration on trial.
     let patch = plan::difference(&plan::fields(config::kept(paths).ok()?.tree()), &fields);
     // The patch is empty while the change is only staged for the next boot.
-    (!patch.is_empty()).then_some(Pending { patch, timeout })
+    if patch.is_empty() { None } else { Some(Pending { patch, timeout }) }
 }
 
 pub(crate) async fn is_pending(paths: &Paths) -> bool {

@@ -25,11 +25,17 @@ pub(super) fn fields(config: &Value) -> Value {
 /// Returns the merge patch (RFC 7386) that turns the object `from` into the object `to`.
 pub(super) fn difference(from: &Value, to: &Value) -> Map<String, Value> {
     let names = [from, to].into_iter().filter_map(Value::as_object).flat_map(Map::keys);
-    let patch = |from: &Value, to: &Value| match (from, to) {
-        (Value::Object(_), Value::Object(_)) => difference(from, to).into(),
-        _ => to.clone(),
-    };
-    names.filter(|name| from[name] != to[name]).map(|name| (name.clone(), patch(&from[name], &to[name]))).collect()
+    let mut patch = Map::new();
+    for name in names {
+        // A missing field reads as null, which in a merge patch removes the field.
+        let (old, new) = (&from[name], &to[name]);
+        if old == new {
+            continue;
+        }
+        let value = if old.is_object() && new.is_object() { Value::Object(difference(old, new)) } else { new.clone() };
+        patch.insert(name.clone(), value);
+    }
+    patch
 }
 
 pub(super) fn concerns_drivers(field: &str) -> bool {

@@ -75,16 +75,19 @@ async fn serve(port: &Port, held: &mut Option<Binding>, changes: &UnboundedSende
         }
         let remaining = Duration::from_millis(client.deadline().saturating_sub(now()?));
         let event = tokio::select! {
-            received = socket.recv(&mut buffer) => match decode(&buffer[..received?], exchange.identity) {
-                Some(message) => Event::Received(message),
-                None => continue,
-            },
+            received = socket.recv(&mut buffer) => {
+                let length = received?;
+                let Some(message) = decode(&buffer[..length], exchange.identity) else { continue };
+                Event::Received(message)
+            }
             () = tokio::time::sleep(remaining) => Event::Timer,
         };
-        let is_rejection = event == Event::Received(Incoming::Nak);
-        // A DHCPv6 server's reply to a Decline is also decoded as a rejection, and needs no warning.
-        if is_rejection && exchange.last.take().is_some_and(|last| !matches!(last, Outgoing::Decline { .. })) {
-            tracing::warn!("{}: the DHCP server refuses the address, or grants a lease of zero seconds", port.name);
+        if event == Event::Received(Incoming::Nak) {
+            let rejected = exchange.last.take();
+            // A DHCPv6 server's reply to a Decline is also decoded as a rejection, and needs no warning.
+            if !matches!(rejected, None | Some(Outgoing::Decline { .. })) {
+                tracing::warn!("{}: the DHCP server refuses the address, or grants a lease of zero seconds", port.name);
+            }
         }
         actions = client.step(event, now()?);
     }

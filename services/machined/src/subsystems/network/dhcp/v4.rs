@@ -166,7 +166,10 @@ fn lease(message: &Message) -> Option<Lease> {
         // Assume a /24 if the server sends no mask.
         _ => Ipv4Addr::new(255, 255, 255, 0),
     };
-    let address = Ipv4Net::with_netmask(message.yiaddr(), mask).ok().filter(|_| !message.yiaddr().is_unspecified())?;
+    if message.yiaddr().is_unspecified() {
+        return None;
+    }
+    let address = Ipv4Net::with_netmask(message.yiaddr(), mask).ok()?;
     let lifetime = number(OptionCode::AddressLeaseTime)?;
     let (t1, t2, lifetime) = timers(number(OptionCode::Renewal), number(OptionCode::Rebinding), lifetime);
     let hostname = match options.get(OptionCode::Hostname) {

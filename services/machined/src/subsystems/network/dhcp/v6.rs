@@ -72,7 +72,8 @@ pub(super) fn decode(packet: &[u8], identity: Identity) -> Option<Incoming> {
             _ => {}
         }
     }
-    if message.xid() != xid(identity) || *client? != duid(identity) {
+    let client = client?;
+    if message.xid() != xid(identity) || *client != duid(identity) {
         return None;
     }
     let server = server?;

@@ -23,7 +23,10 @@ impl Planner<'_> {
         let mut ports = Vec::new();
         for (link, wanted) in managed {
             let dhcp = wanted.settings.dhcp;
-            for version in [dhcp.ipv4.then_some(Version::V4), dhcp.ipv6.then_some(Version::V6)].into_iter().flatten() {
+            for (version, is_enabled) in [(Version::V4, dhcp.ipv4), (Version::V6, dhcp.ipv6)] {
+                if !is_enabled {
+                    continue;
+                }
                 let Ok(mac) = link.address.as_slice().try_into() else {
                     let reason = "DHCP needs an Ethernet address".to_owned();
                     self.plan.problems.push(Problem::Refused { link: link.name.clone(), reason });
@@ -92,8 +95,8 @@ impl Planner<'_> {
 
     /// Lists the static and leased routes of a link, in the form in which the kernel would report them.
     fn routes_of(&self, managed: Managed<'_>) -> Vec<Route> {
-        let link = managed.0;
-        let settings = &managed.1.settings;
+        let (link, wanted) = managed;
+        let settings = &wanted.settings;
         let route = |destination: IpNet, gateway: Option<IpAddr>, source, metric| Route {
             destination: destination.trunc(),
             gateway: gateway.filter(|gateway| !gateway.is_unspecified()),

@@ -67,9 +67,11 @@ impl<'a> Planner<'a> {
         }
         // Members join in the order of their master's list, because a bond takes the MAC address of the first.
         for &(master, wanted) in managed {
-            let members = wanted.members.iter().filter_map(|name| managed.iter().find(|(link, _)| link.name == *name));
-            for (member, _) in members.filter(|(member, _)| member.master != Some(master.index)) {
-                self.step(member.index, Step::Join(member.index, master.index));
+            for name in &wanted.members {
+                let Some((member, _)) = managed.iter().find(|(link, _)| link.name == *name) else { continue };
+                if member.master != Some(master.index) {
+                    self.step(member.index, Step::Join(member.index, master.index));
+                }
             }
         }
     }
@@ -138,7 +140,7 @@ impl<'a> Planner<'a> {
         let original = self.old.original_mtus.get(&link.index).copied();
         // A bond sets the MTU of its members itself.
         let is_in_bond = self.master(link).is_some_and(|master| master.kind.as_deref() == Some("bond"));
-        let change = wanted.or(original).filter(|mtu| *mtu != link.mtu && !is_in_bond);
+        let change = if is_in_bond { None } else { wanted.or(original).filter(|mtu| *mtu != link.mtu) };
         // The original MTU is recorded with a change, and stays in the record while another MTU overrides it.
         let is_overridden = wanted.is_some() || is_in_bond;
         if change.is_some() || (original.is_some() && is_overridden) {
@@ -164,8 +166,10 @@ impl<'a> Planner<'a> {
 
     /// Sets the primary member of a bond, once that link has joined the bond.
     fn primary(&mut self, bond: &Link, wanted: &DesiredLink) {
-        if let Some(primary) = wanted.primary.clone().filter(|primary| !wanted.members.contains(primary)) {
-            self.plan.problems.push(Problem::NoPrimary { bond: bond.name.clone(), primary });
+        if let Some(primary) = &wanted.primary
+            && !wanted.members.contains(primary)
+        {
+            self.plan.problems.push(Problem::NoPrimary { bond: bond.name.clone(), primary: primary.clone() });
         }
         let link = wanted.primary.as_ref().and_then(|name| self.snapshot.named(name));
         let primary = link.filter(|link| link.master == Some(bond.index)).map(|link| link.index);

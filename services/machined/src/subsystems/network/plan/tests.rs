@@ -86,7 +86,7 @@ impl Model {
 
     fn create(&mut self, name: &str, kind: VirtualLink) {
         self.next_index += 1;
-        let kind = matches!(kind, VirtualLink::Bond { .. }).then(|| "bond".to_owned());
+        let kind = if matches!(kind, VirtualLink::Bond { .. }) { Some("bond".to_owned()) } else { None };
         let index = self.next_index;
         let name = name.to_owned();
         let address = vec![6; 6];

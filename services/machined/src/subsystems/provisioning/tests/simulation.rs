@@ -122,7 +122,10 @@ fn disturb(host: &mut Host, erase_requests: &mut u32, random: &mut SmallRng) {
     // The width of each range in the `match` below is the probability of its event, in percent. From 32 on, nothing
     // happens.
     let event = random.random_range(0..100);
-    let Some(machine) = host.machine.as_mut().filter(|_| event < 32).map(Arc::make_mut) else {
+    if event >= 32 {
+        return;
+    }
+    let Some(machine) = host.machine.as_mut().map(Arc::make_mut) else {
         return;
     };
     let is_pending = machine.pending_erase_request().is_some();
@@ -188,9 +191,10 @@ fn advance(host: &mut Host, mac: &str, clients: &Clients, tick: i64) {
 /// Checks that each accepted server has joined, unless it had to be left alone to protect its data.
 fn check_outcome(hosts: &[Host]) {
     for host in hosts {
-        let Some(machine) = host.machine.as_ref().filter(|machine| machine.spec.accepted) else {
+        let Some(machine) = &host.machine else { continue };
+        if !machine.spec.accepted {
             continue;
-        };
+        }
         let is_protected =
             host.is_retired || (machine.status.reason == "DiskHasData" && machine.pending_erase_request().is_none());
         let has_joined = host.has_node && machine.status.step == ProvisioningStep::Provisioned && !host.has_token;

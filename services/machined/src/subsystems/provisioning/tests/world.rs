@@ -79,7 +79,8 @@ impl World {
         {
             let host = &mut self.hosts.borrow_mut()[server.macs()[0].parse::<usize>().unwrap()];
             // The acceptance may have been withdrawn during the one tick that the request took.
-            assert!(host.accepted_at >= Some(self.tick.get() - 1), "not accepted: {host:?}");
+            let previous_tick = self.tick.get() - 1;
+            assert!(host.accepted_at.is_some_and(|tick| tick >= previous_tick), "not accepted: {host:?}");
             assert!(!host.is_retired && !host.has_node, "called a server that has had a Node: {host:?}");
             act(host);
         }
@@ -103,9 +104,14 @@ impl Environment for World {
         let host = &mut self.hosts.borrow_mut()[context.machine.metadata.uid.parse::<usize>().unwrap()];
         // Like the API server, refuse the write if the caller's view of the Machine or its Node is out of date.
         let is_current = host.machine.as_ref() == Some(&context.machine) && host.has_node == context.node.is_some();
-        let machine = Arc::make_mut(host.machine.as_mut().filter(|_| is_current).ok_or(AttemptError::Stale)?);
+        if !is_current {
+            return Err(AttemptError::Stale);
+        }
+        let machine = Arc::make_mut(host.machine.as_mut().unwrap());
         machine.status = status.clone();
-        machine.inventory_macs = server.map_or(machine.inventory_macs.clone(), Server::macs);
+        if let Some(server) = server {
+            machine.inventory_macs = server.macs();
+        }
         Ok(())
     }
 

@@ -66,14 +66,19 @@ pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> CheckResult
         loses_keys |= !lost.is_empty();
         // `identity` has no secret that could be lost. The scan below finds the objects that still need it.
         lost.retain(|key| *key != Key::Identity);
+        let old_keys = keys::of(old, resource);
         // The key that encrypts new objects now is assumed to be in use, so its loss is rejected without a scan.
-        if let Some(key) = keys::of(old, resource).first().filter(|key| lost.contains(key)) {
+        if let Some(key) = old_keys.first()
+            && lost.contains(key)
+        {
             let advice = "list it after the new key until they are rewritten";
             return Err(refuse(format!("{FIELD}: {resource} are encrypted with {key} and would be lost: {advice}")));
         }
         notes.extend(lost.iter().map(|key| format!("keep a copy of {key}: earlier snapshots need it")));
         // Warn if a key starts to encrypt in the same change that introduces it.
-        if let Some(key) = keys::of(new, resource).first().filter(|key| !keys::of(old, resource).contains(key)) {
+        if let Some(key) = keys::of(new, resource).first()
+            && !old_keys.contains(key)
+        {
             notes.push(format!("other control-plane machines cannot read new objects until they have {key} too"));
         }
     }

@@ -69,10 +69,13 @@ fn logins(registries: &Registries) -> BTreeMap<&str, Vec<AuthConfig>> {
     };
     let logins_of = |name| {
         let mirror = mirror_of(registries, name);
-        let mirrors = mirror.into_iter().flat_map(|mirror| &mirror.endpoints).map(|endpoint| endpoint.host.as_str());
-        let fallback = mirror.is_none_or(|mirror| !mirror.skip_fallback).then(|| Registries::host_of(name));
+        let endpoints = mirror.into_iter().flat_map(|mirror| &mirror.endpoints);
+        let mut hosts: Vec<&str> = endpoints.map(|endpoint| endpoint.host.as_str()).collect();
+        if mirror.is_none_or(|mirror| !mirror.skip_fallback) {
+            hosts.push(Registries::host_of(name));
+        }
         let key = if name == Registries::ANY { logins::ANY } else { name };
-        (key, mirrors.chain(fallback).filter_map(login).collect())
+        (key, hosts.into_iter().filter_map(login).collect())
     };
     let names = registries.mirrors.keys().chain(registries.config.keys()).map(String::as_str);
     // `docker.io` is always listed, because its credentials are configured under the host of Docker Hub, which has a
@@ -117,12 +120,17 @@ fn tls_fields(registries: &Registries, host: &str) -> String {
         return String::new();
     };
     let [ca, cert, key] = certificate_paths(host).map(|path| quote(&path));
-    let fields = [
-        tls.ca.as_ref().map(|_| format!("ca = {ca}\n")),
-        tls.client_identity.as_ref().map(|_| format!("client = [[{cert}, {key}]]\n")),
-        tls.insecure_skip_verify.then(|| "skip_verify = true\n".to_owned()),
-    ];
-    fields.into_iter().flatten().collect()
+    let mut lines = Vec::new();
+    if tls.ca.is_some() {
+        lines.push(format!("ca = {ca}\n"));
+    }
+    if tls.client_identity.is_some() {
+        lines.push(format!("client = [[{cert}, {key}]]\n"));
+    }
+    if tls.insecure_skip_verify {
+        lines.push("skip_verify = true\n".to_owned());
+    }
+    lines.concat()
 }
 
 fn certificate_paths(host: &str) -> [String; 3] {

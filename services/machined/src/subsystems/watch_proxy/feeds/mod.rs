@@ -94,6 +94,7 @@ impl Feeds {
             return Ok(lines);
         }
         let start = PrivateWatch { feeds: Arc::clone(self), collection, events: open.await?, revision };
+        // The state is the private watch. It becomes `None` once the client has subscribed, so no further part follows.
         let parts = stream::unfold(Some(start), |watch| async move { watch?.advance().await });
         Ok(parts.flatten().boxed())
     }
