@@ -102,8 +102,9 @@ impl Block {
 
 /// Returns the index of the block that has the addresses of a Service, or that should get them.
 fn block_index(blocks: &[Block], name: &str) -> usize {
-    let begins_before = |block: &Block| block.rows.first().is_some_and(|row| block.name_of(row) <= name);
-    blocks.partition_point(begins_before).saturating_sub(1)
+    // Choose the last block that begins at or before the name, or the first block if all blocks begin after the name.
+    let begins_at_or_before = |block: &Block| block.rows.first().is_some_and(|row| block.name_of(row) <= name);
+    blocks.partition_point(begins_at_or_before).saturating_sub(1)
 }
 
 /// A list of communities that many addresses share. Its slot can be reused once no address refers to it.

@@ -1,7 +1,7 @@
 //! Watches Services, Nodes and EndpointSlices, and records them in the [`Table`] from which routes are computed.
 //!
-//! The watches have the same selectors as those of the node's other services, so that the node's watch proxy can serve
-//! all services from one upstream watch. No informer is used, because it would keep a second copy of each object on
+//! The watches have the same selectors as those of the node's other daemons, so that the node's watch proxy can serve
+//! all daemons from one upstream watch. No informer is used, because it would keep a second copy of each object on
 //! every node.
 
 use std::sync::Arc;

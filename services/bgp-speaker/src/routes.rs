@@ -257,13 +257,11 @@ impl Table {
     fn reasons_to_withhold_single_addresses(&self) -> BTreeMap<IpAddr, &'static str> {
         let mut reasons = BTreeMap::new();
         for (service, address) in self.addresses.iter() {
-            if address.is_local
-                && !self.endpoints.contains(&ServiceFamily::new(
-                    service.namespace,
-                    service.name,
-                    Family::of(address.ip),
-                ))
-            {
+            if !address.is_local {
+                continue;
+            }
+            let service_family = ServiceFamily::new(service.namespace, service.name, Family::of(address.ip));
+            if !self.endpoints.contains(&service_family) {
                 reasons.insert(address.ip, "no ready endpoint on this node");
             }
         }

@@ -77,13 +77,13 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
         pool.excluded = config.virtual_ip;
     }
     let client = Client::from_kubeconfig(&config.kubeconfig)?;
-    // The server stops when the set is dropped.
+    // The metrics server stops when this `JoinSet` is dropped.
     let mut metrics_server = tokio::task::JoinSet::new();
     if let Some(address) = config.metrics_bind_address {
         metrics_server.spawn(task::lasting("metrics", controller::metrics::serve(address)));
     }
     // `None` means that another controller handles LoadBalancer Services.
-    let pools = (!config.no_load_balancer).then_some(config.load_balancer_pools.as_slice());
+    let pools = if config.no_load_balancer { None } else { Some(config.load_balancer_pools.as_slice()) };
     let announcing = async {
         if pools.is_some() {
             // Workers watch Services through the watch proxy, which takes load off the API server.

@@ -36,11 +36,15 @@ impl Link {
 
     #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
     fn find_blocking(name: Option<&str>, node_ips: &[IpAddr]) -> io::Result<Link> {
-        let all = getifaddrs()?.filter_map(|entry| {
-            let (address, netmask) = (ip(&entry.address?)?, ip(&entry.netmask?)?);
-            Some(InterfaceAddress { interface: entry.interface_name, address, netmask })
-        });
-        let (name, address) = choose(&Vec::from_iter(all), name, node_ips).ok_or_else(|| {
+        let mut all = Vec::new();
+        for entry in getifaddrs()? {
+            if let Some(address) = entry.address.as_ref().and_then(ip)
+                && let Some(netmask) = entry.netmask.as_ref().and_then(ip)
+            {
+                all.push(InterfaceAddress { interface: entry.interface_name, address, netmask });
+            }
+        }
+        let (name, address) = choose(&all, name, node_ips).ok_or_else(|| {
             let link = name.unwrap_or("the link of the node IP");
             io::Error::other(format!("{link} is missing or has no IPv4 address: see cluster.machines.netboot.link"))
         })?;
@@ -70,7 +74,10 @@ impl Link {
 }
 
 fn ip(address: &SockaddrStorage) -> Option<IpAddr> {
-    address.as_sockaddr_in().map(|v4| v4.ip().into()).or_else(|| Some(address.as_sockaddr_in6()?.ip().into()))
+    if let Some(v4) = address.as_sockaddr_in() {
+        return Some(v4.ip().into());
+    }
+    address.as_sockaddr_in6().map(|v6| v6.ip().into())
 }
 
 /// Picks the interface and the IPv4 address to serve on. It prefers the node IP, and then any address that is not a
@@ -81,9 +88,17 @@ fn choose(all: &[InterfaceAddress], name: Option<&str>, node_ips: &[IpAddr]) -> 
         None => &all.iter().find(|entry| node_ips.contains(&entry.address))?.interface,
     };
     let candidates = all.iter().filter(|entry| entry.interface == name && entry.address.is_ipv4());
-    // `false` sorts before `true`. The netmask of a /32 is 255.255.255.255, which equals `BROADCAST`.
-    let best =
-        candidates.min_by_key(|entry| (!node_ips.contains(&entry.address), entry.netmask == Ipv4Addr::BROADCAST))?;
+    // The lowest rank wins.
+    let best = candidates.min_by_key(|entry| {
+        let is_node_ip = node_ips.contains(&entry.address);
+        let is_slash_32 = entry.netmask == Ipv4Addr::from_bits(u32::MAX);
+        match (is_node_ip, is_slash_32) {
+            (true, false) => 0,
+            (true, true) => 1,
+            (false, false) => 2,
+            (false, true) => 3,
+        }
+    })?;
     let IpAddr::V4(address) = best.address else { return None };
     Some((name.to_owned(), address))
 }

@@ -85,8 +85,8 @@ impl State {
         let watcher = Watcher::new(path.parent().unwrap_or(path), Events::Complete).map_err(with_path(path))?;
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         loop {
-            let (settings, error) = match fs::read(path).and_then(|json| Ok(serde_json::from_slice::<Clients>(&json)?))
-            {
+            let loaded = fs::read(path).and_then(|json| Ok(serde_json::from_slice::<Clients>(&json)?));
+            let (settings, error) = match loaded {
                 Ok(settings) => (Some(settings), None),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => (None, None),
                 Err(error) => (None, Some(format!("{}: {error}", path.display()))),

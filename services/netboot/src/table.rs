@@ -92,7 +92,9 @@ impl Table {
     /// Records an error for a client that has an offer. Errors are ignored once the client has loaded the image,
     /// because an abandoned transfer can fail after a later transfer has succeeded.
     pub fn failed(&mut self, mac: &str, error: String) {
-        if let Some(client) = self.clients.get_mut(mac).filter(|client| client.progress == Progress::Offered) {
+        if let Some(client) = self.clients.get_mut(mac)
+            && client.progress == Progress::Offered
+        {
             client.error = Some(error);
         }
     }
@@ -110,16 +112,29 @@ impl Table {
     /// `boot`. Within each group the oldest go first. Evicting many at once keeps a flood of requests from causing a
     /// search for each packet.
     fn evict(&mut self) {
-        let listed = |mac: &str| {
-            self.settings.as_ref().map(|settings| (settings.boot.contains(mac), settings.known.contains(mac)))
-        };
-        let mut ranked: Vec<_> =
-            self.clients.iter().map(|(mac, client)| (listed(mac), client.time, mac.clone())).collect();
+        let mut ranked = Vec::new();
+        for (mac, client) in &self.clients {
+            ranked.push(EvictionOrder {
+                is_in_boot: self.settings.as_ref().is_some_and(|settings| settings.boot.contains(mac)),
+                is_in_known: self.settings.as_ref().is_some_and(|settings| settings.known.contains(mac)),
+                time: client.time,
+                mac: mac.clone(),
+            });
+        }
         ranked.sort_unstable();
-        for (.., mac) in &ranked[..MAX_CLIENTS / 8] {
-            self.clients.remove(mac);
+        for evicted in &ranked[..MAX_CLIENTS / 8] {
+            self.clients.remove(&evicted.mac);
         }
     }
+}
+
+/// The least value is evicted first. The fields are compared from top to bottom, and `false` is less than `true`.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct EvictionOrder {
+    is_in_boot: bool,
+    is_in_known: bool,
+    time: u64,
+    mac: String,
 }
 
 #[cfg(test)]
@@ -143,7 +158,7 @@ pub mod tests {
         for (mut table, expected) in
             [(Table::default(), [false; 3]), (table(false), [true, false, false]), (table(true), [true, false, true])]
         {
-            let macs = [MAC, "known", "stranger"];
+            let macs = [MAC, "known", "unlisted"];
             assert_eq!(macs.map(|mac| table.record_boot_request(mac, None, "amd64")), expected);
             assert_eq!(macs.map(|mac| table.has_offer(mac, [10, 0, 0, 7].into())), expected);
             assert_eq!(table.clients.len(), 3);

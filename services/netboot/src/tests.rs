@@ -96,7 +96,7 @@ impl Lab {
         }
     }
 
-    /// Waits until the client has this progress and no error.
+    /// Waits until the status of the client [`MAC`] has this progress and no error.
     async fn reaches(&self, progress: Progress) {
         self.until(|all| all.clients.get(MAC).is_some_and(|value| value.progress == progress && value.error.is_none()))
             .await;

@@ -20,9 +20,11 @@ use crate::pages::{FetchError, KUBELET, Pages};
 const INTERVAL: Duration = Duration::from_secs(30);
 /// How long a reading is reused for further requests. This bounds the load that clients can cause.
 const MAX_READING_AGE: Duration = Duration::from_secs(1);
-/// Window lengths in milliseconds. A window shorter than the preferred length is used only if no longer one exists.
+/// No usage is reported over a window of fewer milliseconds.
 const SHORTEST_WINDOW: i64 = 1000;
+/// A window of fewer milliseconds is used only if no reading is old enough for a longer window.
 const PREFERRED_WINDOW: i64 = 5000;
+/// No usage is reported over a window of more milliseconds.
 const LONGEST_WINDOW: i64 = 75_000;
 /// If the wall clock and the monotonic clock drift apart by more than this many milliseconds, the wall clock has been
 /// stepped.

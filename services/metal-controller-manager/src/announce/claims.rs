@@ -73,7 +73,8 @@ pub fn decode(frame: &[u8]) -> Option<Message> {
         2 => Claim::Released,
         _ => return None,
     };
-    let (addresses, _) = payload.get(..ADDRESS_LENGTH * address_count)?.as_chunks::<ADDRESS_LENGTH>();
+    let address_bytes = payload.get(..ADDRESS_LENGTH * address_count)?;
+    let (addresses, _) = address_bytes.as_chunks::<ADDRESS_LENGTH>();
     let addresses = addresses.iter().map(|octets| Ipv6Addr::from(*octets).to_canonical()).collect();
     Some(Message { from: source.try_into().ok()?, claim, addresses })
 }

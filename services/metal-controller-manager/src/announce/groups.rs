@@ -22,7 +22,7 @@ impl MulticastGroups {
     pub fn set(&mut self, interface: u32, addresses: &BTreeSet<IpAddr>) -> io::Result<()> {
         let socket = match &mut self.socket {
             Some(socket) => socket,
-            // The socket is never bound, so it opens no port.
+            // Create the socket on first use. Nothing calls `bind` on it, so it opens no port.
             none => none.insert(Socket::new(Domain::IPV6, Type::DGRAM, None)?),
         };
         let desired: BTreeSet<Ipv6Addr> = addresses.iter().copied().filter_map(solicited_node).collect();

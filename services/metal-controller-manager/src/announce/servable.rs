@@ -14,7 +14,7 @@ use std::net::IpAddr;
 use controller::ObjectRef;
 use load_balancer_class::{Announcement, Family, LocalEndpoints, Node, Service, ServiceFamily};
 
-/// Says whether an address can be served now. It may repeat what an earlier change has said.
+/// Reports whether an address can be served now. Consecutive changes of one address may have the same value.
 #[derive(Debug, PartialEq, Eq)]
 pub struct AddressChange {
     pub ip: IpAddr,

@@ -163,7 +163,9 @@ impl ClusterState {
             }
             Update::Namespace(Delta::Deleted(deleted)) => self.cache.set_namespace(&deleted.name, None),
             // All other kinds are stored in the scheduler's cache as they are.
-            other => _ = other.store(&mut self.cache),
+            other => {
+                let _ = other.store(&mut self.cache);
+            }
         }
         Urgency::Routine
     }

@@ -25,6 +25,16 @@ struct SentEvent {
     at: Instant,
 }
 
+/// The sort key of a pod in the queue. The fields are compared from top to bottom, and the smallest rank is served
+/// first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    /// The nth queued pod of each namespace is in round n.
+    round: usize,
+    /// Within a round, pods without a recent Event come first.
+    has_recent_event: bool,
+}
+
 impl PodEventQueue {
     /// Rebuilds the queue from all pods that are pending now. Namespaces are served round-robin.
     pub fn replace(&mut self, pending_pods: Vec<PendingPod>, now: Instant) {
@@ -33,7 +43,7 @@ impl PodEventQueue {
         let mut queue = Vec::new();
         for pending in pending_pods {
             let last = previous.remove(&pending.pod.uid).filter(|event| now - event.at < REPEAT_INTERVAL);
-            let has_had_event = last.is_some();
+            let has_recent_event = last.is_some();
             // Every pod fits on a running node just before it is scheduled, so that change is not worth an Event.
             let is_due = last
                 .as_ref()
@@ -42,10 +52,9 @@ impl PodEventQueue {
                 self.sent.insert(Arc::clone(&pending.pod.uid), event);
             }
             if is_due {
-                // The nth pod of each namespace is in round n. Within a round, pods without a recent Event come first.
                 let round = queued_by_namespace.entry(pending.pod.spec.namespace.clone()).or_default();
                 *round += 1;
-                queue.push(((*round, has_had_event), pending));
+                queue.push((Rank { round: *round, has_recent_event }, pending));
             }
         }
         queue.sort_by_key(|(rank, _)| *rank);

@@ -33,7 +33,7 @@ pub async fn run(client: &Client) {
     };
     Controller::singleton("device-classes")
         .triggered_by(&reconciler.classes)
-        .watches_changes(&reconciler.slices, |change| may_change_classes(change).then_some(All))
+        .watches_changes(&reconciler.slices, |change| if may_change_classes(change) { Some(All) } else { None })
         .backoff(RETRY)
         .run(|_| reconciler.reconcile())
         .await;

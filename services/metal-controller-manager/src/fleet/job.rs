@@ -119,11 +119,12 @@ impl<S: Servers> Runner<S> {
         action: Action,
         identity: &Result<Identity, Reason>,
     ) -> Result<(), Reason> {
-        // A plain power-on does no harm. A network boot can lead to an installation, so it is checked like a power-off
-        // if the plan knows which server the BMC should report.
-        // These checks compare the BMC's identity, and count the other control-plane machines that answer.
+        // Before a power-off, check the BMC's identity and the control plane's quorum. A plain power-on does no harm,
+        // and needs neither check. A network boot can lead to an installation, so it gets both checks if the plan knows
+        // which server the BMC should report.
         if action != Action::On || (job.boots_from_network && job.identity.is_some()) {
-            if job.identity != Some(identity.clone()?) {
+            let current_identity = identity.clone()?;
+            if job.identity != Some(current_identity) {
                 return Err(reason("Outdated", "the BMC reports another identity than before"));
             }
             let answers = join_all(job.quorum.peers.iter().map(|peer| self.is_serving(*peer))).await;

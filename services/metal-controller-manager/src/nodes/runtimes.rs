@@ -54,7 +54,10 @@ pub(super) fn label_patch(node: &Node) -> Option<Value> {
             changes.insert(key, "true".into());
         }
     }
-    (!changes.is_empty()).then(|| json!({"metadata": {"uid": node.metadata.uid, "labels": changes}}))
+    if changes.is_empty() {
+        return None;
+    }
+    Some(json!({"metadata": {"uid": node.metadata.uid, "labels": changes}}))
 }
 
 /// Creates the missing RuntimeClasses until the future is dropped.

@@ -99,15 +99,20 @@ pub fn elements(value: &str) -> impl Iterator<Item = &str> {
 
 /// Describes each load balancer annotation of a Service that has no effect.
 pub fn ignored(service: &Service) -> impl Iterator<Item = String> {
-    service.metadata.annotations.iter().filter_map(|(name, value)| match kind_of(name)? {
+    service.metadata.annotations.iter().filter_map(|(name, value)| describe_if_ignored(service, name, value))
+}
+
+/// Explains why one annotation has no effect. Returns `None` if the annotation needs no warning.
+fn describe_if_ignored(service: &Service, name: &str, value: &str) -> Option<String> {
+    match kind_of(name)? {
         Status => None,
         Unsupported(reason) => Some(format!("{name}: {reason}")),
         kind => {
             let effective = find(service, kind)?;
             let is_overridden = !value.is_empty() && value != effective.value;
-            is_overridden.then(|| format!("{name}: {} overrides it", effective.name))
+            if is_overridden { Some(format!("{name}: {} overrides it", effective.name)) } else { None }
         }
-    })
+    }
 }
 
 fn kind_of(name: &str) -> Option<AnnotationKind> {

@@ -102,5 +102,8 @@ fn parse_range(text: &str) -> Option<RangeInclusive<IpAddr>> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     let first: IpAddr = first.parse().ok()?;
     let last: IpAddr = last.parse().ok()?;
-    (first.is_ipv4() == last.is_ipv4() && first <= last).then_some(first..=last)
+    if first.is_ipv4() != last.is_ipv4() || first > last {
+        return None;
+    }
+    Some(first..=last)
 }

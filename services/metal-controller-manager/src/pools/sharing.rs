@@ -30,6 +30,7 @@ pub fn key_of(service: &Service) -> String {
 /// addresses longest comes first, even if another was created earlier. The fields are compared from top to bottom.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Seniority {
+    /// `false` sorts first, so a Service that has addresses from this allocator precedes one that has none.
     is_unassigned: bool,
     assigned_since: Option<String>,
     created: Option<Timestamp>,

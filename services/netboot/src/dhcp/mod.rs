@@ -56,8 +56,11 @@ fn answer(
     let to = match (via, request.relay()) {
         (Via::Pxe, _) => {
             let is_request = matches!(request.kind, MessageType::Request | MessageType::Inform);
+            if !is_request || !table.has_offer(&request.mac, peer.ip()) {
+                return None;
+            }
             // Reply to the source port, which for UEFI firmware is 4011 instead of 68.
-            return (is_request && table.has_offer(&request.mac, peer.ip())).then_some((MessageType::Ack, peer));
+            return Some((MessageType::Ack, peer));
         }
         (Via::Broadcast, None) => (Ipv4Addr::BROADCAST, CLIENT_PORT),
         (Via::Relay(relays), Some(relay)) if relays.iter().any(|trusted| *trusted == peer.ip()) => (relay, SERVER_PORT),
@@ -66,10 +69,14 @@ fn answer(
     };
     // A DHCPREQUEST is meant for the site's DHCP server, but tells us the client's IP address.
     if request.kind == MessageType::Request {
-        table.record_address(&request.mac, request.address()?);
+        let address = request.address()?;
+        table.record_address(&request.mac, address);
     }
     // `class` is `Some` only for firmware that wants to boot by PXE or HTTP.
     let is_boot_request = request.kind == MessageType::Discover && request.class().is_some();
-    let is_offered = is_boot_request && table.record_boot_request(&request.mac, request.uuid(), request.architecture());
-    is_offered.then_some((MessageType::Offer, to.into()))
+    if !is_boot_request {
+        return None;
+    }
+    let may_boot = table.record_boot_request(&request.mac, request.uuid(), request.architecture());
+    if may_boot { Some((MessageType::Offer, to.into())) } else { None }
 }

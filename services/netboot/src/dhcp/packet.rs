@@ -38,7 +38,8 @@ impl<'a> Request<'a> {
         if (message.opcode(), message.htype(), message.hlen()) != (Opcode::BootRequest, HType::Eth, MAC_LENGTH) {
             return None;
         }
-        let kind = MessageType::from(*find(message.opts(), OptionCode::MessageType)?.first()?);
+        let type_option = find(message.opts(), OptionCode::MessageType)?;
+        let kind = MessageType::from(*type_option.first()?);
         let mac = Vec::from_iter(message.chaddr().iter().map(|byte| format!("{byte:02x}"))).join(":");
         Some(Request { message, kind, mac })
     }
@@ -48,6 +49,7 @@ impl<'a> Request<'a> {
         find(self.message.opts(), code).unwrap_or_default()
     }
 
+    /// Returns the address of the DHCP relay that has forwarded the request, if there is one.
     pub fn relay(&self) -> Option<Ipv4Addr> {
         Some(self.message.giaddr()).filter(|address| !address.is_unspecified())
     }
@@ -83,8 +85,13 @@ impl<'a> Request<'a> {
     /// zeros or all ones.
     pub fn uuid(&self) -> Option<String> {
         // The option starts with a type byte, which is 0 for a UUID.
-        let uuid = Uuid::from_slice_le(self.option(OptionCode::ClientMachineIdentifier).strip_prefix(&[0])?).ok()?;
-        (!uuid.is_nil() && !uuid.is_max()).then(|| uuid.to_string())
+        let identifier = self.option(OptionCode::ClientMachineIdentifier);
+        let bytes = identifier.strip_prefix(&[0])?;
+        let uuid = Uuid::from_slice_le(bytes).ok()?;
+        if uuid.is_nil() || uuid.is_max() {
+            return None;
+        }
+        Some(uuid.to_string())
     }
 
     /// Encodes the reply. It omits option 43 (PXE vendor options), so a PXE client sends a second request to port 4011.

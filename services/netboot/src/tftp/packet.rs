@@ -37,7 +37,10 @@ impl Request {
         let words: Vec<&str> = text.split('\0').collect();
         let [file, "octet", options @ ..] = &words[..] else { return None };
         let (options, _) = options.as_chunks::<2>();
-        let option = |name: &str| options.iter().find(|pair| pair[0] == name)?[1].parse::<u64>().ok();
+        let option = |name: &str| -> Option<u64> {
+            let [_, value] = options.iter().find(|[key, _]| *key == name)?;
+            value.parse().ok()
+        };
         Some(Request {
             file: (*file).to_owned(),
             block: option("blksize").filter(|bytes| *bytes >= MIN_BLOCK).map(|bytes| bytes.min(MAX_BLOCK)),
@@ -50,8 +53,17 @@ impl Request {
     /// options, in which case the transfer starts with the first block.
     pub fn option_ack(&self, size: u64) -> Option<Vec<u8>> {
         let all = [("tsize", self.wants_size.then_some(size)), ("blksize", self.block), ("windowsize", self.window)];
-        let text: String = all.iter().filter_map(|(name, value)| Some(format!("{name}\0{}\0", (*value)?))).collect();
-        (!text.is_empty()).then(|| [&OPTION_ACK, text.as_bytes()].concat())
+        let mut options = Vec::new();
+        for (name, value) in all {
+            if let Some(value) = value {
+                options.push(format!("{name}\0{value}\0"));
+            }
+        }
+        if options.is_empty() {
+            return None;
+        }
+        let text = options.concat();
+        Some([&OPTION_ACK, text.as_bytes()].concat())
     }
 
     /// Returns the offset and length of a block. Blocks are numbered from 1. The last block of a file of `size`

@@ -111,8 +111,13 @@ impl Facts<'_> {
     }
 
     fn instant_query(&self, job: &str, name: &str) -> Option<Vec<Sample>> {
-        let sample = |series: Series| Some(Sample { value: series.points.last()?.1, labels: series.labels });
-        Some(self.query(job, name, None)?.into_iter().filter_map(sample).collect())
+        let mut samples = Vec::new();
+        for series in self.query(job, name, None)? {
+            if let Some(&(_time, value)) = series.points.last() {
+                samples.push(Sample { value, labels: series.labels });
+            }
+        }
+        Some(samples)
     }
 
     /// Counts the targets of a job whose last scrape has failed.
@@ -169,7 +174,13 @@ pub fn findings_for(
     labels: &[&str],
     describe: impl Fn(&Sample) -> Option<String>,
 ) -> Findings {
-    Some(samples?.iter().filter_map(|sample| Some(sample.finding(labels, describe(sample)?))).collect())
+    let mut findings = Vec::new();
+    for sample in samples? {
+        if let Some(description) = describe(&sample) {
+            findings.push(sample.finding(labels, description));
+        }
+    }
+    Some(findings)
 }
 
 pub fn percent(ratio: f64) -> String {

@@ -46,7 +46,7 @@ struct State {
     tracker: Arc<Mutex<Tracker>>,
     /// `None` if the last attempt to list the volumes has failed.
     volumes: Option<Arc<Vec<Volume>>>,
-    /// The same for the claims that ask for backups.
+    /// The claims that have the backup label. `None` if the last attempt to list them has failed.
     labeled_claims: Option<Arc<Vec<LabeledClaim>>>,
     volumes_listed_at: Option<Instant>,
 }
@@ -104,7 +104,7 @@ impl Leader<'_> {
             state.volumes_listed_at = Some(Instant::now());
         }
         let observed = Observed {
-            nodes: self.nodes.is_synced().then(|| self.nodes.list()),
+            nodes: if self.nodes.is_synced() { Some(self.nodes.list()) } else { None },
             // The list's `left_out` has the nodes whose alerts the API server could not fetch.
             unresponsive_nodes: listed.map(|list| list.left_out.keys().cloned().collect()),
             volumes: state.volumes.clone(),
@@ -184,10 +184,15 @@ fn merge(leader: &str, local: Vec<Alert>, listed: Option<AlertList>) -> (Vec<Ale
     firing.extend(local);
     // There is no leader during an outage of the API server or the store, so each node sends those alerts itself.
     firing.retain(|alert| !rules::is_outage_alert(&alert.name));
-    // `unresponsive` is `None` if the list request has failed, which leaves the state of all other nodes unknown.
     let is_unknown = move |alert: &Alert| {
-        !is_local(alert)
-            && unresponsive.as_ref().is_none_or(|unresponsive| unresponsive.contains_key(&alert.labels["node"]))
+        if is_local(alert) {
+            return false;
+        }
+        match &unresponsive {
+            Some(nodes) => nodes.contains_key(&alert.labels["node"]),
+            // The list request has failed, which leaves the state of all other nodes unknown.
+            None => true,
+        }
     };
     (firing, is_unknown)
 }

@@ -131,7 +131,8 @@ impl Alerts {
         pods: &Pods,
     ) -> Result<Action, controller::Error> {
         let is_api_down = *self.is_api_down.lock();
-        let observed = Observed { pods: pods.is_synced().then(|| pods.all()), is_api_down, ..Observed::default() };
+        let pods = if pods.is_synced() { Some(pods.all()) } else { None };
+        let observed = Observed { pods, is_api_down, ..Observed::default() };
         let firing = self.evaluate(tracker, observed).await;
         let has_changed = self.node_alerts.send_if_modified(|current| {
             let has_changed = !current.iter().map(identity).eq(firing.iter().map(identity));

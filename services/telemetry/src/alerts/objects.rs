@@ -92,6 +92,7 @@ pub async fn write_notification_log(client: &Client, notification_log: &Notifica
     let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": CONFIG_MAP}, "data": data});
     let patch = Patch::Merge(object.clone());
     if ignore_not_found(client.patch(CONFIGMAPS, Some(NAMESPACE), CONFIG_MAP, None, &patch)).await?.is_none() {
+        // Here NotFound would mean that the namespace does not exist.
         ignore_not_found(client.create(CONFIGMAPS, Some(NAMESPACE), &object)).await?;
     }
     Ok(())

@@ -44,7 +44,8 @@ pub struct Entry<'a> {
 
 impl<'a> Entry<'a> {
     pub fn parse(line: &'a [u8], timestamps: &mut TimestampCodec) -> Option<Self> {
-        let (time, rest) = line.split_at(memchr::memchr(b' ', line)?);
+        let first_space = memchr::memchr(b' ', line)?;
+        let (time, rest) = line.split_at(first_space);
         let (is_stderr, rest) = match rest.split_at_checked(" stdout ".len())? {
             (b" stdout ", rest) => (false, rest),
             (b" stderr ", rest) => (true, rest),
@@ -163,9 +164,11 @@ fn join(first: &Entry<'_>, after: &[u8], timestamps: &mut TimestampCodec, whole:
     first.text.clone_into(whole);
     let (mut pieces, mut start) = (0, 0);
     for end in memchr::memchr_iter(b'\n', after) {
-        let piece = Entry::parse(&after[start..end], timestamps).filter(|piece| piece.is_stderr == first.is_stderr);
+        let piece = Entry::parse(&after[start..end], timestamps);
         start = end + 1;
-        if let Some(piece) = piece {
+        if let Some(piece) = piece
+            && piece.is_stderr == first.is_stderr
+        {
             whole.extend_from_slice(piece.text);
             pieces += 1;
             if !piece.is_partial() {

@@ -66,7 +66,10 @@ impl TimestampCodec {
 
 /// Parses the end of a UTC timestamp, such as `.123Z`, into nanoseconds. Returns `None` for any other form.
 fn fraction(text: &[u8]) -> Option<i64> {
-    let digits = text.strip_prefix(b".")?.strip_suffix(b"Z").filter(|digits| (1..=9).contains(&digits.len()))?;
+    let digits = text.strip_prefix(b".")?.strip_suffix(b"Z")?;
+    if !(1..=9).contains(&digits.len()) {
+        return None;
+    }
     let mut value = 0;
     for digit in digits {
         if !digit.is_ascii_digit() {

@@ -78,7 +78,10 @@ fn arrays(mdstat: &str, page: &mut Page) {
 
 /// Parses the two lines of an array, such as `md0 : active raid1 sdb[1](F) sda[0]` and `1024 blocks [2/1] [U_]`.
 fn array<'a>(first: &'a str, second: &str) -> Option<Array<'a>> {
-    let (name, members) = first.split_once(" : ").filter(|(name, _)| name.starts_with("md"))?;
+    let (name, members) = first.split_once(" : ")?;
+    if !name.starts_with("md") {
+        return None;
+    }
     let counts = second.split(' ').find_map(|word| {
         let (required, active) = word.strip_prefix('[')?.strip_suffix(']')?.split_once('/')?;
         required.parse().ok().zip(active.parse().ok())

@@ -88,5 +88,6 @@ fn read_bond(root: &Path, bond: &str) -> Bond {
 fn counter(text: &str, protocol: &str, field: &str) -> Option<u64> {
     let mut lines = text.lines().filter_map(|line| line.strip_prefix(protocol)?.strip_prefix(": "));
     let (names, values) = (lines.next()?, lines.next()?);
-    names.split(' ').zip(values.split(' ')).find(|(name, _)| *name == field)?.1.parse().ok()
+    let (_, value) = names.split(' ').zip(values.split(' ')).find(|(name, _)| *name == field)?;
+    value.parse().ok()
 }

@@ -134,12 +134,17 @@ impl PodObject {
 
 impl PodSpec {
     fn tcp_ports(&self) -> Vec<(String, u16)> {
-        let containers = self.containers.iter().chain(&self.init_containers);
-        containers
-            .flat_map(|container| &container.ports)
-            .filter(|port| matches!(port.protocol.as_str(), "" | "TCP"))
-            .filter_map(|port| Some((port.name.clone(), u16::try_from(port.container_port).ok()?)))
-            .collect()
+        let mut ports = Vec::new();
+        for container in self.containers.iter().chain(&self.init_containers) {
+            for port in &container.ports {
+                if matches!(port.protocol.as_str(), "" | "TCP")
+                    && let Ok(number) = u16::try_from(port.container_port)
+                {
+                    ports.push((port.name.clone(), number));
+                }
+            }
+        }
+        ports
     }
 }
 
@@ -191,13 +196,12 @@ fn copy_with_prefix(map: &Labels, prefix: &str) -> Labels {
 /// Derives the Deployment or CronJob from the name of a pod's owner. Only the name is available, because a node is not
 /// authorized to read the owner object.
 fn workload(owner: &str, template_hash: Option<&str>) -> String {
-    let parent = owner.split_once('/').and_then(|(kind, name)| Some((kind, name.rsplit_once('-')?)));
-    match parent {
-        Some(("replicaset", (name, suffix))) if Some(suffix) == template_hash => format!("deployment/{name}"),
+    let Some((kind, name)) = owner.split_once('/') else { return owner.to_owned() };
+    let Some((parent, suffix)) = name.rsplit_once('-') else { return owner.to_owned() };
+    match kind {
+        "replicaset" if Some(suffix) == template_hash => format!("deployment/{parent}"),
         // A CronJob appends the scheduled time, in minutes since the Unix epoch, which has eight digits.
-        Some(("job", (name, suffix))) if suffix.len() == 8 && suffix.parse::<u32>().is_ok() => {
-            format!("cronjob/{name}")
-        }
+        "job" if suffix.len() == 8 && suffix.parse::<u32>().is_ok() => format!("cronjob/{parent}"),
         _ => owner.to_owned(),
     }
 }

@@ -18,8 +18,9 @@ use bytes::{Buf as _, Bytes};
 use daemon::fs::{remove_if_exists, sync_parent};
 use tsdb::frame;
 
-/// When the batches in memory exceed this size or age, they are moved to disk even if the receiver has not failed.
+/// When the batches in memory exceed this size, they are moved to disk even if the receiver has not failed.
 const SPILL_BYTES: usize = 1 << 20;
+/// The batches in memory are also moved to disk when the oldest is this much older than a new batch.
 const SPILL_MILLIS: i64 = 15_000;
 /// The limit on the batches in memory while the disk fails. Beyond it, the oldest are dropped.
 const MEMORY_BYTES: usize = 2 << 20;
@@ -112,18 +113,16 @@ pub struct Backlog {
     memory: VecDeque<Batch>,
     memory_bytes: usize,
     next_number: u64,
-    /// Each of the two warnings is logged only once until the backlog is empty again.
+    /// Suppresses further warnings about dropped samples until the backlog is empty again.
     has_warned_about_drops: bool,
+    /// Suppresses further warnings about disk errors until the backlog is empty again.
     has_warned_about_disk: bool,
 }
 
 impl Backlog {
     /// Opens a backlog, with the batches that an earlier process has left. Its files take at most `limit` bytes.
     pub fn open(directory: &Path, limit: u64) -> Backlog {
-        let cursor = File::open(directory.join(CURSOR))
-            .ok()
-            .and_then(|file| frame::read(&file, &mut 0, CURSOR_FILE_BYTES).ok()?);
-        let cursor = cursor.and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_be_bytes);
+        let cursor = Self::read_cursor(directory).unwrap_or(0);
         let mut backlog = Backlog {
             dropped: 0,
             directory: directory.to_owned(),
@@ -274,9 +273,15 @@ impl Backlog {
     /// Returns up to `count` of the oldest batches. They stay until they are acknowledged.
     pub fn oldest(&mut self, count: usize) -> Vec<Batch> {
         while let Some(first) = self.segments.front() {
-            let (file, mut offset) = (File::open(&first.path), first.start);
-            let batches = std::iter::from_fn(|| Batch::read(file.as_ref().ok()?, &mut offset, first.end));
-            let batches: Vec<_> = batches.take(count).collect();
+            let mut batches = Vec::new();
+            if let Ok(file) = File::open(&first.path) {
+                let mut offset = first.start;
+                while batches.len() < count
+                    && let Some(batch) = Batch::read(&file, &mut offset, first.end)
+                {
+                    batches.push(batch);
+                }
+            }
             if !batches.is_empty() {
                 return batches;
             }
@@ -294,11 +299,14 @@ impl Backlog {
     pub fn acknowledge(&mut self, number: u64) {
         let had_files = !self.segments.is_empty();
         while let Some(first) = self.segments.front_mut() {
-            let (file, mut offset) = (File::open(&first.path), first.start);
-            let next = |offset: &mut u64| Batch::read(file.as_ref().ok()?, offset, first.end);
-            while let Some(batch) = next(&mut offset).filter(|batch| batch.number <= number) {
-                first.start = offset;
-                first.samples -= u64::from(batch.samples);
+            if let Ok(file) = File::open(&first.path) {
+                let mut offset = first.start;
+                while let Some(batch) = Batch::read(&file, &mut offset, first.end)
+                    && batch.number <= number
+                {
+                    first.start = offset;
+                    first.samples -= u64::from(batch.samples);
+                }
             }
             if first.start < first.end {
                 break;
@@ -313,6 +321,13 @@ impl Backlog {
         if had_files && let Err(error) = self.write_cursor(number + 1) {
             self.warn_about_disk(&error);
         }
+    }
+
+    /// Returns `None` if the cursor file is missing or damaged.
+    fn read_cursor(directory: &Path) -> Option<u64> {
+        let file = File::open(directory.join(CURSOR)).ok()?;
+        let bytes = frame::read(&file, &mut 0, CURSOR_FILE_BYTES).ok().flatten()?;
+        bytes.try_into().ok().map(u64::from_be_bytes)
     }
 
     fn write_cursor(&self, number: u64) -> io::Result<()> {

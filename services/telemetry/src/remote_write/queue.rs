@@ -91,11 +91,11 @@ impl Queue {
             let unfinished = window.iter().filter(|batch| !finished.contains(&batch.number)).take(concurrency);
             let attempts: Vec<_> = unfinished.map(|batch| self.send(batch)).collect();
             // The longest delay that a failed request has asked for, or `None` if no request must be retried.
-            let mut pause = None;
+            let mut pause: Option<Duration> = None;
             for outcome in join_all(attempts).await {
                 match outcome {
                     Ok(number) => finished.push(number),
-                    Err(after) => pause = pause.max(Some(after)),
+                    Err(after) => pause = Some(after.max(pause.unwrap_or(Duration::ZERO))),
                 }
             }
             acknowledged =

@@ -62,11 +62,14 @@ impl Collector {
 /// Scrapes all pages, and never returns. The kube-state page describes the whole cluster, so it is scraped only while
 /// `is_leader` says that this node is the leader.
 pub async fn run(sinks: Arc<Sinks>, pages: Arc<Pages>, collectors: Vec<Collector>, is_leader: Arc<AtomicBool>) {
+    let mut scrapes = Vec::new();
     // `PUBLIC` components listen on the network, and `PRIVATE` components only on loopback.
-    let all =
-        PUBLIC.iter().chain(PRIVATE).flat_map(|component| component.paths.iter().map(move |path| (component, *path)));
-    let served = all.map(|(component, path)| scrape_periodically(&sinks, &pages, &is_leader, component, path));
-    tokio::join!(join_all(served), join_all(collectors.into_iter().map(|collector| collect(&sinks, collector))));
+    for component in PUBLIC.iter().chain(PRIVATE) {
+        for &path in component.paths {
+            scrapes.push(scrape_periodically(&sinks, &pages, &is_leader, component, path));
+        }
+    }
+    tokio::join!(join_all(scrapes), join_all(collectors.into_iter().map(|collector| collect(&sinks, collector))));
 }
 
 async fn scrape_periodically(

@@ -22,8 +22,9 @@ use crate::remote_write::RemoteWrite;
 const FAST_INTERVAL: Duration = Duration::from_secs(10);
 /// The scrape interval for all other series. It is the longest that works with the shortest rate window in Grafana.
 const SLOW_INTERVAL: Duration = Duration::from_secs(30);
-/// Limits for the series of pods: the bytes of name and labels together, and the number of labels.
+/// The maximum size in bytes of a pod's series, which is its name and labels together.
 const MAX_SERIES_LENGTH: usize = 2048;
+/// The maximum number of labels of a pod's series.
 const MAX_LABELS: usize = 32;
 
 /// The consumers of scraped samples.

@@ -93,8 +93,9 @@ fn wants_scraping(pod: &Pod) -> bool {
 
 /// Returns the URL of a pod's page. The default port is the first that the pod declares, or else 80.
 fn url(pod: &Pod) -> Result<String, PodScrapeError> {
+    let port_named = |wanted: &str| pod.ports.iter().find(|(name, _)| name == wanted).map(|(_, port)| *port);
     let port = match annotation(pod, "port") {
-        Some(text) => text.parse().ok().or_else(|| Some(pod.ports.iter().find(|(name, _)| name == text)?.1)),
+        Some(text) => text.parse().ok().or_else(|| port_named(text)),
         None => Some(pod.ports.first().map_or(80, |(_, port)| *port)),
     };
     let address =

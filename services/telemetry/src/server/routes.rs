@@ -57,8 +57,11 @@ impl Routes {
     }
 
     async fn usage(&self, body: Incoming) -> HandlerResult {
-        let report = self.meter.report(&read_query(body).await?).await;
-        json(&report.map_err(|error| error_response(StatusCode::BAD_GATEWAY, format!("the kubelet: {error}")))?)
+        let query = read_query(body).await?;
+        match self.meter.report(&query).await {
+            Ok(report) => json(&report),
+            Err(error) => Err(error_response(StatusCode::BAD_GATEWAY, format!("the kubelet: {error}"))),
+        }
     }
 
     async fn series(&self, body: Incoming) -> HandlerResult {
@@ -93,7 +96,10 @@ impl Routes {
             // `PRIVATE` lists the services that listen only on loopback. Not all of them run on every machine.
             let component =
                 PRIVATE.iter().find(|component| component.job == job && component.paths.contains(&path.as_str()));
-            let component = component.filter(|component| self.pages.is_expected(component)).ok_or_else(not_found)?;
+            let component = component.ok_or_else(not_found)?;
+            if !self.pages.is_expected(component) {
+                return Err(not_found());
+            }
             let page = self.pages.read(component, &path).await;
             page.map_err(|error| error_response(StatusCode::BAD_GATEWAY, format!("{}: {error}", component.service)))?
         };

@@ -71,9 +71,11 @@ fn is_allowed(method: &Method, subpath: &str) -> bool {
 
 /// Forwards a request that has been authorized for its [`purpose`]. Both bodies are streamed.
 pub async fn forward(head: &Parts, body: Incoming) -> Result<Response<Body>, Error> {
-    let subpath = head.uri.path().strip_prefix(PREFIX).filter(|subpath| is_allowed(&head.method, subpath));
-    let url =
-        format!("http://{ADDRESS}{}?{}", subpath.ok_or(Error::PathNotAllowed)?, head.uri.query().unwrap_or_default());
+    let subpath = head.uri.path().strip_prefix(PREFIX).ok_or(Error::PathNotAllowed)?;
+    if !is_allowed(&head.method, subpath) {
+        return Err(Error::PathNotAllowed);
+    }
+    let url = format!("http://{ADDRESS}{subpath}?{}", head.uri.query().unwrap_or_default());
     // The file is on tmpfs. It is read for each request because the password changes whenever VictoriaMetrics is
     // enabled.
     let password = std::fs::read_to_string(PASSWORD_FILE).map_err(|_| Error::Disabled)?;
@@ -113,7 +115,7 @@ mod tests {
             ("/snapshot/create", None),
             ("x/api/v1/query", None),
         ] {
-            let got = purpose(&format!("{PREFIX}{subpath}")).filter(|_| is_allowed(&Method::POST, subpath));
+            let got = if is_allowed(&Method::POST, subpath) { purpose(&format!("{PREFIX}{subpath}")) } else { None };
             assert_eq!(got, want, "{subpath}");
         }
         assert!(!is_allowed(&Method::DELETE, "/api/v1/series"));

@@ -90,7 +90,8 @@ struct State {
 pub async fn follow(client: Client, tls: Reloading<ClientConfig>, file: PathBuf, remote_write: Arc<RemoteWrite>) {
     let path = file.clone();
     let stored = blocking(move || std::fs::read_to_string(path).unwrap_or_default()).await;
-    let seen = stored.lines().filter_map(|line| Some((line.parse().ok()?, Instant::now()))).collect();
+    let addresses = stored.lines().filter_map(|line| line.parse::<IpAddr>().ok());
+    let seen = addresses.map(|address| (address, Instant::now())).collect();
     let state = Mutex::new(State { seen, applied: None });
     let reconciler = Reconciler { endpoints: Api::new(&client), tls, file, remote_write, state };
     let backoff = Backoff::new(Duration::from_secs(1), INTERVAL);
@@ -104,7 +105,8 @@ impl Reconciler {
         self.apply_changes(&mut state).await;
         let request = self.endpoints.get("default", "kubernetes");
         let response = tokio::time::timeout(INTERVAL, request).await.map_err(Failure::from)?;
-        let has_endpoints = update(&mut state.seen, &response?.unwrap_or_default(), Instant::now());
+        let endpoints = response?.unwrap_or_default();
+        let has_endpoints = update(&mut state.seen, &endpoints, Instant::now());
         if !has_endpoints {
             return Err(Error::Object("the Service kubernetes has no endpoints yet".to_owned()));
         }

@@ -48,10 +48,12 @@ impl RecordedNode {
     /// Returns the value of `status.lastNode` for a Node that is about to be deleted.
     pub fn record(details: &NodeDetails, resources: &NodeResources<'_>) -> Value {
         let taints: Vec<&Value> = details.taints.iter().filter(|taint| !is_temporary(taint)).collect();
-        let drivers: Vec<Value> = (resources.csi_node.iter())
-            .flat_map(|csi_node| &csi_node.spec.drivers)
-            .map(|driver| json!({"name": driver.name, "allocatable": {"count": driver.allocatable.count}}))
-            .collect();
+        let mut drivers = Vec::new();
+        if let Some(csi_node) = resources.csi_node {
+            for driver in &csi_node.spec.drivers {
+                drivers.push(json!({"name": driver.name, "allocatable": {"count": driver.allocatable.count}}));
+            }
+        }
         let slices: Vec<Value> = resources.slices.iter().map(|slice| compact_slice(slice)).collect();
         json!({
             "uid": details.uid,

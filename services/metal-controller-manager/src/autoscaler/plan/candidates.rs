@@ -22,6 +22,19 @@ use crate::fleet::reason::reason;
 /// Bounds the work that one tenant can cause. Further DaemonSets of a namespace are ignored.
 const MAX_DAEMON_SETS_PER_NAMESPACE: usize = 32;
 
+/// The sort key of a candidate. The fields are compared from top to bottom, and the smallest rank is the best.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    /// `Draining` sorts before `Asleep`, because cancelling a drain is faster than booting.
+    state: ScalingState,
+    /// A sleeping Machine that still has a Node comes last, because it must finish shutting down first.
+    has_node: bool,
+    // The remaining fields put small Machines first, which leaves the large Machines for the pods that need them.
+    extended_resources: usize,
+    milli_cpu: i64,
+    memory: i64,
+}
+
 pub struct ScaleUpCandidates {
     /// The node that each Machine would become, indexed like the contexts. [`NodeInfo::exists`] is true only for a
     /// draining Machine, which still has a real Node. For a Machine that is simply running, the entry is empty.
@@ -42,15 +55,16 @@ impl ScaleUpCandidates {
         let mut indexes: Vec<usize> = (0..contexts.len())
             .filter(|index| matches!(contexts[*index].state(), ScalingState::Asleep | ScalingState::Draining))
             .collect();
-        // Sort the best candidate first, by these keys:
-        // 1. `Draining` sorts before `Asleep`, because cancelling a drain is faster than booting.
-        // 2. A sleeping Machine that still has a Node comes last, because it must finish shutting down first.
-        // 3. Machines with fewer extended resources, CPUs and memory come first, which leaves the large Machines for
-        //    the pods that need them.
         indexes.sort_by_cached_key(|&index| {
             let context = &contexts[index];
             let size = &nodes[index].node.allocatable;
-            (context.state(), context.node.is_some(), size.scalar_resources.len(), size.milli_cpu, size.memory)
+            Rank {
+                state: context.state(),
+                has_node: context.node.is_some(),
+                extended_resources: size.scalar_resources.len(),
+                milli_cpu: size.milli_cpu,
+                memory: size.memory,
+            }
         });
         let on_by_pool = count_by_pool(pass, contexts, |context| context.is_on());
         let mut candidates = Self { nodes, available: Vec::new(), unavailable: ReasonCounts::new(), on_by_pool };

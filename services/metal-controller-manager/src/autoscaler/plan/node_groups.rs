@@ -47,7 +47,7 @@ impl Grouping {
         }
         let labels: Vec<_> = node.labels.iter().filter(|(key, _)| self.label_keys.contains(*key)).collect();
         // If the pod selects nodes by name, each node is a group of its own.
-        let name = self.label_keys.contains(NAME_FIELD).then_some(&node.name);
+        let name = if self.label_keys.contains(NAME_FIELD) { Some(&node.name) } else { None };
         let signature = format!("{:?}", (name, labels, &node.taints));
         let new_group = self.group_by_signature.len();
         let group = *self.group_by_signature.entry(signature).or_insert(new_group);

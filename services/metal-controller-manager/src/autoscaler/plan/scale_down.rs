@@ -12,7 +12,7 @@
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use scheduler_framework::cache::Cache;
 use scheduler_framework::pod::Pod;
@@ -37,6 +37,17 @@ struct Candidate {
     slot: usize,
 }
 
+/// The sort key of a [`Candidate`]. The fields are compared from top to bottom, and the smallest rank is tried first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    /// The order is Draining, Unneeded, Kept.
+    state: ScalingState,
+    /// The time at which the Machine entered `state`. It is `None` for all Kept Machines, so that only their
+    /// utilization counts.
+    since: Option<Instant>,
+    utilization_thousandths: i128,
+}
+
 /// Sets each running Machine of an autoscaled pool to Unneeded if its pods can move, and otherwise to Kept. A Machine
 /// that is already draining continues for as long as its pods can move.
 pub fn find_unneeded(
@@ -52,9 +63,10 @@ pub fn find_unneeded(
         .collect();
     let ranks: HashMap<usize, usize> =
         candidates.iter().enumerate().map(|(rank, candidate)| (candidate.slot, rank)).collect();
-    // Prefer the destinations that are least likely to be drained. Nodes that are not candidates have no rank and sort
-    // first. The candidates follow, from the last-ranked to the first-ranked.
-    destinations.sort_by_cached_key(|node| ranks.get(&node.index).copied().map(Reverse));
+    // Prefer the destinations that are least likely to be drained. Nodes that are not candidates come first. The
+    // candidates follow, from the last-ranked to the first-ranked.
+    let not_a_candidate = usize::MAX;
+    destinations.sort_by_cached_key(|node| Reverse(ranks.get(&node.index).copied().unwrap_or(not_a_candidate)));
     // The number of ready Machines that would stay on in each pool. It must not fall below the pool's `minOn`.
     // `is_on` also counts Machines that are still waking, which `is_awake` leaves out.
     let mut remaining_by_pool =
@@ -102,10 +114,12 @@ fn ranked_candidates(pass: &Pass<'_>, contexts: &mut [MachineContext<'_>], cache
         }
         match blockers::check_machine(pass, context, cache) {
             Ok(slot) => {
-                // Sort by state (Draining, Unneeded, Kept), then by the time of entering it, then by utilization. Kept
-                // Machines get no time, so that only their utilization counts.
-                let since = (context.state() != ScalingState::Kept).then_some(context.observed.since);
-                let rank = (context.state(), since, utilization(pass, cache.node_info(slot)).thousandths);
+                let state = context.state();
+                let rank = Rank {
+                    state,
+                    since: if state == ScalingState::Kept { None } else { Some(context.observed.since) },
+                    utilization_thousandths: utilization(pass, cache.node_info(slot)).thousandths,
+                };
                 ranked.push((rank, Candidate { context_index, slot }));
             }
             Err(blocker) => context.enter(ScalingState::Kept, blocker),

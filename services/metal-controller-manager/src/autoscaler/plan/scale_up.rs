@@ -48,7 +48,9 @@ pub fn place_pending_pods(
     // Pods with identical specs share `spec.id`, so sorting by it makes the replicas of a workload adjacent.
     pods.sort_by_cached_key(|&pod| {
         let spec = &pod.spec;
-        (Reverse((spec.priority, spec.requests.milli_cpu, spec.requests.memory)), spec.id, &pod.name)
+        let highest_priority_first = Reverse(spec.priority);
+        let largest_first = Reverse((spec.requests.milli_cpu, spec.requests.memory));
+        (highest_priority_first, largest_first, spec.id, &pod.name)
     });
     // First handle the pods that need no search, so that hinted pods keep their Machines. Then pack the others.
     let mut results = Vec::new();

@@ -168,8 +168,12 @@ impl<'a> NodeSearch<'a> {
         for plugin in self.profile.filter_plugins() {
             plugin.pre_filter(&cycle).map_err(|status| PlacementError::Unresolvable(status.reasons.join(", ")))?;
         }
-        let filters: Vec<_> =
-            self.profile.filter_plugins().filter_map(|plugin| Some((plugin.name(), plugin.filter(&cycle)?))).collect();
+        let mut filters = Vec::new();
+        for plugin in self.profile.filter_plugins() {
+            if let Some(filter) = plugin.filter(&cycle) {
+                filters.push((plugin.name(), filter));
+            }
+        }
         let counts_reasons = matches!(nodes, Nodes::Candidates(_));
         let is_in_cache = matches!(nodes, Nodes::InCache);
         let mut groups = if is_in_cache { self.cache_groups.borrow_mut() } else { self.candidate_groups.borrow_mut() };
@@ -201,7 +205,7 @@ impl<'a> NodeSearch<'a> {
                     rejection.nodes += 1;
                     continue;
                 }
-                let failed_filter = filters.iter().find_map(|(plugin, filter)| Some((plugin, filter(info)?)));
+                let failed_filter = filters.iter().find_map(|(name, filter)| filter(info).map(|status| (name, status)));
                 let Some((plugin, status)) = failed_filter else { return Ok(position) };
                 // Allocating devices is slow. For a pod with claims, `runs` stays 1 so that the clock is always read.
                 runs = if pod.spec.num_resource_claims > 0 { 1 } else { runs + 1 };

@@ -167,7 +167,7 @@ impl From<NodeObject> for Node {
             macs: macs.filter(|mac| is_hex_groups(mac, ':', &MAC_GROUPS)).map(str::to_owned).collect(),
             // Without SMBIOS, the kubelet reports the machine ID instead. A machine ID identifies an installation
             // rather than the hardware, and is rejected here because it has no dashes.
-            uuid: is_hex_groups(&uuid, '-', &UUID_GROUPS).then_some(uuid),
+            uuid: if is_hex_groups(&uuid, '-', &UUID_GROUPS) { Some(uuid) } else { None },
             hardware: Hardware {
                 architecture: truncate(&status.node_info.architecture),
                 cpu: capacity("cpu"),

@@ -119,8 +119,8 @@ impl<'a> MachineContext<'a> {
 
     /// Returns true if neither the operation's step nor the Node's readiness has changed for `duration`.
     pub fn step_and_readiness_unchanged_for(&self, duration: Duration) -> bool {
-        // The maximum is the more recent of the two changes.
-        self.has_elapsed(self.observed.step_since.max(self.observed.node_state_since), duration)
+        let latest_change = [self.observed.step_since, self.observed.node_state_since].into_iter().flatten().max();
+        self.has_elapsed(latest_change, duration)
     }
 
     /// Returns true if no power command can still take effect, not even one that an earlier leader sent in this step.

@@ -153,7 +153,7 @@ pub fn plan(snapshot: &Snapshot, observed: &mut HashMap<String, ObservedState>) 
             limits.exclude_from_quorum(&machine.metadata.name);
         }
     }
-    // The BMCs that were read longest ago come first.
+    // The BMCs that have never been read (`None`) come first, followed by those that were read longest ago.
     routine_jobs.sort_by_key(|(read_at, _)| *read_at);
     let running_jobs = observed.values().filter(|state| state.has_job).count();
     plan.jobs.extend(routine_jobs.into_iter().take(MAX_JOBS.saturating_sub(running_jobs)).map(|(_, job)| job));

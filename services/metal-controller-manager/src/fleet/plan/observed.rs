@@ -209,7 +209,8 @@ impl ObservedState {
 
     /// Returns the time since the step last changed or a command was last sent, whichever is later.
     pub(super) fn time_since_last_action(&self, now: Instant) -> Duration {
-        let latest = self.step_since.max(self.last_command.map(|command| command.at));
+        let command_sent_at = self.last_command.map(|command| command.at);
+        let latest = [self.step_since, command_sent_at].into_iter().flatten().max();
         latest.map_or(Duration::MAX, |at| now - at)
     }
 

@@ -96,8 +96,10 @@ fn blocking_reason(context: &MachineContext<'_>, decision: &Result<Decision, Rea
             let is_overdue = awaits_power_change
                 && !machine.uses_wake_on_lan()
                 && context.has_elapsed(context.observed.step_since, SETTLE_TIME);
-            is_overdue
-                .then(|| reason("NotConfirmed", format!("the BMC has not carried out the power command {action:?}")))
+            if !is_overdue {
+                return None;
+            }
+            Some(reason("NotConfirmed", format!("the BMC has not carried out the power command {action:?}")))
         }
         // Report if the server was started without being set to boot from the network. That may explain why machined
         // does not find the server.
@@ -170,5 +172,5 @@ fn set_condition(
     condition.message.clone_from(&reason.message);
     // A shared UUID passes the identity check, but still deserves a warning.
     let is_problem = reason.name == SHARED_UUID || (has_failed && !REASONS_WITHOUT_EVENT.contains(&reason.name));
-    (is_new_reason && is_problem).then(|| Event::warning(reason.name, reason.message))
+    if is_new_reason && is_problem { Some(Event::warning(reason.name, reason.message)) } else { None }
 }

@@ -248,7 +248,7 @@ fn described(name: &str, words: &str) -> Arc<Value> {
 
 /// Returns the decisions for the Services 1, 2 and so on, which are given in the words of [`described`].
 fn outcome(services: &[&str]) -> String {
-    let services: Vec<_> = (1..).zip(services).map(|(age, words)| described(&format!("{age}"), words)).collect();
+    let services: Vec<_> = (1..).zip(services).map(|(digit, words)| described(&format!("{digit}"), words)).collect();
     decide(&services, &["a=192.0.2.1-192.0.2.9", "b=198.51.100.1"]).join(" | ")
 }
 

@@ -9,8 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use telemetry_api::alerts::Alert;
 
-/// These two limits keep the log within the 1 MiB that a ConfigMap can hold.
+/// The log must fit into the 1 MiB of a ConfigMap, even if each entry has an alert of [`MAX_ALERT_BYTES`].
 const MAX_ENTRIES: usize = 400;
+/// An alert whose JSON is larger than this is not recorded.
 const MAX_ALERT_BYTES: usize = 1800;
 /// A webhook is reminded of a firing alert after this time, which is Alertmanager's default `repeat_interval`.
 const REPEAT_INTERVAL: i64 = 4 * 3600;
@@ -87,13 +88,13 @@ impl NotificationLog {
     /// Returns true if the logs differ in their alerts or notifications. Descriptions are ignored, since the measured
     /// values in them change all the time.
     pub fn differs_from(&self, other: &NotificationLog) -> bool {
-        self.0.len() != other.0.len()
-            || self.0.iter().any(|(key, entry)| {
-                other
-                    .0
-                    .get(key)
-                    .is_none_or(|other| other.resolved != entry.resolved || other.notified_at != entry.notified_at)
-            })
+        if self.0.len() != other.0.len() {
+            return true;
+        }
+        self.0.iter().any(|(key, ours)| match other.0.get(key) {
+            Some(theirs) => theirs.resolved != ours.resolved || theirs.notified_at != ours.notified_at,
+            None => true,
+        })
     }
 
     /// Records the alerts that are `firing`. Any other alert in the log is resolved, unless `is_unknown` says that
@@ -190,7 +191,8 @@ impl NotificationLog {
 /// alerts is chosen, but only if that namespace has at least two more alerts than `namespace`. With a difference
 /// of one, two namespaces would evict each other's alerts forever.
 fn choose_eviction<'a>(entries: &[(&'a String, &'a Entry)], namespace: Option<&String>) -> Option<&'a String> {
-    if let Some((_, key)) = entries.iter().filter_map(|(key, entry)| Some((entry.resolved?, *key))).min() {
+    let resolved = entries.iter().filter(|(_, entry)| entry.resolved.is_some());
+    if let Some(&(key, _)) = resolved.min_by_key(|(_, entry)| entry.resolved) {
         return Some(key);
     }
     let mut by_namespace = BTreeMap::<_, Vec<_>>::new();
@@ -202,7 +204,8 @@ fn choose_eviction<'a>(entries: &[(&'a String, &'a Entry)], namespace: Option<&S
     if largest.len() <= own_count + 1 {
         return None;
     }
-    largest.iter().max().map(|(_, key)| *key)
+    let (_, newest) = largest.iter().max_by_key(|(since, _)| *since)?;
+    Some(*newest)
 }
 
 #[cfg(test)]

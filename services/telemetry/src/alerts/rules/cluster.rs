@@ -18,11 +18,14 @@ use crate::alerts::node::Node;
 
 /// Returns a finding for each Node for which `describe` returns the rest of the sentence "Node NAME …".
 fn each_node(facts: &Facts, describe: impl Fn(&Node) -> Option<String>) -> Findings {
-    let finding = |node: &Node| {
+    let nodes = facts.observed.nodes.as_ref()?;
+    let mut findings = Vec::new();
+    for node in nodes {
+        let Some(problem) = describe(node.as_ref()) else { continue };
         let name = &node.metadata.name;
-        Some(Finding::new(&[("node", name)], format!("Node {name} {}.", describe(node)?)))
-    };
-    Some(facts.observed.nodes.as_ref()?.iter().filter_map(|node| finding(node)).collect())
+        findings.push(Finding::new(&[("node", name)], format!("Node {name} {problem}.")));
+    }
+    Some(findings)
 }
 
 pub fn not_ready(facts: &Facts) -> Findings {
@@ -58,12 +61,15 @@ pub fn authorities(facts: &Facts) -> Findings {
 
 /// Returns a finding for each volume for which `describe` returns the rest of the sentence "The volume of …".
 fn each_volume(facts: &Facts, describe: impl Fn(&Volume) -> Option<String>) -> Findings {
-    let finding = |volume: &Volume| {
+    let volumes = facts.observed.volumes.as_ref()?;
+    let mut findings = Vec::new();
+    for volume in volumes.iter() {
+        let Some(problem) = describe(volume) else { continue };
         let Volume { namespace, claim, node, .. } = volume;
-        let description = format!("The volume of {namespace}/{claim} on node {node} {}.", describe(volume)?);
-        Some(Finding::new(&[("namespace", namespace), ("persistentvolumeclaim", claim)], description))
-    };
-    Some(facts.observed.volumes.as_ref()?.iter().filter_map(finding).collect())
+        let description = format!("The volume of {namespace}/{claim} on node {node} {problem}.");
+        findings.push(Finding::new(&[("namespace", namespace), ("persistentvolumeclaim", claim)], description));
+    }
+    Some(findings)
 }
 
 pub fn lost_volumes(facts: &Facts) -> Findings {
@@ -78,7 +84,7 @@ pub fn lost_volumes(facts: &Facts) -> Findings {
 }
 
 pub fn failing_backups(facts: &Facts) -> Findings {
-    each_volume(facts, |volume| Some(format!("cannot be backed up: {}", volume.backup_failure.as_ref()?)))
+    each_volume(facts, |volume| volume.backup_failure.as_ref().map(|failure| format!("cannot be backed up: {failure}")))
 }
 
 /// Finds volumes whose last backup is too old. machined reports a cutoff time, and a volume is overdue if its last
@@ -91,13 +97,14 @@ pub fn overdue_backups(facts: &Facts) -> Findings {
             return None;
         }
         let since = volume.last_backup_or_creation?;
-        let is_overdue = (since.as_second() as f64) < due.first()?.value;
+        let cutoff = due.first()?.value;
+        let is_overdue = (since.as_second() as f64) < cutoff;
         is_overdue.then(|| format!("has had no backup since {}", rfc3339(since)))
     })
 }
 
-/// Finds the claims that ask for backups which nobody attempts. It starts from the claims, so it also covers those that
-/// the rules about volumes cannot see.
+/// Finds the claims whose label asks for backups, but for which no backup is attempted. This rule iterates over claims
+/// instead of LocalVolumes, so it also covers a claim that has no LocalVolume.
 pub fn unscheduled_backups(facts: &Facts) -> Findings {
     let has_schedule = !facts.latest(MACHINED, "corten_volume_backups_due_timestamp_seconds")?.is_empty();
     let mut scheduled = HashMap::new();

@@ -31,12 +31,16 @@ pub fn filling_up(facts: &Facts) -> Findings {
     // 36 steps of five minutes cover three hours.
     let past = facts.recent(NODE, AVAILABLE, SignedDuration::from_mins(5), 36)?;
     findings_for(present, MOUNT, |free| {
-        let bytes_per_hour = steady_loss(past.iter().find(|series| series.labels == free.labels)?)?;
+        let history = past.iter().find(|series| series.labels == free.labels)?;
+        let bytes_per_hour = steady_loss(history)?;
         let hours = free.value / bytes_per_hour;
         let mebibytes = bytes_per_hour / f64::from(1 << 20);
         let mount = free.label("mountpoint");
-        let text = || format!("{mount} loses {mebibytes:.0} MiB an hour, and will be full in {hours:.1} hours.");
-        (hours < 24.0).then(text)
+        if hours < 24.0 {
+            Some(format!("{mount} loses {mebibytes:.0} MiB an hour, and will be full in {hours:.1} hours."))
+        } else {
+            None
+        }
     })
 }
 

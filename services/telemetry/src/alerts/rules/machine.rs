@@ -88,7 +88,8 @@ pub fn targets_down(facts: &Facts) -> Findings {
 /// Finds unhealthy members of the store. All members see the same state, so to avoid duplicates only the healthy member
 /// with the lowest name reports them. Without a quorum, the state is unknown.
 pub fn members_down(facts: &Facts) -> Findings {
-    if !no_leader(facts)?.is_empty() {
+    let has_quorum = no_leader(facts)?.is_empty();
+    if !has_quorum {
         return None;
     }
     let members = facts.latest(MACHINED, "corten_store_member_healthy")?;
@@ -96,9 +97,12 @@ pub fn members_down(facts: &Facts) -> Findings {
         members.iter().filter(|member| member.value > 0.0).map(|member| member.label("member").to_owned()).collect();
     let is_reporter = healthy.iter().min().is_some_and(|first| first == facts.node);
     let count = format!("{} of {} members are healthy", healthy.len(), members.len());
+    if !is_reporter {
+        return Some(Vec::new());
+    }
     findings_for(Some(members), &["member"], |member| {
         let name = member.label("member");
-        (is_reporter && member.value == 0.0).then(|| format!("The store's member {name} is down or cut off; {count}."))
+        (member.value == 0.0).then(|| format!("The store's member {name} is down or cut off; {count}."))
     })
 }
 
@@ -127,7 +131,8 @@ pub fn snapshots(facts: &Facts) -> Findings {
 }
 
 pub fn api_down(facts: &Facts) -> Findings {
-    if !facts.observed.is_api_down? {
+    let is_api_down = facts.observed.is_api_down?;
+    if !is_api_down {
         return Some(Vec::new());
     }
     Some(vec![Finding::new(&[], "This control plane gets no answer from any API server.")])

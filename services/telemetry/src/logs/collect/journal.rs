@@ -66,17 +66,23 @@ impl Journal {
     pub fn open(store: &Store, name: &str) -> (Self, Option<(SourcePosition, Vec<u8>)>) {
         let journal = Journal { stream: store.stream(&Origin::Service(name.into())), open: None };
         let segments = journal.stream.segments();
-        let last = segments.iter().rev().find_map(|segment| Some((segment.id, journal.last_line(segment)?)));
-        // If no segment has a line, all segments may be evicted.
-        journal.release_before(last.as_ref().map_or(u64::MAX, |(id, _)| *id));
-        (journal, last.map(|(_, line)| line))
+        for segment in segments.iter().rev() {
+            if let Some(line) = journal.last_line(segment) {
+                journal.release_before(segment.id);
+                return (journal, Some(line));
+            }
+        }
+        // No segment has a line, so all segments may be evicted.
+        journal.release_before(u64::MAX);
+        (journal, None)
     }
 
     fn last_line(&self, segment: &Segment) -> Option<(SourcePosition, Vec<u8>)> {
         let size = self.stream.size(segment);
         let file = File::open(self.stream.path(segment.id)).ok()?;
         // Start far enough from the end that at least one whole line follows.
-        let mut position = Position::at(segment.id, line_start(&file, size.saturating_sub(2 * MAX_LINE as u64)).ok()?);
+        let start = line_start(&file, size.saturating_sub(2 * MAX_LINE as u64)).ok()?;
+        let mut position = Position::at(segment.id, start);
         let mut last = None;
         let mut take = |entry: &Entry<'_>| {
             // Skip the `F` and the severity.

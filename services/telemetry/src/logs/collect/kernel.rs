@@ -83,9 +83,11 @@ impl KernelLog {
                 Err(Errno::EPIPE) => {}
                 Err(errno) => return Err(errno.into()),
                 Ok(length) => {
-                    let record = Record::parse(&String::from_utf8_lossy(&buffer[..length]));
-                    // Skip malformed records, and records that were copied before a restart or a rewind.
-                    let Some(record) = record.filter(|record| record.sequence >= next) else { continue };
+                    let Some(record) = Record::parse(&String::from_utf8_lossy(&buffer[..length])) else { continue };
+                    if record.sequence < next {
+                        // This record was copied before a restart or a rewind.
+                        continue;
+                    }
                     missed += record.sequence - next;
                     next = record.sequence + 1;
                     let time = booted + record.micros * 1000;
@@ -126,7 +128,8 @@ impl Record {
         let (head, text) = record.split_once(';')?;
         let mut fields = head.split(',');
         // The first field is the facility times 8, plus the severity.
-        let severity = (fields.next()?.parse::<u32>().ok()? % 8) as u8;
+        let priority: u32 = fields.next()?.parse().ok()?;
+        let severity = (priority % 8) as u8;
         let sequence = fields.next()?.parse().ok()?;
         let micros: i64 = fields.next()?.parse().ok()?;
         // Redact URLs, because one on the kernel's command line may serve the secret machine configuration.

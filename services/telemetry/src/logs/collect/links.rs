@@ -95,8 +95,14 @@ impl Links {
 
 /// Lists the uncompressed log files of a container, oldest first.
 fn log_files(directory: &Path) -> Vec<DirEntry> {
-    let files = entries(directory).filter(|(_, entry)| entry.file_type().is_ok_and(|kind| kind.is_file()));
-    let sorted: BTreeMap<_, _> = files.filter_map(|(name, entry)| Some(((order(&name)?, name), entry))).collect();
+    let mut sorted = BTreeMap::new();
+    for (name, entry) in entries(directory) {
+        if entry.file_type().is_ok_and(|kind| kind.is_file())
+            && let Some(sort_key) = order(&name)
+        {
+            sorted.insert((sort_key, name), entry);
+        }
+    }
     sorted.into_values().collect()
 }
 

@@ -27,7 +27,7 @@ use crate::logs::time;
 /// A stream's *charge* is the size with which it counts against the size limit. Even a tiny stream is charged the limit
 /// divided by this number, so at most this many streams are kept. That bounds the memory that the store needs.
 const MAX_STREAMS: u64 = 2000;
-/// Another lower bound on a stream's charge: the disk blocks of its directories, its pod's metadata and one file.
+/// A stream is never charged less than this: the disk blocks of its directories, its pod's metadata and one file.
 const MIN_CHARGE: u64 = 16 << 10;
 /// By default the kubelet begins to remove images, and then to evict pods, when this much of the disk is free.
 const PRESSURE_PERCENT: u64 = 15;
@@ -66,9 +66,16 @@ pub fn sweep(store: &Store, retention: Option<Retention>, destinations: &[Arc<De
 }
 
 /// Evicts lines until the released segments fit into `max_bytes`, or into less if the disk is nearly full.
-fn enforce_size_limit(streams: &[Arc<Stream>], max_bytes: u64, destinations: &[Arc<Destination>]) -> io::Result<()> {
-    let (streams, usages): (Vec<_>, Vec<_>) =
-        streams.iter().filter_map(|stream| Some((stream, StreamUsage::of(stream)?))).unzip();
+fn enforce_size_limit(all: &[Arc<Stream>], max_bytes: u64, destinations: &[Arc<Destination>]) -> io::Result<()> {
+    // The streams that have released segments, and at the same index the space that those segments use.
+    let mut streams = Vec::new();
+    let mut usages = Vec::new();
+    for stream in all {
+        if let Some(usage) = StreamUsage::of(stream) {
+            streams.push(stream);
+            usages.push(usage);
+        }
+    }
     // All streams are on one file system, so any of them serves to measure its free space.
     let Some(first) = streams.first() else { return Ok(()) };
     #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
@@ -106,7 +113,7 @@ struct StreamUsage<'a> {
 impl<'a> StreamUsage<'a> {
     fn of(stream: &'a Stream) -> Option<Self> {
         let segments = stream.segments.lock();
-        let time = segments.iter().filter_map(|segment| Some(segment.released?.time)).max()?;
+        let time = segments.iter().filter_map(|segment| segment.released).map(|released| released.time).max()?;
         Some(StreamUsage {
             tenant: stream.origin.tenant(),
             bytes: segments.iter().map(Segment::released_bytes).sum(),

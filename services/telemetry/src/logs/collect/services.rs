@@ -90,7 +90,8 @@ impl ServiceLog {
         let version = self.version.get();
         self.copied = None;
         let watched = store.writes.watch(&self.path, &self.version);
-        if self.copy_files(store)? {
+        let has_copied_all = self.copy_files(store)?;
+        if has_copied_all {
             self.copied = Some(version);
         }
         match watched {
@@ -149,7 +150,8 @@ impl ServiceLog {
     fn starting_point(&self, files: &[LogFile]) -> io::Result<Option<(usize, u64)>> {
         let Some(newest) = files.last() else { return Ok(None) };
         let Some(position) = self.position else {
-            let offset = line_start(&newest.file, newest.file.metadata()?.len().saturating_sub(FIRST_BYTES))?;
+            let size = newest.file.metadata()?.len();
+            let offset = line_start(&newest.file, size.saturating_sub(FIRST_BYTES))?;
             return Ok(Some((files.len() - 1, offset)));
         };
         if let Some(index) = self.index_of_file_being_copied(files)

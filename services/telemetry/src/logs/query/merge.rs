@@ -151,10 +151,9 @@ impl Merge {
             self.inputs.retain(|id, _| present.contains(id));
             // Only streams that are new, or whose pod metadata has changed, can have become selected. `described` is
             // the store's generation at the latest of these events.
-            for stream in
-                streams.into_iter().filter(|stream| stream.described.load(Ordering::SeqCst) > previous_generation)
-            {
-                if !self.inputs.contains_key(&stream.id) && self.selects(&stream) {
+            for stream in streams {
+                let has_changed = stream.described.load(Ordering::SeqCst) > previous_generation;
+                if has_changed && !self.inputs.contains_key(&stream.id) && self.selects(&stream) {
                     let position = self.query.since.map(|since| first_after(&stream, since)).unwrap_or_default();
                     self.inputs.insert(stream.id, Input { stream, position, end: position, version: None });
                 }

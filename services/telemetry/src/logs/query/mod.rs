@@ -62,7 +62,7 @@ impl Queries {
         let selector = query.pods.as_ref().and_then(|pods| pods.label_selector.as_deref());
         let selector = selector.map(LabelSelector::parse).transpose()?;
         let queue = self.admit(query.pods.as_ref().and_then(|pods| pods.namespace.clone()))?;
-        let follows_until = query.follow.then_some(query.until.unwrap_or(i64::MAX));
+        let follows_until = if query.follow { Some(query.until.unwrap_or(i64::MAX)) } else { None };
         let merge = Merge::new(Arc::clone(&self.store), self.node.clone(), query, selector);
         let response = QueryResponse {
             queue,
@@ -107,9 +107,14 @@ impl QueryResponse {
         loop {
             if self.progress != Progress::More {
                 // All existing lines are sent. Go on only if the query has `follow` and its `until` is in the future.
-                let left = u64::try_from(self.follows_until?.saturating_sub(time::now())).ok()?;
+                let until = self.follows_until?;
+                let left = until.saturating_sub(time::now());
+                if left < 0 {
+                    return None;
+                }
+                let left = Duration::from_nanos(left.unsigned_abs());
                 // `Soon` means that the stream must be polled. Otherwise, wait for the next write or for the end time.
-                let max_wait = if self.progress == Progress::Soon { POLL_DELAY } else { Duration::from_nanos(left) };
+                let max_wait = if self.progress == Progress::Soon { POLL_DELAY } else { left };
                 let _ = tokio::time::timeout(max_wait, self.changes.changed()).await;
             }
             let namespace_guard = Arc::clone(&self.queue).lock_owned().await;

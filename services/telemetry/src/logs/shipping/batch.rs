@@ -77,7 +77,7 @@ impl Encoding {
         };
         match self.format {
             LogFormat::JsonLines => SharedFields::Json(["stdout", "stderr"].map(|channel| {
-                // Only containers, which have a UID, get the field `stream`.
+                // Only containers, which have a UID, get the JSON field `stream`. Its value is `stdout` or `stderr`.
                 let mut fields = object([Some(("host", &self.node)), uid.map(|_| ("stream", channel))]);
                 // Remove the closing brace, since each line appends its time and text.
                 fields.pop();

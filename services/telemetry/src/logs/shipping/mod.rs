@@ -55,10 +55,8 @@ impl Destination {
     pub fn open_all(store: &Store, directory: &Path, all: &[LogDestination]) -> Vec<Destination> {
         let open = |(index, settings): (usize, &LogDestination)| {
             let url = &settings.endpoint.url;
-            let name = match all[..index].iter().filter(|earlier| earlier.endpoint.url == *url).count() {
-                0 => url.clone(),
-                earlier => format!("{url} ({})", earlier + 1),
-            };
+            let duplicates = all[..index].iter().filter(|earlier| earlier.endpoint.url == *url).count();
+            let name = if duplicates == 0 { url.clone() } else { format!("{url} ({})", duplicates + 1) };
             // A URL is not a valid file name, so use the start of its hash.
             let file = directory.join(hex::encode(&Sha256::digest(&name)[..8]));
             let saved = serde_json::from_slice(&std::fs::read(&file).unwrap_or_default()).unwrap_or_default();

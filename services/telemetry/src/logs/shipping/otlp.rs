@@ -145,5 +145,8 @@ struct PartialSuccess {
 /// Returns the number of records that a successful response reports as rejected, and the reason.
 pub fn rejected(answer: &[u8]) -> Option<(u64, String)> {
     let partial = Response::decode(answer).ok()?.partial_success?;
-    (partial.rejected_log_records > 0).then_some((partial.rejected_log_records, partial.error_message))
+    if partial.rejected_log_records == 0 {
+        return None;
+    }
+    Some((partial.rejected_log_records, partial.error_message))
 }

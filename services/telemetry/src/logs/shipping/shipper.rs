@@ -103,7 +103,7 @@ impl Shipper {
                 self.destination.cursors.lock().checkpoint();
                 self.save().await;
                 let is_confirmed = self.destination.cursors.lock().is_confirmed();
-                self.checkpoint = (!is_confirmed).then(|| Instant::now() + CHECKPOINT_INTERVAL);
+                self.checkpoint = if is_confirmed { None } else { Some(Instant::now() + CHECKPOINT_INTERVAL) };
             }
             changes.mark_unchanged();
             let progress = self.send_next(batch_number).await;
@@ -111,8 +111,11 @@ impl Shipper {
                 continue;
             }
             // `Progress::Soon` asks for another read after a short delay. Otherwise only a checkpoint needs a timer.
-            let poll_at = (progress == Progress::Soon).then(|| Instant::now() + POLL_DELAY);
-            let wake_at = self.checkpoint.into_iter().chain(poll_at).min();
+            let mut wake_at = self.checkpoint;
+            if progress == Progress::Soon {
+                let poll_at = Instant::now() + POLL_DELAY;
+                wake_at = Some(self.checkpoint.map_or(poll_at, |checkpoint| checkpoint.min(poll_at)));
+            }
             tokio::select! {
                 _ = changes.changed() => {}
                 () = sleep_until(wake_at.unwrap_or_else(Instant::now)), if wake_at.is_some() => {}

@@ -104,8 +104,8 @@ impl Transport {
                 // The connection is put back only on success, so the attempt after a failure connects again.
                 let sent = timeout(SEND_TIMEOUT, peer.send(connection.take(), &batch)).await;
                 let sent = sent.unwrap_or_else(|elapsed| Err(elapsed.into()));
-                *connection =
-                    Some(sent.map_err(|error| SendError::Retryable { reason: error.to_string(), after: None })?);
+                let open = sent.map_err(|error| SendError::Retryable { reason: error.to_string(), after: None })?;
+                *connection = Some(open);
                 Ok(None)
             }
         }

@@ -87,8 +87,8 @@ fn large_cluster() -> Cluster {
 }
 
 /// Adds 10,000 pending pods in workloads of `replicas` pods, or none if `replicas` exceeds that number. Half of the
-/// workloads have a scheduling constraint. If `is_hopeless` is true, all pods select a rack that does not exist.
-fn load(cluster: &mut Cluster, replicas: usize, is_hopeless: bool) {
+/// workloads have a scheduling constraint. If `fits_nowhere` is true, all pods select a rack that does not exist.
+fn load(cluster: &mut Cluster, replicas: usize, fits_nowhere: bool) {
     let mut random = StdRng::seed_from_u64(1);
     for workload in 0..10_000 / replicas {
         let app = format!("w{workload}");
@@ -102,7 +102,7 @@ fn load(cluster: &mut Cluster, replicas: usize, is_hopeless: bool) {
             let in_namespace_of_claims = json!({"metadata": {"namespace": "n"}});
             // The width of each range is the percentage of workloads that have this constraint.
             let patch = match constraint {
-                _ if is_hopeless => json!({"spec": {"nodeSelector": {"rack": app}}}),
+                _ if fits_nowhere => json!({"spec": {"nodeSelector": {"rack": app}}}),
                 0..10 => apart(&app),
                 10..20 => spread(&app, "zone"),
                 // The racks are numbered from 0 to 24, so the pods that select rack 25 fit nowhere.
@@ -129,9 +129,9 @@ fn soak_a_decision_for_a_thousand_machines() {
         ("all distinct", 1, false),
         ("all distinct, none fits", 1, true),
     ];
-    for (name, replicas, is_hopeless) in cases {
+    for (name, replicas, fits_nowhere) in cases {
         let mut cluster = large_cluster();
-        load(&mut cluster, replicas, is_hopeless);
+        load(&mut cluster, replicas, fits_nowhere);
         let snapshot = cluster.snapshot();
         let began = thread_time();
         let plan = cluster.planner.plan(&snapshot, &mut cluster.state, &thread_time);

@@ -156,8 +156,10 @@ fn check(world: &World) {
 /// Puts a random server to sleep or wakes it. A tenth of the calls pick a server that is shutting down.
 fn autoscale(world: &mut World, random: &mut StdRng) {
     let leaving = Vec::from_iter(AUTOSCALED.filter(|index| world.api.nodes[*index].is_shutting_down));
-    let chosen = leaving.choose(random).copied().filter(|_| random.random_bool(0.1));
-    let index = chosen.unwrap_or_else(|| random.random_range(AUTOSCALED));
+    let index = match leaving.choose(random) {
+        Some(&index) if random.random_bool(0.1) => index,
+        _ => random.random_range(AUTOSCALED),
+    };
     let (server, node) = (&mut world.servers[index], &world.api.nodes[index]);
     match random.random_range(0..10) {
         // A person or the return of mains power starts the server.
@@ -176,7 +178,7 @@ fn provision(world: &mut World, random: &mut StdRng) {
     // `spec.erase` is the owner's request to erase a disk and install on it. Half of the new servers have one.
     // The value names the disk by its serial number, for which "serial" is a placeholder.
     if world.machine(index).status.provisioning.is_none() {
-        world.machine(index).spec.erase = random.random_bool(0.5).then(|| "serial".into());
+        world.machine(index).spec.erase = if random.random_bool(0.5) { Some("serial".into()) } else { None };
         world.set_provisioning_step(index, ProvisioningStep::Booting);
     }
     install(world);
@@ -204,8 +206,10 @@ fn disturb_worker(world: &mut World, random: &mut StdRng) {
     // Half of the faults hit a machine in the middle of an operation.
     let busy: Vec<usize> =
         (CONTROL_PLANES..SIZE).filter(|index| world.api.machines[*index].active_operation().is_some()).collect();
-    let chosen = busy.choose(random).copied().filter(|_| random.random_bool(0.5));
-    let index = chosen.unwrap_or_else(|| random.random_range(CONTROL_PLANES..SIZE));
+    let index = match busy.choose(random) {
+        Some(&index) if random.random_bool(0.5) => index,
+        _ => random.random_range(CONTROL_PLANES..SIZE),
+    };
     let server = &mut world.servers[index];
     match random.random_range(0..12) {
         0..3 => server.fault = Some(Fault::Hung),

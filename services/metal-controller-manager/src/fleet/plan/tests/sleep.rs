@@ -35,16 +35,18 @@ fn a_server_sleeps_and_wakes_across_leader_changes() {
     let table: [Change; 3] =
         [|_| {}, |world| world.servers[WORKER].bmc = BmcBehavior::Slow, |world| world.use_wake_on_lan(WORKER)];
     // For each kind of server, a new leader takes over after each entry of the history in turn.
-    for (prepare, entry) in table.into_iter().flat_map(|prepare| ASLEEP.split(' ').map(move |entry| (prepare, entry))) {
-        let mut world = drained(prepare);
-        until(&mut world, entry);
-        // The argument is the index of the control-plane server that becomes the leader.
-        world.elect(1);
-        expect(&mut world, WORKER, ASLEEP, "None");
-        assert!(world.servers[WORKER].is_off && world.machine(WORKER).status.fleet.phase == "Asleep");
-        world.set_sleep(WORKER, false);
-        world.elect(2);
-        expect(&mut world, WORKER, AWAKE, "None");
+    for prepare in table {
+        for entry in ASLEEP.split(' ') {
+            let mut world = drained(prepare);
+            until(&mut world, entry);
+            // The argument is the index of the control-plane server that becomes the leader.
+            world.elect(1);
+            expect(&mut world, WORKER, ASLEEP, "None");
+            assert!(world.servers[WORKER].is_off && world.machine(WORKER).status.fleet.phase == "Asleep");
+            world.set_sleep(WORKER, false);
+            world.elect(2);
+            expect(&mut world, WORKER, AWAKE, "None");
+        }
     }
 }
 
@@ -62,7 +64,9 @@ fn sleep_does_not_wait_for_unknown_health_and_waking_does_not_wait_for_a_bmc_rea
         observed.has_job = true;
     }
     let mut commands = || Vec::from_iter(plan(&world.view(), &mut world.observed).jobs.iter().map(|job| job.command));
-    assert_eq!([commands(), commands()], [vec![Some(Action::On)], vec![]]);
+    let first_plan = commands();
+    let second_plan = commands();
+    assert_eq!([first_plan, second_plan], [vec![Some(Action::On)], vec![]]);
 }
 
 #[test]

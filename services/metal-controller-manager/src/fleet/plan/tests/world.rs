@@ -118,8 +118,14 @@ impl World {
 
     /// Returns [`Self::api`] without the Nodes that have been deleted.
     pub fn view(&self) -> Snapshot {
-        let (mut view, mut servers) = (self.api.clone(), self.servers.iter());
-        view.nodes.retain(|_| !servers.next().unwrap().has_no_node);
+        assert!(self.api.nodes.len() <= self.servers.len());
+        let mut view = self.api.clone();
+        view.nodes.clear();
+        for (node, server) in self.api.nodes.iter().zip(&self.servers) {
+            if !server.has_no_node {
+                view.nodes.push(Arc::clone(node));
+            }
+        }
         view
     }
 
@@ -247,7 +253,8 @@ impl World {
             BmcBehavior::Unreachable => Err(reason("Unreachable", "")),
             BmcBehavior::WrongPassword => Err(reason(UNAUTHORIZED, "")),
             // IPMI reports no MAC addresses.
-            _ => Ok(Identity { uuids, macs: Vec::from_iter((!has_ipmi).then(|| mac(target))) }),
+            _ if has_ipmi => Ok(Identity { uuids, macs: Vec::new() }),
+            _ => Ok(Identity { uuids, macs: vec![mac(target)] }),
         };
         // A job can check that the Node is evacuated, meaning that its pods are gone. Before sleep, any workload
         // counts. Otherwise only a pod that has survived the out-of-service taint does.
