@@ -2,9 +2,11 @@
 //!
 //! Everything on DATA belongs to one project with a limit, except for the directories of those three. statfs(2) of a
 //! directory in the project shows the limit, so the kubelet and machined see a full disk when pods do.
+//! `local-storage` exempts its reserved volumes as well, and adjusts the limit while it runs.
 
 use crate::step::Outcome;
-use disk_layout::{MIB, format_size, reserved_percent};
+use disk_layout::format_size;
+use disk_layout::quota::{ALLOWANCE, PROJECT, ROOM_TO_START, reserve};
 use linux::quota;
 use nix::sys::statfs::{XFS_SUPER_MAGIC, statfs};
 use std::fs::{DirBuilder, File};
@@ -12,7 +14,6 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 
 const DATA: &str = "/var";
-const PROJECT: u32 = 1;
 
 /// Whether what is created in a directory counts against the limit.
 #[derive(Clone, Copy)]
@@ -43,11 +44,6 @@ const DIRECTORIES: &[(&str, u32, Contents)] = &[
 /// Removing an image or a container writes to this file. Its directory must be limited, as the kubelet measures the
 /// room for images there.
 const SNAPSHOTS_DATABASE: &str = "lib/containerd/io.containerd.snapshotter.v1.overlayfs/metadata.db";
-
-/// What the exempt directories take soon after a start, most of it for the store's log and ballast.
-const ALLOWANCE: u64 = 64 * MIB;
-/// What a machine with a full disk gets of the reserve at a boot, so that the services which make room can start.
-const ROOM_TO_START: u64 = 16 * MIB;
 
 /// Sets the reserve aside, beyond all that is in use now.
 pub fn keep() -> Outcome {
@@ -84,7 +80,7 @@ fn mark(data: &Path) -> linux::Result<()> {
 
 /// Returns the limit of a project that has `used` bytes on a file system of `total`, of which `free` are left.
 fn limit(total: u64, free: u64, used: u64) -> u64 {
-    let reserve = total / 100 * reserved_percent(total);
+    let reserve = reserve(total);
     // Files that share their blocks are each charged in full, so the sum can exceed the disk. XFS needs about 1 %.
     let usable = (used + free).min(total / 100 * 99);
     let to_start = used + free.saturating_sub(reserve / 2).min(ROOM_TO_START);
@@ -95,6 +91,7 @@ fn limit(total: u64, free: u64, used: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use disk_layout::MIB;
 
     #[test]
     fn the_limit_leaves_the_reserve_free() {

@@ -303,6 +303,10 @@ pub const SCENARIOS: &[Scenario] = &[
     own_machine("device_hardware", "it needs emulated devices", devices::device_hardware::run),
     own_machine("arm64", "it needs an emulated processor", boot::arm64::run),
     qemu_only("slow_disk", "the node's disk is this host's", disks::slow_disk::run),
+    Scenario {
+        needs_cluster: false,
+        ..qemu_only("reserved_space", "the host's kernel may lack XFS quotas", disks::reserved_space::run)
+    },
     qemu_only("full_conntrack", "the limit of the table is this host's", network::full_conntrack::run),
     qemu_only("history", "only a virtual machine loses what it has not synced", operations::monitoring::power::run),
     everywhere("grace", pods::grace::run),

@@ -9,6 +9,7 @@ mod gpt;
 mod guid;
 pub mod host_paths;
 mod layout;
+pub mod quota;
 #[cfg(test)]
 mod tests;
 pub mod variables;

@@ -10,10 +10,10 @@ use storage_api::{BackupId, BackupStatus, Format, Kind, Layout, Record, Retentio
 use tracing::{info, warn};
 use volume_backup::{About, Origin, Repository};
 
-use super::Driver;
 use super::create::plan;
 use super::draft::Draft;
 use super::error::Error;
+use super::{Driver, temporary};
 
 /// The file in a volume's directory in which `volume-backup` keeps its index between backups.
 const INDEX_FILE: &str = "backup-index";
@@ -160,14 +160,19 @@ impl Driver {
             };
             // The ID does not parse if the volume has no claim, because its namespace and claim name are then empty.
             backup.to_string().parse::<BackupId>().map_err(|_| Error::NoClaim(id.clone()))?;
-            let draft = Draft::temporary(driver, &volume)?;
+            let (draft, space) = temporary::snapshot(driver, &volume)?;
             let about = About { format: layout.format, bytes: *bytes };
             let index = volume.dir.join(INDEX_FILE);
-            Ok((backup, about, driver.origin(&volume.record), draft.image(), index, DropOnBlockingThread(Some(draft))))
+            let origin = driver.origin(&volume.record);
+            Ok((backup, about, origin, draft.image(), index, space, DropOnBlockingThread(Some(draft))))
         });
-        let (backup, about, origin, image, index, mut snapshot) = take_snapshot.await?;
+        let (backup, about, origin, image, index, space, mut snapshot) = take_snapshot.await?;
         *last_attempt = Some(backup.clone());
-        let sent_bytes = repository.back_up(&backup, &about, &origin, &image, &index).await;
+        // The upload is cancelled before the snapshot is dropped, so it cannot mistake the truncated file for data.
+        let sent_bytes = tokio::select! {
+            sent = repository.back_up(&backup, &about, &origin, &image, &index) => sent.map_err(Error::from),
+            error = space.until_failure(self) => Err(error),
+        };
         tokio::task::spawn_blocking(move || drop(snapshot.0.take())).await?;
         Ok((backup, sent_bytes?))
     }

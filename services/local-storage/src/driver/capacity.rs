@@ -12,10 +12,12 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use nix::sys::statvfs::{Statvfs, fstatvfs, statvfs};
+use disk_layout::quota::reserve;
+use nix::sys::statvfs::{Statvfs, statvfs};
 use storage_api::{DATA, Disk, Kind, Record, Source};
 
 use super::error::{At as _, Error};
+use super::quota::{self, Quota};
 use super::store::Store;
 use super::{Driver, image};
 
@@ -37,6 +39,8 @@ pub struct Reservation {
     pub bytes: u64,
     /// True if the image was copied from another, and may thus share blocks.
     pub is_copy: bool,
+    pub is_sparse: bool,
+    pub lifetime: Lifetime,
     pub image: Image,
 }
 
@@ -57,8 +61,20 @@ impl Reservation {
             kind: record.kind,
             bytes: if record.layout.is_reserved() { record.bytes } else { 0 },
             is_copy: matches!(record.source, Some(Source::Volume(_) | Source::Snapshot(_))),
+            is_sparse: !record.layout.is_reserved(),
+            lifetime: Lifetime::Permanent,
             image,
         }
+    }
+
+    /// Returns true if the image is taken out of the disk's [`quota`]. A sparse image grows at the expense of pods, so
+    /// it stays under their limit.
+    pub fn is_exempt(&self) -> bool {
+        !self.is_sparse || self.lifetime == Lifetime::Temporary
+    }
+
+    fn is_permanent_copy(&self) -> bool {
+        self.is_copy && self.lifetime == Lifetime::Permanent
     }
 }
 
@@ -69,23 +85,32 @@ struct ImageUsage {
     allocated: u64,
     /// The part of `allocated` that needs new blocks when it is overwritten.
     shared: u64,
+    is_exempt: bool,
+}
+
+impl ImageUsage {
+    /// Returns the space that the image may still allocate: its holes, and replacements for its shared blocks.
+    fn outstanding(&self) -> u64 {
+        self.reserved.saturating_sub(self.allocated.saturating_sub(self.shared))
+    }
 }
 
 /// Returns the free space that no image has reserved.
 ///
-/// `free` is what `statvfs` reports for a directory. If a project quota applies, that is the rest of the quota, which
-/// charges a shared block to each file that has it. `disk_free` is what `fstatvfs` reports for a file, which is the
-/// free space of the whole file system.
+/// `free` is the rest of the project quota if the disk has one, and `disk_free` is the free space of the whole file
+/// system. Without a quota, they are equal.
 fn unreserved_bytes(free: u64, disk_free: u64, images: &[ImageUsage]) -> u64 {
-    // Holes are reserved but not yet allocated, so the quota has yet to be charged for them. The disk must also have
-    // room to replace the shared blocks.
-    let holes = images.iter().map(|image| image.reserved.saturating_sub(image.allocated));
-    let holes_and_shared =
-        images.iter().map(|image| image.reserved.saturating_sub(image.allocated.saturating_sub(image.shared)));
-    free.saturating_sub(holes.sum()).min(disk_free.saturating_sub(holes_and_shared.sum()))
+    // The quota's limit has been lowered for the exempt images already. It has yet to be charged for the others.
+    let uncharged = images.iter().filter(|image| !image.is_exempt).map(ImageUsage::outstanding);
+    let outstanding = images.iter().map(ImageUsage::outstanding);
+    free.saturating_sub(uncharged.sum()).min(disk_free.saturating_sub(outstanding.sum()))
 }
 
-fn free_bytes(statistics: &Statvfs) -> u64 {
+pub fn total_bytes(statistics: &Statvfs) -> u64 {
+    statistics.blocks() * statistics.fragment_size()
+}
+
+pub fn free_bytes(statistics: &Statvfs) -> u64 {
     statistics.blocks_available() * statistics.fragment_size()
 }
 
@@ -131,24 +156,24 @@ impl Space {
 }
 
 impl Driver {
-    /// Measures a disk, taking the reservations of all its images and drafts into account.
-    fn measure(&self, store: &Store, accuracy: Accuracy) -> Result<Space, Error> {
-        let reservations: Vec<Reservation> = {
-            let state = self.state.lock();
-            let records = state.entries.values().map(|entry| &entry.record);
-            let path = |record: &Record| store.dir(record.kind, &record.id).join(image::FILE);
-            let committed = records.map(|record| Reservation::of(record, Image::At(path(record))));
-            committed
-                .chain(state.drafts.values().cloned())
-                .filter(|reservation| reservation.disk == store.name)
-                .collect()
-        };
-        // Only copies on XFS share blocks, through reflinks.
-        let may_share = store.is_xfs() && reservations.iter().any(|reservation| reservation.is_copy);
+    /// Lists the reservations of all images and drafts on a disk.
+    fn reservations(&self, store: &Store) -> Vec<Reservation> {
+        let state = self.state.lock();
+        let records = state.entries.values().map(|entry| &entry.record);
+        let path = |record: &Record| store.dir(record.kind, &record.id).join(image::FILE);
+        let committed = records.map(|record| Reservation::of(record, Image::At(path(record))));
+        committed.chain(state.drafts.values().cloned()).filter(|reservation| reservation.disk == store.name).collect()
+    }
+
+    /// Measures the images that have reserved space on a disk.
+    fn image_usage(&self, store: &Store, accuracy: Accuracy) -> Result<Vec<ImageUsage>, Error> {
+        let reservations = self.reservations(store);
+        // Only copies on XFS share blocks, through reflinks. A temporary snapshot does not count, because it is given up
+        // when its space is needed.
+        let may_share = store.is_xfs() && reservations.iter().any(Reservation::is_permanent_copy);
         let mut images = Vec::new();
-        // Any open image will do to read the free space of the whole file system; see `unreserved_bytes`.
-        let mut any_file = None;
         for reservation in reservations.into_iter().filter(|reservation| reservation.bytes > 0) {
+            let is_exempt = reservation.is_exempt();
             let file = match reservation.image {
                 Image::Open(file) => file,
                 Image::At(path) => match File::open(&path) {
@@ -168,16 +193,63 @@ impl Driver {
             } else {
                 allocated
             };
-            images.push(ImageUsage { reserved: reservation.bytes, allocated, shared });
-            any_file = Some(file);
+            images.push(ImageUsage { reserved: reservation.bytes, allocated, shared, is_exempt });
         }
+        Ok(images)
+    }
+
+    /// Returns the space that is promised to the images on a disk, but not yet allocated.
+    pub(super) fn outstanding_bytes(&self, store: &Store) -> Result<u64, Error> {
+        Ok(self.image_usage(store, Accuracy::Exact)?.iter().map(ImageUsage::outstanding).sum())
+    }
+
+    /// Adds up the reservations of the snapshots and clones on a disk, without any I/O.
+    pub(super) fn copy_bytes(&self, store: &Store) -> u64 {
+        let copies = self.reservations(store).into_iter().filter(Reservation::is_permanent_copy);
+        copies.map(|reservation| reservation.bytes).sum()
+    }
+
+    /// Returns true if nothing can take the free space that the driver has promised on a disk. On DATA, that takes a
+    /// quota. A user volume is not used by pods' scratch space, logs or images, so only sparse and directory volumes
+    /// are a threat there.
+    pub(super) fn holds_free_space(&self, store: &Store) -> bool {
+        if store.name == DATA {
+            return store.has_quota();
+        }
+        self.reservations(store).iter().all(Reservation::is_exempt)
+    }
+
+    /// Sets the limit of a disk's quota so that pods can take all the free space that is not promised to an image. Does
+    /// nothing on a disk without a quota.
+    pub(super) fn update_quota(&self, store: &Store) -> Result<(), Error> {
+        if !store.has_quota() {
+            return Ok(());
+        }
+        let _admission = store.admission.lock();
+        let images = self.image_usage(store, Accuracy::Exact)?;
+        let outstanding: u64 = images.iter().filter(|image| image.is_exempt).map(ImageUsage::outstanding).sum();
+        let current = Quota::read(store)?;
+        let disk = store.statistics()?;
+        let limit = current.target_limit(total_bytes(&disk), free_bytes(&disk).saturating_sub(outstanding));
+        // The blocks that a volume shares with a temporary snapshot may have been counted as outstanding. Lowering the
+        // limit for them could make the kubelet evict pods.
+        let has_temporary = self.reservations(store).iter().any(|found| found.lifetime == Lifetime::Temporary);
+        if limit > current.limit || (limit < current.limit && !has_temporary) {
+            quota::set_limit(store, limit)?;
+        }
+        Ok(())
+    }
+
+    /// Measures a disk, taking the reservations of all its images and drafts into account.
+    fn measure(&self, store: &Store, accuracy: Accuracy) -> Result<Space, Error> {
+        let images = self.image_usage(store, accuracy)?;
         // The free space is read last, so that a block that is allocated meanwhile counts twice rather than not at all.
         let directory = statvfs(store.base_dir()).at(store.base_dir())?;
-        let disk = match any_file {
-            Some(file) => fstatvfs(&*file).at(store.base_dir())?,
-            None => directory,
-        };
-        let total = directory.blocks() * directory.fragment_size();
+        let disk = store.statistics()?;
+        let mut total = total_bytes(&disk);
+        if store.has_quota() {
+            total -= reserve(total);
+        }
         let (threshold, margin) = self.limits(store, total);
         let (free, disk_free, trash) = (free_bytes(&directory), free_bytes(&disk), self.trash_bytes(store));
         Ok(Space {
@@ -189,7 +261,7 @@ impl Driver {
     }
 
     /// Returns the free space below which the kubelet evicts pods, and the margin that volumes leave above that.
-    fn limits(&self, store: &Store, total: u64) -> (u64, u64) {
+    pub(super) fn limits(&self, store: &Store, total: u64) -> (u64, u64) {
         if store.name != DATA {
             return (0, total / 100 * USER_VOLUME_KEEP_PERCENT);
         }
@@ -202,13 +274,14 @@ impl Driver {
     /// Returns true if half of the margin is used up, at which point volumes in the trash must be erased.
     pub(super) fn is_short_of_space(&self, store: &Store) -> Result<bool, Error> {
         let directory = statvfs(store.base_dir()).at(store.base_dir())?;
-        let (threshold, margin) = self.limits(store, directory.blocks() * directory.fragment_size());
+        let (threshold, margin) = self.limits(store, total_bytes(&directory));
         Ok(free_bytes(&directory) < threshold + (margin / 2).max(MIB))
     }
 
     pub(super) fn describe(&self, store: &Store) -> Disk {
         let name = store.name.clone();
-        match self.refresh(store).and_then(|()| self.measure(store, Accuracy::Exact)) {
+        let prepared = self.refresh(store).and_then(|()| self.update_quota(store));
+        match prepared.and_then(|()| self.measure(store, Accuracy::Exact)) {
             Ok(space) => Disk { name, total_bytes: space.total, available_bytes: space.available(), failure: None },
             Err(error) => Disk { name, failure: Some(error.to_string()), ..Disk::default() },
         }
@@ -224,6 +297,8 @@ impl Driver {
         if space.usable(space.unreserved, lifetime) >= needed {
             return Ok(());
         }
+        // The quota may not yet include the space of a volume that has just been deleted.
+        self.update_quota(store)?;
         loop {
             let space = self.measure(store, Accuracy::Exact)?;
             if space.usable(space.unreserved, lifetime) >= needed {
@@ -244,18 +319,19 @@ mod tests {
 
     #[test]
     fn reservations_count_once_with_and_without_a_quota() {
-        let image = |reserved, allocated, shared| ImageUsage { reserved, allocated, shared };
+        let image = |reserved, allocated, shared| ImageUsage { reserved, allocated, shared, is_exempt: true };
         // The disk has a size of 1000. The first image is a preallocated volume of 100, of which 30 are written. The
         // second is its snapshot, which reserves 100 too, but so far has only the 30 that it shares with the volume.
+        // So 70 holes and 30 shared blocks are still to be allocated.
         let with_snapshot = [image(100, 100, 30), image(100, 30, 0)];
-        // With the snapshot, 70 holes and 30 shared blocks are still to be allocated. A quota counts only the holes.
-        // Under a quota of 950, the two images are charged 100 + 30, which leaves 820 free.
+        let sparse_copy = [ImageUsage { is_exempt: false, ..image(30, 0, 0) }];
         for (name, free, disk_free, images, expected) in [
             ("reserved", 900, 900, &[image(100, 100, 0)][..], 900),
             ("being made", 1000, 1000, &[image(100, 0, 0)], 900),
             ("snapshot", 900, 900, &with_snapshot, 800),
-            ("snapshot under a quota of 950", 820, 900, &with_snapshot, 750),
-            ("snapshot on a disk that others have filled", 820, 300, &with_snapshot, 200),
+            ("snapshot under a quota that has been lowered from 950 by 200", 750, 900, &with_snapshot, 750),
+            ("snapshot on a disk that others have filled", 750, 300, &with_snapshot, 200),
+            ("sparse copy being made under a quota of 950", 950, 1000, &sparse_copy, 920),
             ("overbooked", 50, 50, &with_snapshot, 0),
         ] {
             assert_eq!(unreserved_bytes(free, disk_free, images), expected, "{name}");

@@ -20,7 +20,7 @@ use super::draft::{self, Draft};
 use super::error::{At as _, Error};
 use super::locks::Key;
 use super::volume::Volume;
-use super::{Driver, check_id, fault, image};
+use super::{Driver, check_id, fault, image, quota, temporary};
 
 /// Computes the record of a new volume or snapshot. `source` is the layout and size of the original, if the new one is
 /// a copy. Directory volumes have no image, so they can be neither the source nor the result of a copy. Nothing is
@@ -123,12 +123,16 @@ impl Driver {
             && self.is_xfs(&layout.disk)
         {
             // Copying to another disk is slow. A quick local snapshot keeps the source from being frozen for that long.
-            let snapshot = Draft::temporary(self, &source)?;
-            // The copy is abandoned if the driver closes the freezer, and `check` then returns the error.
-            image::copy(&snapshot.file, &draft.file, || self.freezer.is_open()).at(&draft.image())?;
-            self.freezer.check()?;
+            let (snapshot, space) = temporary::snapshot(self, &source)?;
+            let check = || self.freezer.check().and_then(|()| space.run(self));
+            image::copy(&snapshot.file, &draft.file, &draft.image(), check)?;
         } else {
             source.copy_to(&draft.file, &draft.image(), &self.freezer)?;
+        }
+        let is_promised = layout.is_reserved() || draft.record.layout.is_reserved();
+        if is_promised && !self.holds_free_space(self.store(&draft.record.layout.disk)?) {
+            // Overwriting a shared block needs free space, which others could take on this disk.
+            image::unshare(&draft.file, &draft.image(), || self.freezer.check())?;
         }
         fault::point("copied");
         draft.grow()?;
@@ -173,6 +177,7 @@ impl Driver {
         let missing = bytes.saturating_sub(file.metadata().at(&path)?.len());
         if layout.is_reserved() && missing > 0 {
             self.admit(store, missing, Lifetime::Permanent)?;
+            quota::lower_limit(store, missing)?;
         }
         image::grow(&file, bytes, layout.is_reserved()).at(&path)?;
         drop(admission);

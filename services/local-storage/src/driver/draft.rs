@@ -9,13 +9,13 @@ use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use storage_api::{Format, Kind, Record, Source};
+use storage_api::{Format, Kind, Record};
 
 use super::capacity::{Image, Lifetime, Reservation};
 use super::error::{At as _, Error};
 use super::store::{self, WorkDir};
 use super::volume::{DATA_DIR, Volume};
-use super::{Driver, Entry, MAX_RECORDS, fault, image};
+use super::{Driver, Entry, MAX_RECORDS, fault, image, quota};
 
 /// An unfinished volume or snapshot. Its destructor does blocking I/O, so async code must not drop it.
 pub struct Draft {
@@ -34,20 +34,10 @@ impl Draft {
         Draft::start(driver, record, content_bytes, Lifetime::Permanent)
     }
 
-    /// Takes a snapshot that is never committed, as the source of a backup or of a slow copy.
-    pub fn temporary(driver: &Arc<Driver>, volume: &Volume) -> Result<Draft, Error> {
-        let source = Some(Source::Volume(volume.record.id.clone()));
-        let mut record = Record { kind: Kind::Snapshot, source, ..volume.record.clone() };
-        record.layout.sparse = true;
-        let draft = Draft::start(driver, record, written_bytes(volume)?, Lifetime::Temporary)?;
-        volume.copy_to(&draft.file, &draft.image(), &driver.freezer)?;
-        Ok(draft)
-    }
-
-    fn start(driver: &Arc<Driver>, record: Record, content_bytes: u64, lifetime: Lifetime) -> Result<Draft, Error> {
+    pub fn start(driver: &Arc<Driver>, record: Record, content_bytes: u64, lifetime: Lifetime) -> Result<Draft, Error> {
         let store = driver.store(&record.layout.disk)?;
         // The image file does not exist yet. It is added to the reservation below.
-        let mut reservation = Reservation::of(&record, Image::None);
+        let mut reservation = Reservation { lifetime, ..Reservation::of(&record, Image::None) };
         reservation.bytes = reservation.bytes.max(content_bytes);
         // The admission lock lets only one draft at a time check the disk's free space and reserve from it.
         let _admission = store.admission.lock();
@@ -57,6 +47,10 @@ impl Draft {
         let file = Arc::new(File::options().read(true).write(true).create_new(true).mode(0o600).open(&path).at(&path)?);
         let draft = Draft { driver: Arc::clone(driver), record, file, work, is_committed: false };
         let is_copy = reservation.is_copy;
+        if reservation.is_exempt() {
+            quota::exempt(store, &path)?;
+            quota::lower_limit(store, reservation.bytes)?;
+        }
         {
             let mut state = driver.state.lock();
             if lifetime == Lifetime::Permanent && state.entries.len() + state.drafts.len() >= MAX_RECORDS {
@@ -129,6 +123,8 @@ impl Drop for Draft {
             // Truncating frees the space at once. XFS would free the blocks of a removed file only later.
             let _ = self.file.set_len(0);
             self.driver.state.lock().drafts.remove(self.work.path());
+            // Pods get back the space that was held for the draft. If this fails, the next measurement does it.
+            let _ = self.driver.store(&self.record.layout.disk).and_then(|store| self.driver.update_quota(store));
         }
     }
 }

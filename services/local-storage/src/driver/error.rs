@@ -37,6 +37,8 @@ pub enum Error {
     NoSpace { node: String, disk: String, available: u64, needed: u64 },
     #[error("{}: the disk is full; delete volumes or snapshots, or add a disk to machine.volumes", .0.display())]
     Full(PathBuf),
+    #[error("disk {0} ran short of space, so the temporary snapshot was given up; the operation will be retried")]
+    SnapshotGivenUp(String),
     #[error("node {0} has {MAX_RECORDS} volumes and snapshots, which is the limit; delete some")]
     TooMany(String),
     #[error("node {node} has no disk {disk}; add it to machine.volumes, or change parameters[disk] of the class")]
@@ -100,7 +102,7 @@ impl Error {
             E::Size(_) | E::TooSmall { .. } | E::NotExpanded { .. } => Code::OutOfRange,
             E::NoSpace { .. } | E::Full(_) | E::TooMany(_) => Code::ResourceExhausted,
             E::NoDisk { .. } | E::NotMounted(_) => Code::ResourceExhausted,
-            E::Unreachable { .. } | E::Closed => Code::Unavailable,
+            E::Unreachable { .. } | E::SnapshotGivenUp(_) | E::Closed => Code::Unavailable,
             E::NotFound { .. } | E::NotMountedAt { .. } => Code::NotFound,
             E::OtherFormat { .. } | E::InUse(_) | E::NotAtomic(_) | E::Sealed(_) => Code::FailedPrecondition,
             E::NotStaged { .. } | E::NoBucket | E::NoClaim(_) => Code::FailedPrecondition,

@@ -97,32 +97,55 @@ pub fn reflink(from: &File, to: &File) -> io::Result<bool> {
     }
 }
 
-/// Copies into an empty file, by reflink if possible. Once `should_continue` returns false, it stops without an error
-/// and leaves the copy incomplete, so the caller must check the same condition afterwards.
-pub fn copy(from: &File, to: &File, should_continue: impl Fn() -> bool) -> io::Result<()> {
-    if reflink(from, to)? {
+/// Copies into the empty file `to`, by reflink if possible. `path` is the path of that file, for errors. `check` is
+/// called between the steps of a slow copy, which ends with its first error.
+pub fn copy(from: &File, to: &File, path: &Path, check: impl Fn() -> Result<(), Error>) -> Result<(), Error> {
+    if reflink(from, to).at(path)? {
         return Ok(());
     }
     // The data is found by its extents, which are accurate only after a sync. SEEK_DATA would mistake reserved ranges
     // for data once they are in the page cache.
-    from.sync_all()?;
-    let bytes = from.metadata()?.len();
-    walk(from, |extent| {
-        // An unwritten extent is only reserved space, and reads as zeros.
-        if extent.is_unwritten {
+    from.sync_all().at(path)?;
+    // An unwritten extent is only reserved space, and reads as zeros.
+    for range in ranges(from, |extent| !extent.is_unwritten).at(path)? {
+        check()?;
+        copy_range(from, to, range).at(path)?;
+    }
+    drop_page_cache(from);
+    to.set_len(from.metadata().at(path)?.len()).at(path)
+}
+
+/// Gives a file blocks of its own wherever it shares them with another file. `path` and `check` are as for [`copy`].
+pub fn unshare(file: &File, path: &Path, check: impl Fn() -> Result<(), Error>) -> Result<(), Error> {
+    let flags = FallocateFlags::FALLOC_FL_UNSHARE_RANGE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
+    // One call for the whole file would also allocate its holes.
+    for Range { start, end } in ranges(file, |extent| extent.is_shared).at(path)? {
+        check()?;
+        fallocate(file, flags, start.cast_signed(), (end - start).cast_signed()).at(path)?;
+    }
+    Ok(())
+}
+
+/// Lists the parts of a file whose extents are selected, in ranges of at most [`COPY_BYTES`].
+fn ranges(file: &File, is_selected: impl Fn(&Extent) -> bool) -> io::Result<Vec<Range<u64>>> {
+    let bytes = file.metadata()?.len();
+    let mut ranges: Vec<Range<u64>> = Vec::new();
+    walk(file, |extent| {
+        if !is_selected(&extent) {
             return Ok(());
         }
         let end = bytes.min(extent.offset + extent.length);
-        for offset in (extent.offset..end).step_by(COPY_BYTES as usize) {
-            if !should_continue() {
-                break;
+        for start in (extent.offset..end).step_by(COPY_BYTES as usize) {
+            let range = start..end.min(start + COPY_BYTES);
+            match ranges.last_mut() {
+                // Neighbouring extents are joined, since each range costs a system call that may wait for the disk.
+                Some(last) if last.end == range.start && range.end - last.start <= COPY_BYTES => last.end = range.end,
+                _ => ranges.push(range),
             }
-            copy_range(from, to, offset..end.min(offset + COPY_BYTES))?;
         }
         Ok(())
     })?;
-    drop_page_cache(from);
-    to.set_len(bytes)
+    Ok(ranges)
 }
 
 /// Copies a range to the same offset with copy_file_range(2), which makes a reflink if both files are on the same XFS

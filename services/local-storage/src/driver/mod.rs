@@ -22,7 +22,9 @@ mod incremental_clone;
 mod locks;
 mod mounts;
 mod options;
+mod quota;
 mod store;
+mod temporary;
 #[cfg(test)]
 pub mod testing;
 #[cfg(test)]
@@ -113,7 +115,8 @@ impl Driver {
         });
         let load = |driver: &Arc<Driver>| {
             for store in &driver.stores {
-                if let Err(error) = driver.refresh(store) {
+                // The quota must hold the promised space before any volume is mounted.
+                if let Err(error) = driver.refresh(store).and_then(|()| driver.update_quota(store)) {
                     warn!("{error}");
                 }
             }
@@ -345,6 +348,12 @@ impl Driver {
 /// interrupted expansion, the image is longer than the record says.
 fn recover(store: &Store, record: Record) -> Entry {
     let mut volume = Volume { dir: store.dir(record.kind, &record.id), record };
+    // Earlier releases left all images under the quota.
+    if volume.record.layout.is_reserved()
+        && let Err(error) = quota::exempt(store, &volume.image())
+    {
+        warn!("{error}");
+    }
     let length = volume.image().metadata().map_or(0, |image| image.len());
     if length > volume.record.bytes {
         volume.record.bytes = length;

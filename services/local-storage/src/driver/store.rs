@@ -14,8 +14,10 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use daemon::fs::{WriteOptions, sync_parent, write_atomic};
+use disk_layout::quota::PROJECT;
 use nix::sys::statfs::{XFS_SUPER_MAGIC, statfs};
-use parking_lot::Mutex;
+use nix::sys::statvfs::{Statvfs, statvfs};
+use parking_lot::{Mutex, ReentrantMutex};
 use storage_api::{DATA, Kind, RECORD_FILE, Record, TRASH};
 use tracing::warn;
 
@@ -35,8 +37,10 @@ pub struct Store {
     /// True if the driver has loaded the records of the file system that is mounted now.
     pub is_loaded: Mutex<bool>,
     /// Held from measuring the free space until it is reserved, so that two volumes cannot both get the same space.
-    pub admission: Mutex<()>,
+    /// It is reentrant, because admitting a volume can empty the trash, which adjusts the quota under this lock.
+    pub admission: ReentrantMutex<()>,
     is_xfs: AtomicBool,
+    has_quota: AtomicBool,
 }
 
 impl Store {
@@ -46,8 +50,9 @@ impl Store {
             name: name.to_owned(),
             directory,
             is_loaded: Mutex::new(false),
-            admission: Mutex::new(()),
+            admission: ReentrantMutex::new(()),
             is_xfs: AtomicBool::new(false),
+            has_quota: AtomicBool::new(false),
         }
     }
 
@@ -67,6 +72,17 @@ impl Store {
     /// Returns true if the disk has XFS, on which files can share blocks.
     pub fn is_xfs(&self) -> bool {
         self.is_xfs.load(Ordering::Relaxed)
+    }
+
+    /// Returns true if a project quota limits what pods can take of the disk; see [`super::quota`].
+    pub fn has_quota(&self) -> bool {
+        self.has_quota.load(Ordering::Relaxed)
+    }
+
+    /// Returns the size and the free space of the whole file system, regardless of any quota.
+    pub fn statistics(&self) -> Result<Statvfs, Error> {
+        let path = if self.has_quota() { self.directory.join(TRASH) } else { self.base_dir().to_owned() };
+        statvfs(&path).at(&path)
     }
 
     pub fn dir(&self, kind: Kind, id: &str) -> PathBuf {
@@ -98,6 +114,14 @@ impl Store {
         }
         let file_system = statfs(self.base_dir()).at(self.base_dir())?.filesystem_type();
         self.is_xfs.store(file_system == XFS_SUPER_MAGIC, Ordering::Relaxed);
+        let has_quota =
+            self.name == DATA && self.is_xfs() && linux::quota::used_bytes(self.base_dir(), PROJECT).is_ok();
+        if has_quota {
+            // statvfs(3) reports the quota for a directory that passes its project on. `statistics` needs one that
+            // does not, and nothing is ever created in the trash.
+            linux::quota::stop_inheriting(&self.directory.join(TRASH))?;
+        }
+        self.has_quota.store(has_quota, Ordering::Relaxed);
         for leftover in list(&self.directory.join(WORK))? {
             // Dropping a `WorkDir` removes the directory.
             drop(WorkDir(leftover));

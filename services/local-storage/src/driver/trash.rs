@@ -134,6 +134,8 @@ impl Driver {
             drop(discarded);
             info!(id, "erased a deleted volume");
             self.notify();
+            // The image was exempt from the quota, so its space reaches the pods only through a higher limit.
+            self.update_quota(store)?;
         }
         Ok(())
     }

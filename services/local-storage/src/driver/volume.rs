@@ -80,12 +80,8 @@ impl Freezer {
         drop(self.starting.write());
     }
 
-    pub fn is_open(&self) -> bool {
-        !self.is_closed.load(Ordering::SeqCst)
-    }
-
     pub fn check(&self) -> Result<(), Error> {
-        if self.is_open() { Ok(()) } else { Err(Error::Closed) }
+        if self.is_closed.load(Ordering::SeqCst) { Err(Error::Closed) } else { Ok(()) }
     }
 
     fn while_frozen(&self, path: &Path, work: impl FnOnce() -> Result<(), Error>) -> Result<(), Error> {
@@ -235,7 +231,7 @@ impl Volume {
     /// errors.
     pub fn copy_to(&self, to: &File, path: &Path, freezer: &Freezer) -> Result<(), Error> {
         let from = File::open(self.image()).at(&self.image())?;
-        let copy = || image::copy(&from, to, || freezer.is_open()).at(path);
+        let copy = || image::copy(&from, to, path, || freezer.check());
         let usage = self.usage()?;
         match usage.writable_device() {
             // Without a writable device, the image cannot change during the copy.
@@ -263,7 +259,7 @@ impl Volume {
                 }
             }
         }
-        // If the service has begun to stop, the copy was cut short or its source was thawed, so it must not be used.
+        // If the service has begun to stop, the source may have been thawed during the copy, which is then unusable.
         freezer.check()
     }
 }

@@ -43,6 +43,7 @@ const USAGE: &str = "usage: test-web serve [--port N] [--text TEXT]   answer GET
        test-web cat PATH...                      print files, one after the other
        test-web stat PATH...                     print mode, owner and group of each
        test-web write PATH TEXT                  write a file
+       test-web overwrite PATH MIB               write that much of a file in place, and sync it
        test-web install PATH                     write the input to a file that can run
        test-web remove PATH                      remove a file
        test-web exit CODE                        exit with this code
@@ -181,6 +182,10 @@ fn inspect(words: &[&str]) -> Result<(), String> {
             Ok(())
         }
         ["write", path, text] => std::fs::write(path, text).map_err(|e| format!("{path}: {e}")),
+        ["overwrite", path, size] => {
+            let size: usize = size.parse().map_err(|e| format!("{size}: {e}"))?;
+            overwrite(path, size).map_err(|e| format!("{path}: {e}"))
+        }
         ["install", path] => {
             use std::os::unix::fs::OpenOptionsExt;
             let file = std::fs::File::options().write(true).create(true).truncate(true).mode(0o755).open(path);
@@ -190,6 +195,15 @@ fn inspect(words: &[&str]) -> Result<(), String> {
         ["remove", path] => std::fs::remove_file(path).map_err(|e| format!("{path}: {e}")),
         _ => Err(USAGE.to_owned()),
     }
+}
+
+fn overwrite(path: &str, mebibytes: usize) -> std::io::Result<()> {
+    let mut file = std::fs::File::options().write(true).create(true).truncate(false).open(path)?;
+    let chunk = vec![b'x'; 1 << 20];
+    for _ in 0..mebibytes {
+        std::io::Write::write_all(&mut file, &chunk)?;
+    }
+    file.sync_all()
 }
 
 /// Runs the commands that send or receive datagrams and probes.

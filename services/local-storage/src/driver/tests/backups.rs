@@ -163,3 +163,34 @@ fn a_stalled_transfer_blocks_no_other_operation_and_can_be_cancelled() {
         lab.assert_no_leftovers();
     });
 }
+
+#[test]
+#[ignore = "needs root, xfsprogs and e2fsprogs"]
+fn a_backup_needs_no_room_for_a_second_copy_and_yields_when_the_disk_fills() {
+    run(async |lab| {
+        let server = with_bucket(lab).await;
+        lab.create(volume("a", DATA, Format::Block, 512)).await;
+        lab.start("a").await.unwrap();
+        shell(&lab.root, "dd if=/dev/zero of=pods/a bs=1M count=512 oflag=direct");
+        write(&lab.content("a"), b"then");
+        // A neighbour leaves less free space than the volume has written.
+        shell(&lab.root, "fallocate -l $(($(df -m --output=avail var | tail -1) - 450))M var/neighbour");
+        let first = lab.driver.back_up("a", None).await.unwrap().last;
+
+        write(&lab.content("a"), b"next");
+        let gate = server.gate.write().await;
+        let (ended, ()) = tokio::join!(lab.driver.back_up("a", None), async {
+            server.waiting.notified().await;
+            fill(&lab.root.join("var"));
+        });
+        assert_fails(ended, Code::Unavailable, "the temporary snapshot was given up");
+        // No block is shared any more, so the volume can be overwritten on the full disk.
+        write(&lab.content("a"), &vec![1; 32 << 20]);
+        assert_eq!(lab.driver.record(Kind::Volume, "a").unwrap().backup.last, first);
+
+        drop(gate);
+        shell(&lab.root, "truncate -s 0 var/neighbour");
+        assert_ne!(lab.driver.back_up("a", None).await.unwrap().last, first);
+        lab.assert_no_leftovers();
+    });
+}

@@ -81,9 +81,7 @@ fn on_a_full_disk_existing_volumes_can_still_be_written_and_deleted() {
             lab.create(sparse).await;
             lab.create(snapshot("s", "sparse")).await;
             lab.create(volume("a", disk, Format::Ext4, 32)).await;
-            // Fill the disk with ever smaller files.
-            let fill = "for size in 1G 64M 4M 256K 4K; do while fallocate -l $size f$((n+=1)); do :; done; done";
-            shell(&lab.root.join(directory), fill);
+            fill(&lab.root.join(directory));
             assert_eq!(lab.available_mib(disk).await, 0);
             // The volume is not sparse, so its space was reserved and a write of 16 MiB still succeeds.
             write(&lab.start("a").await.unwrap().join("file"), &vec![1; 16 << 20]);
@@ -95,6 +93,23 @@ fn on_a_full_disk_existing_volumes_can_still_be_written_and_deleted() {
             }
             lab.assert_no_leftovers();
         }
+    });
+}
+
+#[test]
+#[ignore = "needs root, xfsprogs and e2fsprogs"]
+fn without_a_quota_a_volume_and_its_clone_can_be_overwritten_on_a_full_disk() {
+    run(async |lab| {
+        lab.create(volume("a", DATA, Format::Block, 32)).await;
+        write(&lab.start("a").await.unwrap(), &vec![1; 32 << 20]);
+        lab.create(snapshot("s", "a")).await;
+        lab.create(Record { source: Some(Source::Snapshot("s".into())), ..volume("b", DATA, Format::Block, 32) }).await;
+        lab.start("b").await.unwrap();
+        fill(&lab.root.join("var"));
+        for id in ["a", "b"] {
+            write(&lab.content(id), &vec![2; 32 << 20]);
+        }
+        assert_eq!(fs::read(lab.dir(Kind::Snapshot, "s").join("image")).unwrap(), vec![1; 32 << 20]);
     });
 }
 

@@ -29,6 +29,11 @@ fn assert_fails<T: std::fmt::Debug>(result: Result<T, Error>, code: Code, text: 
     assert!(error.code() == code && error.to_string().contains(text), "{:?}: {error}", error.code());
 }
 
+/// Takes all the free space of the file system of a directory, with ever smaller files.
+fn fill(directory: &std::path::Path) {
+    shell(directory, "for size in 1G 64M 4M 256K 4K; do while fallocate -l $size f$((n+=1)); do :; done; done");
+}
+
 /// Returns one column of df for a published volume, in MiB.
 fn df(lab: &Lab, field: &str, id: &str) -> u64 {
     shell(&lab.target(id), &format!("df -m --output={field} . | tail -1")).parse().unwrap()

@@ -46,9 +46,9 @@ fn a_large_and_fragmented_volume_is_copied_while_it_is_written() {
                     }
                     longest
                 });
-                let copy = crate::driver::draft::Draft::temporary(&lab.driver, &source);
+                let copy = crate::driver::temporary::snapshot(&lab.driver, &source);
                 is_done.store(true, Ordering::Relaxed);
-                (copy.unwrap(), writer.join().unwrap())
+                (copy.unwrap().0, writer.join().unwrap())
             });
             println!("{format}: a snapshot held a write for {longest_write:?}");
             // Check the copy's file system. e2fsck exits with 1 after harmless repairs, and XFS needs a mount to replay

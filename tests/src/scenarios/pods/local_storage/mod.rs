@@ -1,7 +1,7 @@
 //! The classes that every cluster has: what a pod gets, copies, refusals, faults, and switching them off.
 
 mod faults;
-pub(super) mod lab;
+pub(crate) mod lab;
 mod refusals;
 
 use std::time::Instant;

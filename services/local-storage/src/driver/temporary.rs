@@ -1,0 +1,152 @@
+//! Temporary snapshots, which are the source of a backup or of a slow copy.
+//!
+//! On XFS such a snapshot shares all its blocks with the volume, so it costs only as much space as the volume
+//! overwrites meanwhile. That is usually little, and so nothing is reserved for it. Instead, its user calls
+//! [`SpaceCheck::run`] frequently, and drops the snapshot when that fails, before the volume's writes can fail. On other
+//! file systems the snapshot is a full copy, and its space is reserved.
+
+#![expect(clippy::disallowed_methods, reason = "the driver runs its steps on blocking threads")]
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use nix::sys::statvfs::statvfs;
+use storage_api::{Kind, Record, Source};
+
+use super::capacity::{Lifetime, free_bytes, total_bytes};
+use super::draft::{Draft, written_bytes};
+use super::error::{At as _, Error};
+use super::store::Store;
+use super::volume::Volume;
+use super::{Driver, quota};
+
+/// No event reports a change of free space. The cushion of a [`SpaceCheck`] has to last for this long.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Takes a temporary snapshot of a volume. Dropping the draft removes it. This does blocking I/O.
+pub fn snapshot(driver: &Arc<Driver>, volume: &Volume) -> Result<(Draft, SpaceCheck), Error> {
+    let source = Some(Source::Volume(volume.record.id.clone()));
+    let mut record = Record { kind: Kind::Snapshot, source, ..volume.record.clone() };
+    record.layout.sparse = true;
+    let store = driver.store(&record.layout.disk)?;
+    let written = written_bytes(volume)?;
+    let mut check = SpaceCheck { disk: store.name.clone(), floor: None };
+    let mut content_bytes = written;
+    if store.is_xfs() {
+        content_bytes = 0;
+        let total = total_bytes(&store.statistics()?);
+        // Half of the space that a quota keeps from pods, unless even a complete overwrite would take less.
+        let cushion = written.min(disk_layout::quota::reserve(total) / 2);
+        let _admission = store.admission.lock();
+        driver.admit(store, cushion, Lifetime::Temporary)?;
+        let bytes = driver.outstanding_bytes(store)? + cushion;
+        check.floor = Some(Floor { bytes, copy_bytes: driver.copy_bytes(store) });
+    }
+    let draft = Draft::start(driver, record, content_bytes, Lifetime::Temporary)?;
+    volume.copy_to(&draft.file, &draft.image(), &driver.freezer)?;
+    Ok((draft, check))
+}
+
+/// Decides whether a disk still has room for its temporary snapshot.
+#[derive(Clone)]
+pub struct SpaceCheck {
+    disk: String,
+    /// `None` if the snapshot's space is reserved.
+    floor: Option<Floor>,
+}
+
+/// The free space that a temporary snapshot must leave.
+#[derive(Clone, Copy)]
+struct Floor {
+    /// The space that was promised to images but not yet allocated when the snapshot was taken, plus a cushion.
+    bytes: u64,
+    /// The size of all snapshots and clones at that time. Later ones raise the floor by their size.
+    copy_bytes: u64,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Verdict {
+    Keep,
+    /// Keep the snapshot, but lower the quota by these bytes, so that pods cannot take the cushion.
+    LowerQuota(u64),
+    GiveUp,
+}
+
+/// `spare` is the disk's free space above the floor, or `None` if it is below. `quota_free` is what pods may still
+/// write if a quota limits them, and `threshold` is the free space below which the kubelet evicts them.
+fn decide(spare: Option<u64>, quota_free: Option<u64>, threshold: u64) -> Verdict {
+    let Some(spare) = spare else { return Verdict::GiveUp };
+    let excess = quota_free.unwrap_or(0).saturating_sub(spare);
+    if excess == 0 {
+        Verdict::Keep
+    } else if spare < threshold {
+        // A backup must not cause evictions.
+        Verdict::GiveUp
+    } else {
+        Verdict::LowerQuota(excess)
+    }
+}
+
+impl SpaceCheck {
+    /// Fails with [`Error::SnapshotGivenUp`] if the snapshot must go. Deleted volumes are erased before that. This does
+    /// blocking I/O.
+    pub fn run(&self, driver: &Driver) -> Result<(), Error> {
+        let Some(floor) = self.floor else { return Ok(()) };
+        let store = driver.store(&self.disk)?;
+        loop {
+            match floor.judge(driver, store)? {
+                Verdict::Keep => return Ok(()),
+                Verdict::LowerQuota(bytes) => {
+                    let _admission = store.admission.lock();
+                    return quota::lower_limit(store, bytes);
+                }
+                Verdict::GiveUp => {
+                    if !driver.purge_oldest(store)? {
+                        return Err(Error::SnapshotGivenUp(self.disk.clone()));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Runs the check until it fails, and returns its error.
+    pub async fn until_failure(&self, driver: &Arc<Driver>) -> Error {
+        loop {
+            let check = self.clone();
+            if let Err(error) = driver.blocking(move |driver| check.run(driver)).await {
+                return error;
+            }
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    }
+}
+
+impl Floor {
+    fn judge(self, driver: &Driver, store: &Store) -> Result<Verdict, Error> {
+        let floor = self.bytes + driver.copy_bytes(store).saturating_sub(self.copy_bytes);
+        let spare = free_bytes(&store.statistics()?).checked_sub(floor);
+        let project = statvfs(store.base_dir()).at(store.base_dir())?;
+        let quota_free = store.has_quota().then(|| free_bytes(&project));
+        let (threshold, _) = driver.limits(store, total_bytes(&project));
+        Ok(decide(spare, quota_free, threshold))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_temporary_snapshot_yields_to_volumes_and_to_pods() {
+        let threshold = 100;
+        for (case, spare, quota_free, expected) in [
+            ("below the floor", None, None, Verdict::GiveUp),
+            ("no quota", Some(1), None, Verdict::Keep),
+            ("pods cannot reach the floor", Some(50), Some(50), Verdict::Keep),
+            ("pods could reach the floor", Some(300), Some(350), Verdict::LowerQuota(50)),
+            ("a lower quota would evict pods", Some(90), Some(140), Verdict::GiveUp),
+        ] {
+            assert_eq!(decide(spare, quota_free, threshold), expected, "{case}");
+        }
+    }
+}
