@@ -98,7 +98,7 @@ fn boot(context: &Context, s3: Option<&SeaweedFs>) -> Result<()> {
     postgres::import(context)?;
     volumes::wait_for_classes(context)?;
     context.kubectl(&format!("cordon {}", context.node().name))?;
-    volumes::create(context, &[volumes::xfs_class()])
+    volumes::create(context, &[volumes::xfs_class(), volumes::directory_class()])
 }
 
 /// Deletes all pods, claims and snapshots. It then waits until the worker has erased the volumes, because the erasing

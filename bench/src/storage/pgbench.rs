@@ -12,7 +12,7 @@ use super::median;
 const TARGET_PERCENT: f64 = 75.0;
 /// Pod names with their StorageClasses, where `None` is the default class. The first entry is the baseline.
 const SERVERS: [(&str, Option<&str>); 3] =
-    [("directory", Some("local-directory")), ("ext4", None), ("xfs", Some(volumes::XFS))];
+    [("directory", Some(volumes::DIRECTORY)), ("ext4", None), ("xfs", Some(volumes::XFS))];
 /// pgbench's scale factor. Each unit adds 100,000 rows to the accounts table.
 const SCALE: u32 = 8;
 /// The benchmark runs many short rounds, because the speed of a shared disk varies over time.

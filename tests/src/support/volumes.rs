@@ -14,6 +14,17 @@ use crate::context::{Context, TIMEOUT};
 /// The name of [`xfs_class`].
 pub const XFS: &str = "xfs";
 
+/// The name of [`directory_class`].
+pub const DIRECTORY: &str = "local-directory";
+
+pub fn directory_class() -> Value {
+    json!({
+        "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": DIRECTORY},
+        "provisioner": "local.corten.dev", "parameters": {"type": "directory"},
+        "volumeBindingMode": "WaitForFirstConsumer", "allowVolumeExpansion": true,
+    })
+}
+
 pub fn xfs_class() -> Value {
     json!({
         "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": XFS},
@@ -46,7 +57,7 @@ pub fn create(context: &Context, objects: &[Value]) -> Result<()> {
 
 /// Waits for what a new cluster makes by itself and claims need.
 pub fn wait_for_classes(context: &Context) -> Result<()> {
-    let objects = "storageclass/local storageclass/local-directory volumesnapshotclass/local serviceaccount/default";
+    let objects = "storageclass/local volumesnapshotclass/local serviceaccount/default";
     wait(context, "the built-in classes", || context.kubectl(&format!("get {objects}")).map(drop))
 }
 

@@ -58,7 +58,7 @@ fn parse_definition(resource: Resource<'_>, yaml: &str) -> Option<Value> {
     Some(definition)
 }
 
-/// Plans the creation of the CSIDriver and the StorageClasses, without doing any I/O. The controller only reconciles
+/// Plans the creation of the CSIDriver and the StorageClass, without doing any I/O. The controller only reconciles
 /// objects that exist, so this work is attached to the Namespace kube-system, which every cluster has.
 pub fn reconcile_namespace(plan: &mut Plan<'_>, namespace: &Namespace) {
     if namespace.name() != NAMESPACE {
@@ -69,30 +69,26 @@ pub fn reconcile_namespace(plan: &mut Plan<'_>, namespace: &Namespace) {
         plan.create::<CsiDriver>(json!({"metadata": own_metadata(DRIVER), "spec": spec}));
     }
     let has_default = plan.list::<StorageClass>().iter().any(|class| class.is_default());
-    if let Some(mut class) = missing_class(plan, CLASS_NAME, json!({})) {
+    if let Some(mut class) = missing_class(plan) {
         if !has_default {
             class["metadata"]["annotations"] = json!({StorageClass::IS_DEFAULT: "true"});
         }
         plan.create::<StorageClass>(class);
     }
-    if let Some(class) = missing_class(plan, "local-directory", json!({"type": "directory"})) {
-        plan.create::<StorageClass>(class);
-    }
 }
 
-/// Builds a StorageClass of the local driver, unless it exists already.
-fn missing_class(plan: &mut Plan<'_>, name: &str, parameters: Value) -> Option<Value> {
+/// Builds the StorageClass of the local driver, unless it exists already.
+fn missing_class(plan: &mut Plan<'_>) -> Option<Value> {
     // The name may be taken by a class of another provisioner, which older versions of Corten's guide told
     // administrators to create. In that case, use a prefixed name.
-    let is_name_taken = plan.get::<StorageClass>("", name).is_some_and(|class| class.provisioner != DRIVER);
-    let name = if is_name_taken { format!("corten-{name}") } else { name.to_owned() };
+    let is_name_taken = plan.get::<StorageClass>("", CLASS_NAME).is_some_and(|class| class.provisioner != DRIVER);
+    let name = if is_name_taken { format!("corten-{CLASS_NAME}") } else { CLASS_NAME.to_owned() };
     if plan.get::<StorageClass>("", &name).is_some() {
         return None;
     }
     Some(json!({
         "metadata": own_metadata(&name),
         "provisioner": DRIVER,
-        "parameters": parameters,
         "volumeBindingMode": "WaitForFirstConsumer",
         "allowVolumeExpansion": true,
     }))

@@ -70,6 +70,8 @@ fn a_cluster_gets_its_definitions_and_one_default_class() {
         let defaults: Vec<&str> = classes.iter().filter(|class| class.is_default()).map(|class| class.name()).collect();
         // `local` is the class that the controller installs.
         assert_eq!(defaults, ["local"]);
+        // The only other class is the test's own. Nothing limits a directory volume, so no class offers one by default.
+        assert_eq!(classes.len(), 2);
     });
 }
 

@@ -11,6 +11,7 @@ use crate::context::Context;
 use crate::scenarios::cluster::repair::{set, wait_for};
 use crate::scenarios::config::apply::contains;
 use crate::support::bmc::{Bmc, PASSWORD, USERNAME};
+use crate::support::volumes;
 
 /// Under a prefix that no kubelet may set.
 pub const LABEL: &str = "node-restriction.kubernetes.io/fast";
@@ -67,6 +68,7 @@ impl<'a> Lab<'a> {
     fn new(context: &'a Context) -> Result<Self> {
         let worker = &context.cluster.nodes[1];
         context.prepare()?;
+        volumes::create(context, &[volumes::directory_class()])?;
         context.kubectl(&format!("label node {} {LABEL}=true", worker.name))?;
         let first_node = context.get(&format!("node {}", worker.name))?;
         let mut spec = Value::Null;

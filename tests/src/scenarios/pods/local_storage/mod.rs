@@ -11,6 +11,7 @@ use qemu::{down, up};
 use serde_json::{Value, json};
 
 use crate::context::Context;
+use crate::support::volumes::directory_class;
 use lab::{Lab, MIB, block_claim, claim, pod};
 
 const CLUSTER: &str = "e2elocal";
@@ -57,6 +58,7 @@ pub fn run(context: &Context) -> Result<()> {
         context.prepare()?;
         context.apply(CLASSES)?;
         let lab = Lab(context);
+        lab.apply(&[directory_class()])?;
         for (name, step) in STEPS {
             println!("  {name}");
             step(&lab).and_then(|()| lab.clear()).inspect_err(|_| lab.explain())?;
