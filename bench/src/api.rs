@@ -1,4 +1,4 @@
-//! Runs `apibench` against a local API server with a service account token, as most clients authenticate.
+//! Runs `apibench` against a local API server. It authenticates with a service account token, as most clients do.
 //!
 //! `apibench` is this repository's load generator for API servers. This module starts the server, and optionally
 //! compares the results with those of upstream's kube-apiserver.
@@ -36,9 +36,9 @@ pub async fn run(corten: &Path, peer: Option<&Path>, rounds: usize, arguments: &
             }
         }
     }
-    // Column 0 of the ratios is the rate, and column 1 is the CPU cost.
     println!("{:<28}{:>12}{:>12}", "ours to theirs", "rate", "cpu");
     for (name, seen) in ratios {
+        // Column 0 of the ratios is the rate, and column 1 is the CPU cost.
         println!("{name:<28}{:>12.2}{:>12.2}", median(&seen, 0), median(&seen, 1));
     }
     Ok(())

@@ -56,7 +56,8 @@ fn boot(artifacts: &Artifacts, hardware: &Hardware) -> Result<Times> {
     let start = Instant::now();
     let (booted, kernel_start) = thread::scope(|scope| {
         let booting = scope.spawn(|| up::boot(&cluster, artifacts, start).map(|()| start.elapsed()));
-        // The kernel started `uptime` seconds before init's first line appears on the console.
+        // Init's first console line shows the kernel's uptime. Subtracting that uptime from the time at which the line
+        // appears gives the time at which the kernel started.
         let kernel_start = Deadline::after(TIMEOUT).until("init's first line", || {
             let uptime = first_uptime(&String::from_utf8_lossy(&fs::read(&console).unwrap_or_default()));
             Ok(uptime.map(|uptime| start.elapsed().as_secs_f64() - uptime))

@@ -86,8 +86,8 @@ pub fn run(runtime: &Runtime, options: &Options) -> Result<()> {
     }
     println!("{:<56}{:>32}{:>32}{:>8}", "median (least to most); less is better", "baseline", "candidate", "ratio");
     for (figure, sides) in summary {
-        let [(baseline, left), (candidate, right)] = sides.map(median_and_range);
-        println!("{figure:<56}{left:>32}{right:>32}{:>8.2}", candidate / baseline);
+        let [(baseline, baseline_text), (candidate, candidate_text)] = sides.map(median_and_range);
+        println!("{figure:<56}{baseline_text:>32}{candidate_text:>32}{:>8.2}", candidate / baseline);
     }
     Ok(())
 }
@@ -107,7 +107,7 @@ fn builds(options: &Options) -> Result<[Build; 2]> {
     let cortenctl = existing(&baseline.with_file_name("cortenctl"))?;
     let root_image = existing(&options.baseline_root)?;
     let candidate = existing(&options.candidate)?;
-    // The baseline's root image has a development build of init, so the candidate gets one too.
+    // The baseline's root image has a development build of init, so the candidate also uses a development init.
     let is_release = false;
     let ours = Artifacts::build_named(&Hardware::default(), CLUSTER, candidate.clone(), is_release)?;
     let mut theirs = ours.clone();

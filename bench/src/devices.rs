@@ -84,7 +84,8 @@ fn inventory() -> Result<()> {
     let (count, time) = scan(tree.root());
     println!("inventory; medians of {SCANS} scans");
     line(&format!("{count} fake PCI functions in tmpfs, ms"), time, TARGET_INVENTORY_MS);
-    // The kernel computes the files of a real sysfs when they are read. With few devices, fixed costs dominate.
+    // Also scan this host's real sysfs, which differs from tmpfs in that the kernel computes each file when it is read.
+    // If the host has few devices, the fixed cost of a scan dominates the time per device.
     let (count, time) = scan(Path::new("/"));
     let each = time * 1e3 / f64::from(u32::try_from(count)?.max(1));
     println!("    this host's {count} devices: {time:.2} ms, or {each:.0} µs for each");
@@ -215,11 +216,12 @@ fn trimmed_mean(mut values: Vec<f64>) -> (f64, f64) {
     values.sort_by(f64::total_cmp);
     let cut = values.len() / 10;
     let middle = &values[cut..values.len() - cut];
-    let kept = middle.len() as f64;
-    let mean = middle.iter().sum::<f64>() / middle.len() as f64;
-    // For the error, each trimmed value is replaced by the nearest remaining one (Tukey and McLaughlin).
+    let count = middle.len() as f64;
+    let mean = middle.iter().sum::<f64>() / count;
+    // The standard error is computed from the winsorized sample, in which each trimmed value is replaced by the nearest
+    // remaining value (Tukey and McLaughlin).
     let squares = values.iter().map(|value| (value.clamp(middle[0], middle[middle.len() - 1]) - mean).powi(2));
-    (mean, squares.sum::<f64>().sqrt() / kept)
+    (mean, squares.sum::<f64>().sqrt() / count)
 }
 
 /// Times the three device plugin calls that the kubelet makes for a container, without involving the container runtime.

@@ -27,13 +27,14 @@ use crate::api::median;
 const BURSTS: [usize; 2] = [1, 32];
 /// Number of measurements per server, of which the median is reported, because the speed of the host varies over time.
 const ROUNDS: usize = 11;
-/// The number of distinct names that each workload cycles through. It must fit in one byte; see [`load`].
+/// The number of distinct names that each workload cycles through. It must fit in one byte, because [`load`] matches a
+/// response to its query by the low byte of the DNS message ID.
 const NAMES: usize = 100;
 /// Number of distinct names that are queried to fill the cache before memory is measured.
 const FILLING_NAMES: usize = 10_000;
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The least time from the start of the comparison until memory is measured. By then the allocators have released
-/// unused memory. It also serves as the time limit for a server to begin answering correctly.
+/// The minimum time from the start of the comparison until memory is measured. Within this time, the servers'
+/// allocators release unused memory. The same duration is the time limit for a server to begin answering correctly.
 const SETTLING: Duration = Duration::from_secs(32);
 
 /// A title, a name pattern in which `#` stands for a number, and the expected response code (0 is NOERROR, 3 NXDOMAIN).

@@ -44,7 +44,8 @@ async fn start(corten: &Path, nodes: usize) -> Result<(Stack, Client)> {
     let metadata = json!({"name": NAMESPACE, "labels": {(node_services::budget::LABEL): "100"}});
     let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata});
     client.create(NAMESPACES, None, &namespace).await?;
-    // Pods would be rejected until the controller has created the service account.
+    // Pods are rejected until the default ServiceAccount exists. Create it here instead of waiting for its controller,
+    // which may or may not have created it already.
     let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}});
     match client.create(SERVICEACCOUNTS, Some(NAMESPACE), &account).await {
         Err(error) if !error.is_already_exists() => Err(error.into()),

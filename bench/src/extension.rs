@@ -146,7 +146,7 @@ async fn memory(programs: &Path, instances: usize, crds: Option<&Path>) -> Resul
         let Some(version) = Version::served(definition).pop() else { continue };
         // The seed is arbitrary but fixed, so that both servers get the same objects.
         let instance = version.valid_instance(&mut server, &mut Random(25)).await?;
-        // The instances are dealt out to the definitions in turn.
+        // The instances are distributed over the definitions round-robin.
         for number in (first..instances).step_by(definitions.len()) {
             server.expect(Method::POST, &version.collection(), "application/json", &named(&instance, number)).await?;
         }
@@ -215,7 +215,7 @@ async fn rate(server: &Server, path: &str, bodies: Vec<Option<Bytes>>) -> Result
 }
 
 /// Returns the microseconds that a policy and a webhook add to a request. The host's speed varies by more than a policy
-/// costs, so each request is compared with the same request to a second server that has neither.
+/// costs, so each request is compared with the same request to a second server that has no policy and no webhook.
 async fn admission_latencies(programs: &Path, server: &Server, requests: usize) -> Result<(f64, f64)> {
     let (_stack, control) = start(programs).await?;
     // This installs the Widget definition on the second server. The measured time is not needed.

@@ -118,7 +118,7 @@ fn nginx(listen: SocketAddr, backend: SocketAddr) -> Result<Nginx> {
 /// Returns the requests per second of CPU time. `task` is the /proc directory of the thread or process to measure. Each
 /// connection is warmed up with a few requests first.
 async fn measure(address: SocketAddr, task: &Path, requests: usize) -> Result<f64> {
-    let seconds = || -> Result<f64> {
+    let cpu_seconds = || -> Result<f64> {
         // The first field of `schedstat` is the CPU time in nanoseconds.
         let text = std::fs::read_to_string(task.join("schedstat"))?;
         Ok(text.split(' ').next().unwrap_or_default().parse::<f64>()? / 1e9)
@@ -126,12 +126,12 @@ async fn measure(address: SocketAddr, task: &Path, requests: usize) -> Result<f6
     let warm = |_| async { send_requests(connect(address).await?, 5).await };
     let streams = try_join_all((0..CONNECTIONS).map(warm)).await?;
     let each = requests.div_ceil(CONNECTIONS);
-    let before = seconds()?;
+    let before = cpu_seconds()?;
     let clients = streams.into_iter().map(|stream| tokio::spawn(send_requests(stream, each)));
     for outcome in try_join_all(clients).await? {
         outcome?;
     }
-    Ok(f64::from(u32::try_from(each * CONNECTIONS)?) / (seconds()? - before))
+    Ok(f64::from(u32::try_from(each * CONNECTIONS)?) / (cpu_seconds()? - before))
 }
 
 /// Connects, waiting for a proxy that is still starting.

@@ -68,7 +68,8 @@ pub fn run(options: &Options) -> Result<()> {
         let our_pid = plugin::children(&plugin::init_process(context)?)?.into_iter().find(is_ours);
         let pids = [our_pid.context("telemetry does not run")?.parse()?, rsyslog.0.id()];
         let mut written = 0;
-        // Writes logs for `seconds`, waits until they arrive, and returns the CPU time of Corten and of rsyslog.
+        // Writes logs for `seconds` and waits until they arrive. Returns the total CPU time that Corten's telemetry
+        // service and rsyslog have each used since they started.
         let mut ship = |seconds| {
             written += write(&files, options.rate, seconds)?;
             context.within(DELIVERY_TIMEOUT, "all lines", || {

@@ -241,7 +241,8 @@ enum Bench {
 fn main() -> Result<()> {
     let Arguments { bench, program } = Arguments::parse();
     program.install();
-    // Build the development binary too. Some benchmarks run their supporting servers from it.
+    // Build the development binary even if another build is measured, because some benchmarks run their supporting
+    // servers from the development binary.
     image::host_binaries(&["corten"])?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     match bench {

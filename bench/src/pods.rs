@@ -1,5 +1,6 @@
-//! Measures pod startup latency on a real node with the image present, sequentially and concurrently, broken down into
-//! API server, scheduler, kubelet and runtime. Also measures the idle kubelet.
+//! Measures pod startup latency on a real node that already has the container image. Pods are started sequentially and
+//! concurrently, and the latency is broken down into the shares of the API server, scheduler, kubelet and runtime. This
+//! module also measures the CPU and memory usage of the idle kubelet.
 //!
 //! The times of the API server and the scheduler are derived from responses and watch events. The container runtime's
 //! time comes from the metric `kubelet_runtime_operations_duration_seconds`.
@@ -27,6 +28,7 @@ const OWN_SHARE_MS: f64 = 50.0;
 #[derive(Clone, Copy, Debug)]
 struct Times {
     requested: Instant,
+    /// When the API server responded to the create request.
     answered: Instant,
     bound: Option<Instant>,
     running: Option<Instant>,
@@ -191,7 +193,7 @@ impl NodeUnderTest {
         let cpu = |text: &str| figure(text, "process_cpu_seconds_total");
         let percent = (cpu(&after) - cpu(&before)) / IDLE_DURATION.as_secs_f64() * 100.0;
         let resident = figure(&after, "process_resident_memory_bytes") / 1e6;
-        // The targets for resident memory, in MB, on a nearly full node and on any other.
+        // The target for resident memory in MB, which is higher for a node that is nearly full of pods.
         let target = if pods >= 100 { 45.0 } else { 20.0 };
         println!(
             "kubelet at {pods:>3} pods: {resident:.1} MB resident (target {target}), {percent:.2} % of a core (target 1)"

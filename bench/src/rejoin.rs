@@ -2,8 +2,8 @@
 //! control plane machine. It does so for a worker and for a *member*, a control plane machine that runs a store
 //! replica.
 //!
-//! Each machine stays off until its Node is no longer Ready. By then the other machines have reached their maximum
-//! reconnect backoff, which is the worst case.
+//! Each machine stays off until its Node is no longer Ready. By that time, the machines that stayed on have reached
+//! their maximum reconnect backoff, so the benchmark measures the worst case.
 
 use std::time::Instant;
 
@@ -70,7 +70,7 @@ fn cut_and_return(context: &Context) -> Result<[f64; 2]> {
     }
     context.use_api_server_of(member)?;
     let of_member = time_to_return(context, member)?;
-    // A machine that is still starting would take this host's CPUs from the worker.
+    // Wait until the member has finished starting, so that it does not compete with the worker for this host's CPUs.
     context.cortenctl_on(member, &["health", "--wait", "3m"])?;
     Ok([of_member, time_to_return(context, worker)?])
 }
@@ -82,7 +82,8 @@ fn time_to_return(context: &Context, node: &Node) -> Result<f64> {
     let since = pki::now();
     context.driver().power_on(&context.cluster, node, &context.artifacts)?;
     context.eventually(&format!("the return of {}", node.name), || {
-        // In a cluster with one machine, the Node is still Ready from before the power cut, so check the time too.
+        // In a cluster with one machine, the Node keeps its Ready status from before the power cut. A heartbeat
+        // therefore counts only if it was sent after the power-on.
         let heartbeat = reported_ready(context, node)?;
         ensure!(heartbeat.is_some_and(|time| time >= since), "it has not reported Ready");
         Ok(())

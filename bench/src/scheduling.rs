@@ -66,7 +66,7 @@ pub async fn run_on(shape: &Shape, sizes: &Sizes, kubeconfig: Option<&Path>, sta
         (NAMESPACES, None, json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "bench"}}))
     })
     .await?;
-    // Create what the controller manager normally would.
+    // Create the default ServiceAccount, which the controller manager would normally create.
     create_all(&clients, 1, |_| {
         let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}});
         (SERVICEACCOUNTS, Some("bench"), account)

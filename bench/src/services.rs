@@ -96,8 +96,8 @@ async fn create(lab: &Lab, number: u32) -> Result<()> {
 fn measure(lab: &Lab, programs: &Path, count: u32, changes: usize) -> Result<()> {
     lab.start_proxy(&crate::program::corten()?, json!({}), &["--cleanup"])?.0.wait()?;
     lab.runtime.block_on(lab.set_endpoints("probe", IPv4, endpoints(&LOCAL_ENDPOINTS[..1], IPv4)))?;
-    // `programs` is a directory for upstream's kube-proxy, and a file for Corten's. Upstream waits a second between
-    // syncs by default, so that wait is shortened. Its syncs are slow too, so fewer changes are measured.
+    // `programs` is a directory for upstream's kube-proxy, and a file for Corten's. Upstream's proxy waits a second
+    // between syncs by default, so that wait is shortened. Each of its syncs is slow, so fewer changes are measured.
     let (config, changes) = if programs.is_dir() {
         (json!({"nftables": {"minSyncPeriod": "1ms"}}), changes.min(20))
     } else {
@@ -107,16 +107,16 @@ fn measure(lab: &Lab, programs: &Path, count: u32, changes: usize) -> Result<()>
     let proxy = lab.start_proxy(programs, config, &[])?;
     let startup_time = lab.at(CLIENT_POD, || answer_of_any(&LOCAL_ENDPOINTS[..1]))? - start;
     let first_packet = lab.at(CLIENT_POD, || first_packet(count))?;
-    let alone = change_times(lab, changes)?;
+    let without_set = change_times(lab, changes)?;
     foreign_set(lab, FOREIGN_ADDRESSES)?;
-    let beside = change_times(lab, changes)?;
+    let with_set = change_times(lab, changes)?;
     foreign_set(lab, 0)?;
     std::thread::sleep(SETTLED.saturating_sub(start.elapsed()));
     let [pss, anonymous, rss] = memory_mb(proxy.0.id())?;
     let memory = format!("{pss:.1} {anonymous:>6.1} {rss:>6.1}");
     let startup_time = startup_time.as_secs_f64();
     let first_packet = first_packet.as_secs_f64() * 1e6;
-    println!("{count:>8} {startup_time:>8.2} {first_packet:>15.1} {alone:>21} {beside:>21} {memory:>24}");
+    println!("{count:>8} {startup_time:>8.2} {first_packet:>15.1} {without_set:>21} {with_set:>21} {memory:>24}");
     Ok(())
 }
 

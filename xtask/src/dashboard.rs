@@ -20,7 +20,8 @@ const BROWSER_TESTS: &str = "tests/src/scenarios/operations/ui/browser/*.mjs";
 const INPUTS: &[&str] = &["src", "bundle.mjs", "machine-types.mjs", "biome.jsonc", "tsconfig.json"];
 
 const PRETTIER: &str = "node_modules/prettier/bin/prettier.cjs";
-/// This avoids `bin/tsc`, because Node.js 18 may refuse a module without a file extension.
+/// The type checker is started as `lib/tsc.js` instead of `bin/tsc`, because Node.js 18 may refuse a module that has
+/// no file extension.
 const TSC: &[&str] = &["node_modules/typescript/lib/tsc.js", "--project", "tsconfig.json"];
 const BIOME: &[&str] = &["node_modules/@biomejs/biome/bin/biome", "lint", "--error-on-warnings"];
 
@@ -41,7 +42,7 @@ struct Tools {
 }
 
 impl Tools {
-    /// Installs the packages of the lock file, unless the last run has installed the same.
+    /// Installs the packages of the lock file, unless an earlier run has already installed them.
     fn install() -> Result<Tools> {
         let directory = workspace_root().join(WORK_DIRECTORY);
         fs::create_dir_all(&directory)?;

@@ -57,7 +57,7 @@ const EXCEPTIONS: &[(&str, &str)] = &[
 const LOCAL_EXCEPTIONS: &[(&str, &str, &str)] = &[
     ("services/kubelet/src/runtime.rs", "containerd's verbose status", "pid"),
     ("services/kubelet/src/volumes/csi", "a key of `capacity`, which is also a struct elsewhere", "storage"),
-    ("services/kube-controller-manager/src/pv_binder", "the same key", "storage"),
+    ("services/kube-controller-manager/src/pv_binder", "a key of `capacity`, also a struct elsewhere", "storage"),
     ("services/machined/src/storage", "a key of `parameters`, which is also a struct elsewhere", "type"),
     ("services/machined/src/subsystems/services/dashboard.rs", "AuthenticationConfiguration", "jwt"),
     ("services/kube-apiserver/src/telemetry/alerts.rs", "labels", "alertname severity"),
@@ -247,13 +247,15 @@ fn unknown_field<'a>(path: &[Option<&'a str>]) -> Option<&'a str> {
     let is_struct = |shape: &Shape<'_>| matches!(shape, Shape::Struct(_));
     let mut shapes: Vec<Shape<'_>> = schema::builtin().types().map(|of| of.shape()).collect();
     for name in path.iter().skip_while(|name| name.is_none()) {
-        // Maps accept any key, which would hide typos below a field such as `selector` that can also be a struct.
+        // A field such as `selector` is a map in some types and a struct in others. A map accepts any key and would
+        // hide typos, so only the structs are considered if there are any.
         if name.is_some() && shapes.iter().any(is_struct) {
             shapes.retain(is_struct);
         }
         shapes = shapes.into_iter().flat_map(|shape| children(shape, *name)).collect();
         if shapes.is_empty() && name.is_some() {
-            // Label keys, patch directives and OpenAPI extensions contain punctuation, which field names do not.
+            // A name with punctuation is not reported. It cannot be a field, so it is a label key, a patch directive or
+            // an OpenAPI extension.
             return name.filter(|name| name.chars().all(is_word_character));
         }
     }

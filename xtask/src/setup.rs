@@ -73,7 +73,7 @@ pub fn install() -> Result<()> {
     fs::create_dir_all(&routers)?;
     // dash provides the shell inside the unpacked directory.
     image::unpack_packages(&["dash", "frr", "bird2", "openbgpd"], &routers)?;
-    // The exporter is only unpacked too. Installing it would serve the host's metrics to the network.
+    // The node exporter is unpacked but not installed. Installing it would serve the host's metrics to the network.
     let exporter = image::files_of(&["prometheus-node-exporter"], &["usr/bin/prometheus-node-exporter"])?;
     for (_, program) in &exporter {
         link(program, "prometheus-node-exporter")?;

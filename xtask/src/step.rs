@@ -48,8 +48,9 @@ pub struct Outcome {
 
 impl Outcome {
     /// Counts the command as failed if it has skipped a test, or is a test suite that has run none.
-    pub fn without_skips(self) -> Outcome {
-        Outcome { succeeded: self.succeeded && (self.passed > 0 || !self.has_counts) && self.skipped == 0, ..self }
+    pub fn fail_if_skipped(self) -> Outcome {
+        let is_empty_suite = self.has_counts && self.passed == 0;
+        Outcome { succeeded: self.succeeded && !is_empty_suite && self.skipped == 0, ..self }
     }
 
     /// Updates the counts from one line of output.
@@ -245,7 +246,7 @@ mod tests {
         ] {
             let mut outcome = Outcome { succeeded: true, ..Outcome::default() };
             outcome.read(line);
-            assert_eq!(outcome.without_skips().succeeded, expected, "{line}");
+            assert_eq!(outcome.fail_if_skipped().succeeded, expected, "{line}");
         }
     }
 

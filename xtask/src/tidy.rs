@@ -32,7 +32,7 @@ const UNTYPED_ERRORS: &[(&str, usize)] = &[
     ("test-web", 32),
 ];
 
-/// The kinds of faults that [`faults`] finds, in the order of its result.
+/// The kinds of rule violations that [`faults`] finds, in the order of its result.
 const FAULTS: [&str; 3] = [
     "comment lines over 120 columns",
     "functions with an untyped error: `Result<_, String>`",
@@ -121,8 +121,8 @@ fn crates_depend_only_downwards() {
             let dependency = dependency["name"].as_str().unwrap_or_default();
             let Some(dependency_layer) = layer_of.get(dependency) else { continue };
             // The crates in layer L3 are the services, which must not depend on each other.
-            let same_allowed = *layer != "L3";
-            if dependency_layer > layer || (dependency_layer == layer && !same_allowed) {
+            let are_both_services = *layer == "L3" && dependency_layer == layer;
+            if dependency_layer > layer || are_both_services {
                 violations.push(format!("{name} ({layer}) uses {dependency} ({dependency_layer})"));
             }
         }
@@ -337,8 +337,8 @@ fn tests_are_never_skipped_silently() {
         "a test must fail or call runner::skip instead of printing a notice:\n{}",
         notices.join("\n")
     );
-    // `cargo verify` skips every test whose name contains one of the two words below, so such a test must be marked
-    // as ignored, which makes the omission visible.
+    // `cargo verify` skips every test whose name contains `soak_` or `bless_`, so such a test must be marked as
+    // ignored, which makes the omission visible.
     for (name, text) in &sources {
         for (above, line) in text.lines().zip(text.lines().skip(1)) {
             let is_filtered = line.contains("fn ") && (line.contains("soak_") || line.contains("bless_"));

@@ -129,9 +129,6 @@ fn verdict(outcomes: &[Outcome], has_micromamba: bool) -> Result<String> {
 mod tests {
     use super::*;
 
-    const WITH_MICROMAMBA: bool = true;
-    const WITHOUT_MICROMAMBA: bool = false;
-
     /// Builds a step that has succeeded. It has skipped `skipped` tests, and has printed the reasons in `skips`.
     fn passed(skipped: usize, skips: &[&str]) -> Outcome {
         let skips = skips.iter().map(|skip| (*skip).to_owned()).collect();
@@ -145,14 +142,16 @@ mod tests {
     #[test]
     fn only_a_missing_micromamba_excuses_a_skip() {
         const HELM: &str = "helm: needs micromamba";
-        assert_eq!(verdict(&[passed(0, &[])], WITH_MICROMAMBA).unwrap(), "all checks passed");
-        assert!(verdict(&[passed(1, &[HELM])], WITHOUT_MICROMAMBA).unwrap().contains("in part: helm."));
+        let with_micromamba = |outcome: Outcome| verdict(&[outcome], true);
+        let without_micromamba = |outcome: Outcome| verdict(&[outcome], false);
+        assert_eq!(with_micromamba(passed(0, &[])).unwrap(), "all checks passed");
+        assert!(without_micromamba(passed(1, &[HELM])).unwrap().contains("in part: helm."));
         // A failed step is always an error.
-        assert!(verdict(&[failed(0, &[])], WITH_MICROMAMBA).is_err());
-        assert!(verdict(&[failed(1, &[HELM])], WITHOUT_MICROMAMBA).is_err());
+        assert!(with_micromamba(failed(0, &[])).is_err());
+        assert!(without_micromamba(failed(1, &[HELM])).is_err());
         // A skip is an error if micromamba is installed, if the skip has another reason, or if it has no reason.
-        assert!(verdict(&[passed(1, &[HELM])], WITH_MICROMAMBA).is_err());
-        assert!(verdict(&[passed(2, &[HELM, "dns: no dig"])], WITHOUT_MICROMAMBA).is_err());
-        assert!(verdict(&[passed(1, &[])], WITHOUT_MICROMAMBA).is_err());
+        assert!(with_micromamba(passed(1, &[HELM])).is_err());
+        assert!(without_micromamba(passed(2, &[HELM, "dns: no dig"])).is_err());
+        assert!(without_micromamba(passed(1, &[])).is_err());
     }
 }

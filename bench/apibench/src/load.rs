@@ -1,4 +1,5 @@
-//! Load generation: a job defines the n-th request, and connections take indices until none is left.
+//! Generates load on an API server. A [`Job`] builds the n-th request of a load. The connections share a counter, from
+//! which each takes the number of its next request until all requests have been sent.
 
 use super::connection::{Connection, Endpoint};
 use anyhow::{Context, Result, ensure};
@@ -91,7 +92,7 @@ pub fn patch(namespace: &str) -> Job {
     })
 }
 
-/// Reads one object, always the same.
+/// Reads the same object in every request.
 pub fn read(namespace: &str) -> Job {
     let path = format!("{}/o0", collection(namespace));
     Box::new(move |_| (Method::GET, path.clone(), JSON, String::new()))

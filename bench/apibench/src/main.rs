@@ -1,11 +1,11 @@
-//! Drives any Kubernetes API server, this one or upstream's, by its URL and a token or certificate, and prints rates
-//! and latencies.
+//! Sends load to a Kubernetes API server, either Corten's or upstream's, and prints request rates and latencies. It
+//! needs only the server's URL, its CA certificate, and a token or a client certificate.
 //!
 //!     apibench --server https://127.0.0.1:6443 --ca ca.crt --token T --pid $(pidof kube-apiserver)
 //!     apibench … --objects 100000 --watchers 5000
 //!
-//! It creates its own namespaces and deletes the objects in them. Results of two servers may be compared only if both
-//! were taken in the same hour on the same machine.
+//! The tool works in namespaces that it creates, and deletes them at the end. Results of two servers may be compared
+//! only if both were taken in the same hour on the same machine.
 #![allow(clippy::disallowed_methods, reason = "a tool may block, since it has no health check and no Lease")]
 
 mod connection;

@@ -46,8 +46,8 @@ const NO_OUTAGE: Outage = |_, _| async { Ok(()) }.boxed_local();
 /// Adds no load and only waits, so that the latency is measured while the cluster recovers from the outage.
 const RECOVERY: Load = |test| tokio::time::sleep(length(test)).map(Ok).boxed_local();
 
-/// Each incident's name, outage and load. The numbers refer to issues of kubernetes/kubernetes. The last incident must
-/// stay last, because the nodes that it stops are not restarted.
+/// Each incident's name, outage and load. The numbers refer to issues of kubernetes/kubernetes. The incident in which
+/// nodes die must come last, because those nodes are not restarted.
 const INCIDENTS: [(&str, Outage, Load); 7] = [
     ("the API server restarts (#86483)", |test, report| restart_api_server(test, report).boxed_local(), RECOVERY),
     ("an agent on every node keeps listing all nodes", NO_OUTAGE, |test| {
@@ -100,8 +100,8 @@ fn length(test: &Test) -> Duration {
     test.grace.mul_f64(1.2)
 }
 
-/// Patches the DaemonSet at least once and until the incident is over, and returns the latencies in seconds. The last
-/// write is awaited too, so that a write that hangs is not overlooked.
+/// Patches the DaemonSet repeatedly until the incident is over, but at least once, and returns the latencies in
+/// seconds. A write that is in flight when the incident ends is awaited, so that a hanging write is not overlooked.
 async fn probe(admin: &Client, is_over: &Cell<bool>) -> Result<Vec<f64>> {
     let mut latencies = Vec::new();
     while latencies.is_empty() || !is_over.get() {

@@ -151,7 +151,7 @@ pub async fn run(options: Options) -> Result<()> {
         report.phase("late watches", &test.stack);
     }
     test.stop_control_plane()?;
-    // The CPU time of the processes whose names begin with `kube-` starts at zero again.
+    // The killed processes all have names that begin with `kube-`. Their CPU time starts at zero after the restart.
     report.restart("kube-");
     test.resume().await?;
     report.phase("restart", &test.stack);
@@ -341,8 +341,8 @@ impl Test {
         stream::iter(calls).buffer_unordered(CONCURRENCY).try_collect().await
     }
 
-    /// Returns the number of pod starts and terminations so far. A pod that has ended has also started, so it counts
-    /// twice.
+    /// Returns the number of pod starts and terminations so far. A running pod has started, so it counts once. A pod
+    /// that has ended has both started and terminated, so it counts twice.
     fn changed_pods(&self) -> usize {
         self.running() + 2 * self.fleet.ended.load(Ordering::Relaxed)
     }
@@ -371,7 +371,7 @@ impl Test {
     /// Polls until `holds` returns true. Fails if the number of running pods stays the same for [`TIMEOUT`].
     async fn until(&self, what: &str, holds: impl AsyncFn() -> Result<bool>) -> Result<()> {
         let (mut last_running, mut last_change) = (self.running(), Instant::now());
-        // Keep polling after an error too, because an overloaded server may fail to respond.
+        // An error does not end the polling, because an overloaded server may fail to respond.
         while let outcome @ (Ok(false) | Err(_)) = holds().await {
             if self.running() != last_running {
                 last_running = self.running();

@@ -28,7 +28,8 @@ use tokio::task::JoinSet;
 use super::pod::Kubelet;
 use super::watches::{self, COLLECTIONS, VIEWS};
 
-/// Connections per node: one for the kubelet and one for the watch proxy. Other services connect only while they write.
+/// Connections per node: one for the kubelet and one for the watch proxy. The other services of a real node open a
+/// connection only while they write, so they are not counted.
 const CONNECTIONS: usize = 2;
 const STATUS_PERIOD: Duration = Duration::from_secs(300);
 /// The most images that a kubelet reports.
@@ -93,9 +94,9 @@ impl Fleet {
 pub fn reserve_descriptors(nodes: usize) -> Result<()> {
     // The extra 1000 are headroom for files and for connections other than those of the nodes.
     let needed = (nodes * CONNECTIONS + 1000) as u64;
-    let (_, most) = getrlimit(Resource::RLIMIT_NOFILE)?;
-    ensure!(needed <= most, "{nodes} nodes need {needed} open files, but `ulimit -Hn` is {most}");
-    Ok(setrlimit(Resource::RLIMIT_NOFILE, most, most)?)
+    let (_, hard_limit) = getrlimit(Resource::RLIMIT_NOFILE)?;
+    ensure!(needed <= hard_limit, "{nodes} nodes need {needed} open files, but `ulimit -Hn` is {hard_limit}");
+    Ok(setrlimit(Resource::RLIMIT_NOFILE, hard_limit, hard_limit)?)
 }
 
 /// Starts the tasks of a node. Dropping the returned set stops them.
@@ -137,9 +138,8 @@ async fn run_kubelet(client: Client, proxy: Client, node: Value, fleet: Arc<Flee
         let pod_network = loop {
             tokio::time::sleep(retry.next_delay()).await;
             let node = fleet.retrying(|| client.get(NODES, None, name)).await.unwrap_or_default();
-            if let Some(Ok(network_address)) =
-                node["spec"]["podCIDR"].as_str().and_then(|cidr| cidr.split('/').next()).map(str::parse)
-            {
+            let Some(cidr) = node["spec"]["podCIDR"].as_str() else { continue };
+            if let Ok(network_address) = cidr.split('/').next().unwrap_or_default().parse::<Ipv4Addr>() {
                 break network_address;
             }
         };

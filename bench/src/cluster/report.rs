@@ -28,8 +28,8 @@ struct Costs {
     processor_seconds: f64,
     /// The CPU seconds that the running process had used at the end of the previous phase.
     seen_seconds: f64,
-    /// The most anonymous memory at the end of any phase, in MiB.
-    most_mib: u64,
+    /// The highest anonymous memory usage at the end of any phase, in MiB.
+    peak_mib: u64,
 }
 
 pub struct Report {
@@ -45,7 +45,7 @@ pub struct Report {
 }
 
 impl Report {
-    /// Begins the first phase. The start of the control plane does not count.
+    /// Begins the first phase. The CPU time that the control plane has used to start up is excluded from the report.
     pub fn new(stack: &Stack, fleet: &Arc<Fleet>) -> Report {
         let started = |(name, seen_seconds)| (name, Costs { seen_seconds, ..Costs::default() });
         let processes = stack.cpu_usage().into_iter().map(started).collect();
@@ -64,7 +64,7 @@ impl Report {
             let seconds = used - costs.seen_seconds;
             costs.seen_seconds = used;
             costs.processor_seconds += seconds;
-            costs.most_mib = costs.most_mib.max(mib);
+            costs.peak_mib = costs.peak_mib.max(mib);
             println!("  {name:<24} {seconds:>8.1} s of processor {mib:>6} MiB anonymous");
         }
         let own = cpu_seconds("/proc/self");
@@ -124,8 +124,8 @@ impl Report {
     /// Prints the totals of all phases. Fails if any node was marked NotReady.
     pub async fn finish(self, admin: &Client) -> Result<()> {
         println!("all phases, with the most memory at the end of one:");
-        for (name, Costs { processor_seconds, most_mib, .. }) in &self.processes {
-            println!("  {name:<24} {processor_seconds:>8.1} s of processor {most_mib:>6} MiB anonymous");
+        for (name, Costs { processor_seconds, peak_mib, .. }) in &self.processes {
+            println!("  {name:<24} {processor_seconds:>8.1} s of processor {peak_mib:>6} MiB anonymous");
         }
         // Events about Nodes are in the default namespace. Listing all namespaces would scan about a million Events.
         let params = ListParams { field_selector: "reason=NodeNotReady".to_owned(), ..ListParams::default() };

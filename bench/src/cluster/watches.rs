@@ -2,8 +2,8 @@
 //! watch client with which the load test's hollow (simulated) nodes open the same watches. In paths, `{node}` stands
 //! for the node's name.
 //!
-//! The client sends the same requests as `controller::Informer`, but parses only what a hollow node acts on. Otherwise
-//! the simulated nodes would use most of the host's CPU time.
+//! The client sends the same requests as `controller::Informer`, but parses only what a hollow node acts on. If it
+//! parsed whole objects, the simulated nodes would use most of the host's CPU time.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -133,7 +133,8 @@ async fn watch(
             return Ok(());
         };
         // The first bookmark marks the end of the initial objects. The watch cannot be resumed before that point.
-        if !version.is_empty() || memmem::find(&unfinished[..end], BOOKMARK).is_some() {
+        let has_all_initial_objects = !version.is_empty() || memmem::find(&unfinished[..end], BOOKMARK).is_some();
+        if has_all_initial_objects {
             newest.clone_into(version);
         }
         unfinished = unfinished.split_off(end + 1);

@@ -57,8 +57,9 @@ pub fn mix(nodes: usize) -> Vec<Workload> {
     let mut all = Vec::new();
     for (kind, pods, count) in MIX {
         for number in 0..count {
-            // A namespace gets this workload if `(number + 1) / count` is at most `remaining nodes / 100`. The
-            // comparison is cross-multiplied to avoid fractions, and is always true for a full namespace.
+            // The last namespace may stand for fewer than 100 nodes. If it stands for N nodes, it gets only the first N
+            // % of the `count` workloads. The comparison is cross-multiplied to avoid fractions, and is always true for
+            // a full namespace.
             let has_enough_nodes = |namespace_index: &usize| {
                 (number + 1) * NODES_PER_NAMESPACE <= count * (nodes - namespace_index * NODES_PER_NAMESPACE)
             };

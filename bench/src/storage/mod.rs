@@ -88,7 +88,7 @@ pub fn run(runtime: &Runtime, options: &Options) -> Result<()> {
 
 /// Boots the cluster and cordons the control plane node, so that all pods run on the worker.
 fn boot(context: &Context, s3: Option<&SeaweedFs>) -> Result<()> {
-    // Volumes in the trash would be erased during the measurement of a later part.
+    // Erase deleted volumes at once. If they were retained, they would be erased while a later part is measured.
     context.patch_configs(&json!({"cluster": {"storage": {"deletedVolumeRetention": "0s"}}}))?;
     if let Some(s3) = s3 {
         // The yearly schedule keeps automatic backups out of the measurement.

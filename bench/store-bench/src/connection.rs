@@ -1,6 +1,7 @@
-//! Low-overhead gRPC connection, since the benchmark shares its CPUs with the server.
+//! A gRPC connection with little overhead, which matters because the benchmark shares its CPUs with the server.
 //!
-//! Unary calls only. tonic's channel would pass each call through two extra tasks.
+//! The connection supports only unary calls. It replaces tonic's `Channel`, which would pass each call through two
+//! extra tasks.
 
 use std::future::Future;
 use std::pin::Pin;

@@ -23,7 +23,8 @@ const CLIENTS: usize = 100;
 /// Number of puts between compactions.
 const COMPACT_EVERY: u64 = 50_000;
 
-/// Puts `count` values on [`KEYS`] keys with periodic compaction, to measure the members' memory afterwards.
+/// Makes `count` puts, spread over [`KEYS`] keys, and compacts the history periodically. The caller measures the
+/// members' memory afterwards.
 ///
 /// # Errors
 /// Fails if a request is rejected.

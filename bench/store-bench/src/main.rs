@@ -3,10 +3,12 @@
 //!     store-bench --pid 123 http://127.0.0.1:2379 --peer-pid 456 http://127.0.0.1:22379
 //!     store-bench --members 3 start:target/release/store start:etcd
 //!
-//! The second form starts its own clusters, which leader-kill, leader-freeze and replication-cost require.
+//! The second form starts its own clusters. The benchmarks leader-kill, leader-freeze and replication-cost work only in
+//! this form.
 //!
-//! Every row runs against the first endpoint, then against the second, and prints the ratio of the two; absolute
-//! figures change from machine to machine. Keys have 8 bytes and values 256, as in etcd's own published figures.
+//! Every benchmark runs against the first endpoint and then against the second. The ratio of the two results is
+//! printed, because absolute figures change from machine to machine. Keys have 8 bytes and values have 256 bytes, as in
+//! etcd's own published figures.
 #![allow(clippy::disallowed_methods, reason = "a tool may block, since it has no health check and no Lease")]
 
 mod availability;
@@ -110,16 +112,16 @@ async fn main() -> Result<(), Failure> {
     }
     // The availability benchmarks run only if they are requested by name or if members can be killed.
     let can_kill = arguments.members >= 3 && arguments.endpoints.iter().all(|e| e.starts_with("start:"));
-    let is_selected = |name: &str| is_selected(name) && (can_kill || !arguments.only.is_empty());
-    if is_selected(availability::COST) {
+    let should_run = |name: &str| if arguments.only.is_empty() { can_kill } else { is_selected(name) };
+    if should_run(availability::COST) {
         let time = Duration::from_secs(arguments.seconds);
-        // The single members get the directory that follows those of the targets.
+        // The targets use the directories numbered from 0. The single-member clusters use the next free number.
         let single_member_dir = dir.of(arguments.endpoints.len());
         for clients in &arguments.clients {
             availability::cost(&mut targets, &single_member_dir, *clients, time).await?;
         }
     }
-    for (name, signal) in availability::LOSSES.into_iter().filter(|(name, _)| is_selected(name)) {
+    for (name, signal) in availability::LOSSES.into_iter().filter(|(name, _)| should_run(name)) {
         availability::fail_over(&mut targets, name, signal, arguments.kills).await?;
     }
     targets.iter().try_for_each(print_memory)

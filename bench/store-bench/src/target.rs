@@ -38,16 +38,17 @@ pub struct Target {
 enum Members {
     /// An external cluster, with a process id if it is local.
     External(Option<Process>),
-    Own(Vec<Own>),
+    /// The members that the benchmark has started, in the order of `Target::urls`.
+    Own(Vec<OwnMember>),
 }
 
 /// A member started by the benchmark; killed on drop.
-struct Own {
+struct OwnMember {
     command: Vec<String>,
     child: Child,
 }
 
-impl Drop for Own {
+impl Drop for OwnMember {
     fn drop(&mut self) {
         // The process may have exited already.
         let _ = self.child.kill();
@@ -106,7 +107,7 @@ impl Target {
         let mut target = Target { name: program.to_owned(), urls: Vec::new(), members: Members::Own(Vec::new()) };
         let mut own = Vec::new();
         for (command, url) in commands(program, dir, &ports) {
-            own.push(Own { child: spawn(&command)?, command });
+            own.push(OwnMember { child: spawn(&command)?, command });
             target.urls.push(url);
         }
         target.members = Members::Own(own);
@@ -173,7 +174,7 @@ impl Target {
         Some(sum)
     }
 
-    /// Starts one member of the same program.
+    /// Starts a separate cluster with a single member, which runs the same program as this cluster's members.
     ///
     /// # Errors
     /// Fails if the cluster is external, or the program does not become ready.

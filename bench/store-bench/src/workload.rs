@@ -13,10 +13,10 @@ use store_api::etcdserverpb::request_op::Request;
 use crate::Failure;
 use crate::connection::Connection;
 
-/// Keys that are written and read.
+/// The number of distinct keys that are written and read.
 const KEYS: u32 = 10_000;
 const VALUE_BYTES: usize = 256;
-/// Number of objects per client in the Kubernetes profile.
+/// The maximum number of objects that a client updates and deletes in the workload `kubernetes`.
 const OBJECTS: usize = 20;
 
 type Step<'c> = Pin<Box<dyn Future<Output = Result<(), Failure>> + Send + 'c>>;
@@ -52,7 +52,7 @@ pub struct Client {
     /// The number of operations so far. Only the workloads `txn-mixed` and `kubernetes` count them.
     operations: u64,
     value: Bytes,
-    /// The Kubernetes profile's objects and their revisions.
+    /// The keys that this client has created in the workload `kubernetes`, each with its mod revision.
     objects: Vec<(Bytes, i64)>,
 }
 
@@ -139,6 +139,7 @@ impl Client {
                 let put = pb::PutRequest { key: key.clone(), value: self.value.clone(), ..Default::default() };
                 self.objects[index].1 = self.change(key, revision, Request::RequestPut(put)).await?;
             }
+            // Create an object in the remaining 5 % of the cases, and whenever no object has the chosen index.
             _ => {
                 let name = format!("/registry/{}/{}-{:x}", self.id, self.operations, self.random.random::<u32>());
                 let key = Bytes::from(name);

@@ -18,7 +18,7 @@ use super::table::Run;
 use super::{interrupt, plan};
 use crate::step::{self, Outcome};
 
-/// A run that takes longer is recorded as failed. The longest one is a release build.
+/// A run that takes longer than this is killed and recorded as failed. The longest run is a release build.
 const RUN_TIMEOUT: SignedDuration = SignedDuration::from_mins(150);
 
 /// The state of one call of `cargo long-runs`.
@@ -39,7 +39,7 @@ pub struct Executor<'a> {
 }
 
 impl<'a> Executor<'a> {
-    /// Starts the clock of the time `budget`, and handles signals from now on.
+    /// Installs the signal handlers. The time `budget` counts from this call.
     pub fn new(record: &'a Record, budget: SignedDuration) -> Result<Self> {
         Ok(Executor {
             checkout: workspace_root(),
@@ -114,7 +114,7 @@ impl<'a> Executor<'a> {
         // In a process group of its own, the run can be killed together with the servers that it has started.
         command.process_group(0).stdin(Stdio::null());
         // A run counts as failed if it has skipped a test, or if it is a test suite that has run no test.
-        let outcome = step::run_command(&run.command, &prefix, command, &should_stop).without_skips();
+        let outcome = step::run_command(&run.command, &prefix, command, &should_stop).fail_if_skipped();
         // A signal that is sent to all processes can end the run before this code kills it. A run that has failed
         // during an interruption therefore counts as killed too.
         if outcome.was_killed || (self.is_interrupted() && !outcome.succeeded) {

@@ -82,8 +82,8 @@ pub fn run(options: &Options) -> Result<()> {
 fn perform(runs: &[Run], record: &Record, options: &Options) -> Result<()> {
     // Fail early if code is uncommitted.
     record::tested_commit(workspace_root())?;
-    // Build first. Otherwise the build would count towards the first run, and a compile error would be recorded for
-    // every run.
+    // Build before the first run starts, so that the build time does not count towards that run's duration, and a
+    // compile error is not recorded as a failure of every run.
     setup::prepare()?;
     let executor = Executor::new(record, options.budget.unwrap_or(SignedDuration::MAX))?;
     let outcomes = executor.run_all(runs, options.jobs)?;

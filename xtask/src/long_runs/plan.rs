@@ -8,7 +8,7 @@ use super::table::{Mode, Run};
 
 /// How long a successful run (a *pass*) counts for a release.
 const MAX_AGE: SignedDuration = SignedDuration::from_hours(14 * 24);
-/// A pass that lies further in the future was recorded with a wrong clock, so its age is unknown.
+/// A pass that is dated more than this far in the future was recorded with a wrong clock, so its age is unknown.
 const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_hours(1);
 /// The pause before a failed run is tried again, if the run takes longer than the whole *budget* (the time that one
 /// invocation may spend on runs). Without the pause, a run that hangs would use up the budget of every invocation.
@@ -139,7 +139,7 @@ mod tests {
             (Some(entry(true, 8, 90)), 30, true),
             // No budget is left.
             (Some(entry(true, 15, 90)), 60, false),
-            // The first of these has failed within three days, and the second has failed before that.
+            // Of the last two runs, the first has failed within three days, and the second longer ago.
             (Some(entry(false, 1, 150)), 0, false),
             (Some(entry(false, 4, 150)), 0, true),
         ] {

@@ -40,8 +40,8 @@ const VARIATIONS: &[(&str, Mode)] = &[
     ("test --workspace --tests --quiet --no-fail-fast -- --ignored soak_", Mode::Alone),
 ];
 
-/// A partition is a named group of end-to-end scenarios. Each entry has the arguments of cargo, the partition and the
-/// mode. Every scenario in these partitions is a run, so a new scenario cannot be forgotten.
+/// The partitions (named groups of end-to-end scenarios) that contain long runs. Each entry has the arguments of cargo,
+/// the partition and the mode. Every scenario in these partitions is a run, so a new scenario cannot be forgotten.
 const PARTITIONS: &[(&str, &str, Mode)] = &[
     ("e2e --driver namespace", "long", Mode::Parallel),
     ("e2e --driver namespace", "long-alone", Mode::Alone),

@@ -48,7 +48,7 @@ pub fn run(scenarios: &[&str], folder: &Path) -> Result<()> {
     command.arg(std::path::absolute(folder)?).args(scenarios);
     let output_prefix = "";
     let never_stop = || false;
-    let outcome = step::run_command("acceptance", output_prefix, command, &never_stop).without_skips();
+    let outcome = step::run_command("acceptance", output_prefix, command, &never_stop).fail_if_skipped();
     let has_passed = outcome.succeeded;
     println!("\n{}", step::summary(&[outcome]));
     ensure!(has_passed, "the release has failed its scenarios; its files are in {}", folder.display());

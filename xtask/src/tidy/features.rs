@@ -81,7 +81,7 @@ fn bless_workspace_hack() {
     let path = root().join(MANIFEST);
     let old = fs::read_to_string(&path).unwrap();
     let (head, _) = old.split_once(GENERATED).unwrap();
-    // Starting from nothing drops the packages and features that the workspace no longer uses.
+    // Clear the generated part first, to drop the packages and features that the workspace no longer uses.
     fs::write(&path, format!("{head}{GENERATED}")).unwrap();
     // Packages that are linked into programs or tests go into `[dependencies]`. All packages go into
     // `[build-dependencies]`, because cargo resolves the features of build scripts and macros separately.

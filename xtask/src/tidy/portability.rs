@@ -10,30 +10,30 @@ const LINUX_CRATES: [&str; 5] = ["daemon", "linux", "linux-raw-sys", "netlink", 
 
 struct System {
     target: &'static str,
-    /// Further crates that do not build for this system.
+    /// The crates that do not build for this system, in addition to [`LINUX_CRATES`].
     crates: &'static [&'static str],
     /// The attributes that keep an item out of this system's build.
     gates: &'static [&'static str],
     /// Source text that does not work on this system, and so needs one of the `gates`.
-    lacks: &'static [&'static str],
-    /// Source text that matches `lacks`, but does work on this system.
-    has: &'static [&'static str],
+    unsupported: &'static [&'static str],
+    /// Source text that matches `unsupported`, but does work on this system.
+    exceptions: &'static [&'static str],
 }
 
 const MACOS: System = System {
     target: "aarch64-apple-darwin",
     crates: &[],
     gates: &["#[cfg(test)]"],
-    lacks: &["os::linux", "libc::", " nix::", "(nix::"],
-    has: &["nix::sys::resource", "nix::sys::termios"],
+    unsupported: &["os::linux", "libc::", " nix::", "(nix::"],
+    exceptions: &["nix::sys::resource", "nix::sys::termios"],
 };
 
 const WINDOWS: System = System {
     target: "x86_64-pc-windows-msvc",
     crates: &["nix", "tikv-jemallocator"],
     gates: &["#[cfg(test)]", "#[cfg(unix)]"],
-    lacks: &["os::linux", "os::fd", "::unix", "libc::", "nix::", "UnixStream", "UnixListener", "\"HOME\""],
-    has: &[],
+    unsupported: &["os::linux", "os::fd", "::unix", "libc::", "nix::", "UnixStream", "UnixListener", "\"HOME\""],
+    exceptions: &[],
 };
 
 #[test]
@@ -103,7 +103,7 @@ impl System {
                         gated_modules
                             .extend([".rs", "/"].map(|end| format!("{}/{module}{end}", folder.unwrap_or(name))));
                     }
-                } else if mentions(self.lacks) && !mentions(self.has) {
+                } else if mentions(self.unsupported) && !mentions(self.exceptions) {
                     places.push(format!("{name}:{number}"));
                 }
             }
