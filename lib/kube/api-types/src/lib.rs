@@ -3,7 +3,7 @@
 //! This crate owns the parts that all kinds share: [`ObjectMeta`], the trait [`Object`], and small types such as
 //! [`Condition`]. It must never perform I/O or define a kind. Start reading at [`Object`], then [`CustomResource`].
 //!
-//! A controller declares a struct with only the fields of a built-in kind that the controller reads, so that the cache
+//! For a built-in kind, each controller declares its own struct with only the fields that it reads, so that its cache
 //! stays small. Each of Corten's own kinds is declared once and in full, in the crate of its API group.
 
 mod condition;

@@ -42,8 +42,8 @@ fn convert(schema: &mut Value) {
     if schema.get("additionalProperties") == Some(&Value::Bool(true)) {
         schema.insert(PRESERVE_UNKNOWN_FIELDS.to_owned(), true.into());
     }
-    // A boolean `additionalProperties` is not needed. `x-kubernetes-preserve-unknown-fields` has just replaced `true`,
-    // and the API server's pruning takes the place of `false`.
+    // Remove a boolean `additionalProperties`. If it is `true`, the marker that was added above has the same effect. If
+    // it is `false`, it is not needed, because the API server prunes undeclared fields anyway.
     if schema.get("additionalProperties").is_some_and(Value::is_boolean) {
         schema.remove("additionalProperties");
     }
@@ -85,8 +85,9 @@ fn remove_null(schema: &mut Map) {
     retain_in_list(schema, "enum", |value| !value.is_null());
 }
 
-/// Replaces the `oneOf` that lists the variants of an enum. Variants without data become the values of a string, and
-/// variants with data become the properties of an object that must have exactly one.
+/// Replaces the `oneOf` that lists the variants of an enum. An enum without data becomes a string that is restricted to
+/// the names of the variants. An enum with data becomes an object with one property per variant, of which exactly one
+/// must be set.
 fn merge_variants(schema: &mut Map) {
     let Some(Value::Array(variants)) = schema.remove("oneOf") else { return };
     let mut values = Vec::new();

@@ -72,7 +72,8 @@ impl Compressor {
             self.learn(json);
             return None;
         };
-        // The frame is copied, because shrinking the buffer in place would keep it in a larger allocator size class.
+        // Copy the frame into an allocation of its exact size. If the oversized output buffer were shrunk in place, it
+        // would stay in a larger size class of the allocator.
         let frame = context.compress(json).ok()?.as_slice().into();
         Some(Compressed { frame, dictionary: dictionary.clone(), len: json.len().try_into().ok()? })
     }

@@ -37,7 +37,8 @@ const STREAMS_MAX: usize = 500;
 /// The HTTP/2 flow-control window of a stream: the bytes that may be buffered for one reader.
 const STREAM_WINDOW: u32 = 512 << 10;
 /// The flow-control window of a connection. It exceeds the sum of all stream windows, so that an unread stream cannot
-/// block the others. hyper's adaptive window would give a single stream the whole connection's window.
+/// block the others. hyper's adaptive window is not used, because it would let a single stream fill the whole
+/// connection's window.
 const CONNECTION_WINDOW: u32 = 2 * STREAMS_MAX as u32 * STREAM_WINDOW;
 
 /// A server and the credentials for it. Despite the name, this may use several TCP connections (see [`Pool`]).
@@ -50,8 +51,8 @@ pub(crate) struct Connection {
     http: RwLock<Arc<Pool>>,
     /// The pool shared by all results of [`Connection::with_token`], which differ only in the `Authorization` header.
     token_pool: OnceLock<Arc<Pool>>,
-    /// The kubeconfig file, which is reloaded when it changes, and the file's generation (a count of reloads) from
-    /// which `http` was built.
+    /// The kubeconfig file, which is reloaded when it changes. A generation counts these reloads, and the number is the
+    /// generation from which the pool in `http` was built.
     file: Option<(Reloading<Access>, AtomicU64)>,
 }
 
@@ -187,8 +188,9 @@ impl Connection {
     }
 }
 
-/// Starts a request. An `async fn` is compiled in each crate that awaits it, so without this plain function, `send`
-/// would bring a copy of hyper's client into every service.
+/// Starts a request. This is a separate, non-async function to save code size. The body of an `async fn` is compiled in
+/// each crate that awaits it, so calling hyper directly from `send` would put a copy of hyper's client into every
+/// service.
 fn start(http: &Http, request: Request<Full<Bytes>>) -> ResponseFuture {
     http.request(request)
 }
@@ -209,12 +211,13 @@ fn http(access: &Access) -> Result<Http, Error> {
         .wrap_connector(connector)
         .map_future(async |dial| tokio::time::timeout(CONNECT_TIMEOUT, dial).await?);
     Ok(HttpClient::builder(TokioExecutor::new())
-        // Otherwise each waiting request would open its own connection, in case the server speaks only HTTP/1. A node
-        // has dozens of such requests.
+        // Without `http2_only`, hyper would open a connection for each waiting request, in case the server speaks only
+        // HTTP/1. A node has dozens of requests that wait at the same time.
         .http2_only(true)
         .pool_timer(TokioTimer::new())
-        // hyper's pool considers a connection idle while only watches use it, and would then open another connection
-        // for each new watch. The server closes connections that are really idle.
+        // Disable the idle timeout. hyper's pool considers a connection idle while only watches use it, and after the
+        // timeout it would open another connection for the next watch. The server closes connections that are really
+        // idle.
         .pool_idle_timeout(None)
         .timer(TokioTimer::new())
         .http2_keep_alive_interval(KEEP_ALIVE)

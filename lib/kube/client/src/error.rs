@@ -69,8 +69,8 @@ impl Error {
         self.status().is_some_and(|s| s.reason == "AlreadyExists")
     }
 
-    /// Returns how long the server has asked the client to wait. If a response has a Retry-After header but no details,
-    /// the client has already copied the header's value to `details.retryAfterSeconds`.
+    /// Returns how long the server has asked the client to wait. This also covers a response that has a Retry-After
+    /// header but no `details`, because [`crate::Client`] copies the header's value to `details.retryAfterSeconds`.
     pub fn retry_after(&self) -> Option<Duration> {
         self.status()?.details["retryAfterSeconds"].as_u64().map(Duration::from_secs)
     }

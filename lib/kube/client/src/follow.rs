@@ -1,7 +1,7 @@
-//! List and watch without a cache: the consumer stores what it needs of each object.
+//! Lists and watches a resource without caching it. The consumer stores what it needs of each object.
 //!
-//! An informer caches whole objects, which dominates memory when there are tens of thousands. Here only the
-//! fields of `T` are deserialized.
+//! An informer caches whole objects, which dominate memory usage when there are tens of thousands of them. This module
+//! deserializes only the fields that the consumer declares in a [`PartialObject`].
 
 use std::collections::HashSet;
 use std::hash::{Hash, Hasher};
@@ -125,8 +125,8 @@ struct Follower<T, M> {
 #[derive(Debug, Default)]
 struct Known(HashSet<Record>);
 
-/// `namespace/name/uid` in one allocation, since there is a record for every object. Equality and hashing ignore the
-/// UID.
+/// The identity of a known object, as `namespace/name/uid`. It is a single string to save allocations, since there is a
+/// record for every object. Equality and hashing ignore the UID.
 #[derive(Debug)]
 struct Record(Box<str>);
 
@@ -188,7 +188,7 @@ impl<T: PartialObject, M: Send> Sink for Follower<T, M> {
     }
 
     fn begin(&mut self) {
-        // Extend rather than replace: a list that failed halfway has left entries here.
+        // Add to `unlisted` instead of replacing it, because it still has entries if the previous list failed halfway.
         self.unlisted.0.extend(self.known.0.drain());
     }
 

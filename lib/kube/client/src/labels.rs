@@ -3,8 +3,8 @@
 use apimachinery::selector::LabelSelector;
 use serde_json::{Map, Value};
 
-/// Labels packed into one string. A JSON map would need 600 bytes for even one label, and a list request with a
-/// selector would have to follow three pointers for every object.
+/// Labels packed into one string. A JSON map would need 600 bytes for even one label, and matching a selector against
+/// it would follow three pointers for every object in a list request.
 #[derive(Clone, Debug, Default)]
 pub struct Labels {
     text: Box<str>,

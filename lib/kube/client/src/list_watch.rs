@@ -133,7 +133,8 @@ async fn list_then_watch<S: Sink>(
     retry: &mut Backoff,
 ) -> Result<(), Error> {
     let namespace = selection.namespace.as_deref();
-    // A successful list does not reset the backoff, because its version can expire before the watch starts.
+    // A successful list does not reset the backoff. The list's resource version can expire before the watch starts, and
+    // the resulting relists must back off.
     let (mut version, mut open_watch) = match watch_list(client, resource, selection, sink).await? {
         Some((version, events)) => (version, Some(events)),
         None => (list(client, resource, selection, sink).await?, None),
@@ -183,7 +184,8 @@ async fn watch_list<S: Sink>(
     selection: &Selection,
     sink: &mut S,
 ) -> Result<Option<(String, impl Events<S::Object> + use<S>)>, Error> {
-    // Falling back is pointless if the server is unreachable, lacks the resource (404) or is overloaded (429, 503).
+    // A plain list would fail in the same way if the server is unreachable, lacks the resource (404) or is overloaded
+    // (429, 503), so these errors are returned. Any other error leads to the fallback.
     let fail_or_fall_back = |error: Error| match &error {
         Error::Connection { .. } => Err(error),
         Error::Api(status) if matches!(status.code, 404 | 429 | 503) => Err(error),

@@ -134,7 +134,7 @@ mod tests {
             ),
             r#"rest_client_requests_total{code="200",host="a:1",method="GET"} 1"#,
             r#"rest_client_requests_total{code="<error>",host="a:1",method="GET"} 1"#,
-            // Buckets are cumulative: the first has the request of 20 ms, and the second also that of 3 s.
+            // Buckets are cumulative. The first bucket counts the 20 ms request, and the second counts both requests.
             r#"rest_client_request_duration_seconds_bucket{host="a:1",verb="GET",le="0.025"} 1"#,
             r#"rest_client_request_duration_seconds_bucket{host="a:1",verb="GET",le="4"} 2"#,
             "process_resident_memory_bytes ",

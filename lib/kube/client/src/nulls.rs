@@ -46,7 +46,7 @@ enum ZeroValue {
     Map,
 }
 
-/// A visitor adapter that substitutes the zero value.
+/// Wraps a visitor, and passes it the given zero value when the input is null.
 struct NullVisitor<V>(V, ZeroValue);
 
 /// Implements `Deserializer` methods. Each row names a [`ZeroValue`] and the methods for which it replaces null.

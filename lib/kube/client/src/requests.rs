@@ -30,8 +30,9 @@ const JSON: &str = "application/json";
 /// The `Accept` header of [`Client::with_node_view`]. Plain JSON is the fallback.
 const NODE_VIEW: &str = "application/json;g=network.corten.dev;v=v1;as=NodeView, application/json";
 
-/// A handle to one API server that is cheap to clone. Requests that the server rejects fail with [`Error::Api`].
-/// Any request can also fail with [`Error::Connection`] or [`Error::Response`], and may then still have taken effect.
+/// A handle to one API server that is cheap to clone. Requests that the server rejects fail with [`Error::Api`]. Any
+/// request can also fail with [`Error::Connection`] or [`Error::Response`], in which case the server may have processed
+/// the request anyway.
 #[derive(Clone)]
 pub struct Client {
     backend: Backend,
@@ -104,8 +105,8 @@ impl Client {
         Client { uses_watch_proxy: matches!(self.backend, Backend::Https(_)), ..self.clone() }
     }
 
-    /// Derives a client that, with its clones, resumes watches one at a time. Services that run on every node use this
-    /// to avoid overloading an API server that has just restarted.
+    /// Derives a client that resumes interrupted watches one at a time. Its clones share the same queue. Services that
+    /// run on every node use this to avoid overloading an API server that has just restarted.
     pub fn with_serial_resumption(&self) -> Client {
         Client { resumptions: Some(Arc::default()), ..self.clone() }
     }
@@ -167,7 +168,7 @@ impl Client {
         })
     }
 
-    /// Like [`Client::list`], but with the caller's decoding.
+    /// Like [`Client::list`], but decodes each item with `decode`, and does not add `apiVersion` and `kind` to it.
     pub(crate) async fn list_as<T>(
         &self,
         resource: Resource<'_>,
@@ -313,8 +314,8 @@ impl Client {
         .await
     }
 
-    /// Like [`Client::watch`], but with the caller's decoding. With `send_initial_events`, the existing
-    /// objects come first, and a bookmark follows them.
+    /// Like [`Client::watch`], but decodes each object with `decode`. With `send_initial_events`, the existing objects
+    /// come first, and a bookmark follows them.
     pub(crate) async fn watch_as<T: Send>(
         &self,
         resource: Resource<'_>,
@@ -324,15 +325,15 @@ impl Client {
         decode: Decode<T>,
     ) -> Result<impl Stream<Item = Result<WatchEvent<T>, Error>> + Send + Unpin + use<T>, Error> {
         // `query_string` omits parameters whose value is empty.
-        let initial = |value| if send_initial_events { value } else { "" };
+        let if_initial_events = |value| if send_initial_events { value } else { "" };
         let query = query_string(&[
             ("watch", "true"),
             ("allowWatchBookmarks", "true"),
             ("labelSelector", &params.label_selector),
             ("fieldSelector", &params.field_selector),
             ("resourceVersion", &params.resource_version),
-            ("sendInitialEvents", initial("true")),
-            ("resourceVersionMatch", initial("NotOlderThan")),
+            ("sendInitialEvents", if_initial_events("true")),
+            ("resourceVersionMatch", if_initial_events("NotOlderThan")),
         ]);
         let path = resource.path(namespace, None, None) + &query;
         let proxied =
@@ -379,7 +380,7 @@ impl Client {
         Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
 
-    /// Reads any path piece by piece, without a timeout.
+    /// Reads any path as a stream of chunks, without a timeout.
     ///
     /// # Errors
     /// The same as for [`Client::get_text`]. A later failure is the last item of the stream.
@@ -406,11 +407,11 @@ impl Client {
         body: Option<(&str, Bytes)>,
     ) -> Result<Bytes, Error> {
         let request = format!("{method} {path}");
-        let whole = async {
+        let send_and_read_body = async {
             let response = self.send(method, path, accept, body).await?;
             collect(response, &request).await
         };
-        match tokio::time::timeout(REQUEST_TIMEOUT, whole).await {
+        match tokio::time::timeout(REQUEST_TIMEOUT, send_and_read_body).await {
             Ok(result) => result,
             Err(_) => {
                 Err(Error::Response { request, reason: format!("timed out after {} s", REQUEST_TIMEOUT.as_secs()) })

@@ -13,8 +13,9 @@ use tokio::sync::Mutex;
 
 use crate::error::Error;
 
-/// The backoff after the server was unreachable or busy. After one such response, only watches of the same resource
-/// wait, because perhaps only that resource's cache is not ready. After two in a row, all watches wait.
+/// The backoff after the server was unreachable or busy. After a single failure, only the watches of the same resource
+/// wait, because the cause may be that the server has not yet filled its cache of that one resource. After two failures
+/// in a row, all watches wait.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// The locks that serialize resumed watches. tokio's mutex is fair, so requests are sent in the order of arrival.
@@ -34,6 +35,7 @@ impl Resumptions {
         path: &str,
         request: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
+        // A watch is being resumed if its request names the resource version to continue from.
         let has_parameter = |start| path.split(['?', '&']).any(|parameter| parameter.starts_with(start));
         if !has_parameter("watch=true") || !has_parameter("resourceVersion=") {
             return request.await;
@@ -47,8 +49,8 @@ impl Resumptions {
         let is_busy =
             outcome.as_ref().is_err_and(|error| error.status().is_none_or(|status| matches!(status.code, 429 | 503)));
         let previous_was_busy = std::mem::replace(&mut *was_busy, is_busy);
-        // The pause below holds the resource's lock. It holds the lock for all resources only if the previous request
-        // also found the server busy.
+        // Any lock that is still held during the pause below makes other watches wait. The resource's lock is always
+        // kept. The lock for all resources is kept only for a second failure in a row.
         if !previous_was_busy {
             drop(was_busy);
         }

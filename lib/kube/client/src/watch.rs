@@ -74,11 +74,13 @@ impl<T> State<T> {
                 return Some(Err(self.error("an event is larger than 16 MiB")));
             }
             if scanned == 0 {
-                // Otherwise an idle watch would keep a buffer as large as its largest event.
+                // Free the empty buffer, so that an idle watch does not keep an allocation as large as its largest
+                // event.
                 self.buffer = BytesMut::new();
             }
             match self.response.frame().await {
                 None if self.buffer.is_empty() => return None,
+                // The body has ended without a final newline, so the rest of the buffer is the last line.
                 None => {
                     let line = self.buffer.split();
                     return Some(self.parse(&line));

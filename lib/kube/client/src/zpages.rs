@@ -88,13 +88,14 @@ impl Process {
     }
 }
 
-/// Returns whether a flag's value may be a secret: a password, a header, or a URL with credentials. Most flags only
-/// name the file that holds a secret.
+/// Returns whether a flag's value may be a secret: a password, a header, or a URL with credentials. Other flags are
+/// safe to show, because they contain at most the path of a file that holds a secret.
 fn is_secret(flag: &str, value: &str) -> bool {
     flag.ends_with("-password") || flag.ends_with("-header") || (value.contains("://") && value.contains(['@', '?']))
 }
 
-/// Returns the first acceptable media type.
+/// Returns the first media type in an Accept header that the page can be served as. JSON and YAML qualify only if their
+/// parameters name the group, version and `kind` of the page's object.
 fn negotiate(accept: &str, kind: &str) -> Option<&'static str> {
     accept.split(',').find_map(|clause| {
         let parts: Vec<&str> = clause.split(';').map(str::trim).collect();

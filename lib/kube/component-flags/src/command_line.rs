@@ -13,14 +13,15 @@ use crate::error::{Error, SettingError};
 use crate::kind::Kind;
 use crate::setting::{Setting, Support};
 
-/// The part of a command line that a component follows.
+/// A command line from which the flags that the component ignores have been removed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CommandLine {
-    /// The program's name, flags as `--name=value`, and then the arguments that the table lacks, such as `--help`.
+    /// The input of the component's own argument parser: the program's name, the followed flags as `--name=value`, and
+    /// finally the arguments that are not in the flag table, such as `--help`.
     pub args: Vec<String>,
     /// All flags that the component follows, by name without dashes.
     pub flags: BTreeMap<&'static str, String>,
-    /// The values of flags that override fields of the configuration file, by path.
+    /// The flags that override a field of the configuration file, each as the field's path and its new value.
     fields: Vec<(&'static str, Value)>,
 }
 

@@ -48,15 +48,15 @@ impl Component {
         setting.judge(support, &value)
     }
 
-    /// Validates the field at a path such as `authorization.mode`. Returns `None` for a mapping whose fields have their
-    /// own rows.
+    /// Validates the field at a path such as `authorization.mode`. Returns `None` if the path names a section, such as
+    /// `authorization`. The caller must then validate each field inside that section.
     ///
     /// # Errors
     /// The field is unknown or refused, or has the wrong type.
     pub fn judge_field(self, path: &str, value: &Value) -> Result<Option<Verdict>, Error> {
         // As in Go, a null field is the same as an absent field, so it is dropped without a warning.
         if value.is_null() {
-            return Ok(Some(Verdict::Needless));
+            return Ok(Some(Verdict::Ignored));
         }
         let known = || self.settings().filter_map(|(_, setting)| setting.field);
         // A section is a mapping that contains known fields, such as `authorization`.

@@ -52,7 +52,8 @@ impl Kind {
         let checked_list = |check: &dyn Fn(&str) -> Result<(), Error>| -> Result<Value, Error> {
             items(&all, ',').map(|item| check(item).map(|()| item)).collect()
         };
-        // `None` stands for a malformed value. The kinds that have a more specific error return it with `?`.
+        // An arm yields `None` for a malformed value, which becomes the generic error `Expected` below. Arms that can
+        // give a more specific error return early with `?`.
         let value = match self {
             Kind::Bool => strconv::parse_bool(last).map(Value::from),
             Kind::Int => integer(last).map(Value::from),

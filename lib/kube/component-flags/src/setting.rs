@@ -22,7 +22,7 @@ pub enum Support {
     Refused(&'static str),
 }
 
-/// Settings that have the same support for the same reason.
+/// A group of settings that Corten treats in the same way and for the same reason.
 pub(crate) type Group = (Support, &'static [Setting]);
 
 /// A flag, a field of the component's configuration file, or a flag that sets such a field.
@@ -44,13 +44,13 @@ pub enum Verdict {
     /// The component follows the setting, but a machine configuration must not contain it.
     Managed(&'static str),
     /// The setting is dropped without a warning, because it would have no effect.
-    Needless,
+    Ignored,
     /// The setting is dropped with a warning that gives this reason.
     NotFollowed(&'static str),
 }
 
 impl Verdict {
-    /// Returns the phrase to show after the setting's name, if the user must be told.
+    /// Returns the text of the warning, which is shown after the setting's name. Only `NotFollowed` has a warning.
     pub fn warning(self) -> Option<String> {
         let Verdict::NotFollowed(reason) = self else { return None };
         Some(format!("is not followed yet: {reason}"))
@@ -78,7 +78,7 @@ pub(crate) const fn field(path: &'static str, kind: Kind) -> Setting {
 }
 
 impl Setting {
-    /// Names the field that the flag overrides.
+    /// Names the field of the configuration file that the flag overrides.
     pub(crate) const fn sets(self, path: &'static str) -> Self {
         Setting { field: Some(path), ..self }
     }
@@ -101,9 +101,9 @@ impl Setting {
             // A machine configuration may repeat the value that Corten sets anyway.
             Support::Managed(_) if is_built_in => Ok(Verdict::Followed),
             Support::Managed(advice) => Ok(Verdict::Managed(advice)),
-            Support::NoMeaning(_) => Ok(Verdict::Needless),
+            Support::NoMeaning(_) => Ok(Verdict::Ignored),
             // An unsupported setting is harmless if it is empty, or asks for what Corten does anyway.
-            _ if is_built_in || text.is_empty() => Ok(Verdict::Needless),
+            _ if is_built_in || text.is_empty() => Ok(Verdict::Ignored),
             Support::NotFollowed(reason) => Ok(Verdict::NotFollowed(reason)),
             Support::Refused(advice) => Err(Error::Refused(advice)),
         }

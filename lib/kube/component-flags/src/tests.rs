@@ -55,33 +55,33 @@ fn command_lines_are_read_as_in_go() {
 
 #[test]
 fn verdicts_depend_on_the_value() {
-    // The last column is the start of the error message, or the verdict: `Followed` (passed on), `Needless` (dropped
+    // The last column is the start of the error message, or the verdict: `Followed` (passed on), `Ignored` (dropped
     // silently), `NotFollowed` (dropped with a warning) or `Managed` (only Corten may set it). A value that asks for
     // what Corten does anyway causes neither a warning nor an error.
     for (component, name, value, expected) in [
-        (API_SERVER, "profiling", "false", "Needless"),
+        (API_SERVER, "profiling", "false", "Ignored"),
         (API_SERVER, "profiling", "nein", "expected true or false"),
-        (API_SERVER, "goaway-chance", "0.0", "Needless"),
+        (API_SERVER, "goaway-chance", "0.0", "Ignored"),
         (API_SERVER, "goaway-chance", ".001", "NotFollowed"),
-        (API_SERVER, "kubelet-preferred-address-types", "InternalIP,Hostname", "Needless"),
+        (API_SERVER, "kubelet-preferred-address-types", "InternalIP,Hostname", "Ignored"),
         (API_SERVER, "kubelet-preferred-address-types", "Hostname,InternalIP", "NotFollowed"),
-        (API_SERVER, "allow-privileged", "1", "Needless"),
+        (API_SERVER, "allow-privileged", "1", "Ignored"),
         (API_SERVER, "allow-privileged", "0", "is not supported: use Pod Security"),
-        (API_SERVER, "token-auth-file", "", "Needless"),
+        (API_SERVER, "token-auth-file", "", "Ignored"),
         (API_SERVER, "authorization-mode", "Node,Webhook,RBAC", "Webhook is not supported; use Node or RBAC"),
         (API_SERVER, "enable-admission-plugins", "NodeRestriction, AlwaysPullImages", "Followed"),
         (API_SERVER, "enable-admission-plugins", "ImagePolicyWebhook", "ImagePolicyWebhook is not supported; use"),
         (API_SERVER, "enable-admission-plugins", "Priorty", "unknown admission plugin Priorty (did you mean Priority"),
         (API_SERVER, "disable-admission-plugins", "AlwaysDeny,PodSecurity", "Followed"),
         (API_SERVER, "disable-admission-plugins", "NodeRestriction", "NodeRestriction is required"),
-        (API_SERVER, "emulated-version", apimachinery::level::RELEASE, "Needless"),
+        (API_SERVER, "emulated-version", apimachinery::level::RELEASE, "Ignored"),
         (API_SERVER, "emulated-version", "1.34", "is not supported: only the API of"),
         (SCHEDULER, "tls-curve-preferences", "23, 29", "Followed"),
         (SCHEDULER, "tls-curve-preferences", "X25519", "expected whole numbers"),
         (CONTROLLER_MANAGER, "concurrent-service-syncs", "1", "is not supported: Kubernetes has removed it"),
         (KUBELET, "containerd", "/run/a.sock", "is not supported: Kubernetes has removed it"),
-        (KUBELET, "housekeeping-interval", "10s", "Needless"),
-        (CONTROLLER_MANAGER, "node-startup-grace-period", "60s", "Needless"),
+        (KUBELET, "housekeeping-interval", "10s", "Ignored"),
+        (CONTROLLER_MANAGER, "node-startup-grace-period", "60s", "Ignored"),
         (CONTROLLER_MANAGER, "node-startup-grace-period", "60", "expected a duration"),
         (KUBELET, "max-pod", "1", "unknown flag (did you mean max-pods?)"),
         (KUBELET, "max-pods", "0x-1", "expected a whole number"),

@@ -1,5 +1,6 @@
 //! Determines which entries of a node's `status.declaredFeatures` (KEP-5328) a pod needs, like upstream's
-//! `component-helpers/nodedeclaredfeatures`. Features whose fields the API server drops or rejects are left out.
+//! `component-helpers/nodedeclaredfeatures`. This module omits the upstream features that depend on pod fields which
+//! Corten's API server drops or rejects.
 
 use apimachinery::tree::{at, items, str_at};
 use serde_json::Value;
@@ -35,9 +36,9 @@ pub fn required_for_update(old_spec: &Value, new_spec: &Value) -> Vec<&'static s
     features
 }
 
-/// Returns whether a kubelet with a version such as `v1.35.0` is too old to declare features, which began in v1.36. Any
-/// features in its Node are then stale: a newer kubelet wrote them before a rollback, and the old kubelet does not know
-/// the field.
+/// Returns whether a kubelet with a version such as `v1.35.0` is too old to declare features, which began in v1.36. If
+/// the Node of such a kubelet lists features, they are stale. A newer kubelet wrote them before a rollback, and the old
+/// kubelet cannot clear a field that it does not know.
 pub fn predates_declared_features(kubelet_version: &str) -> bool {
     kubelet_version.split('.').nth(1).and_then(|minor| minor.parse::<u32>().ok()).is_some_and(|minor| minor < 36)
 }

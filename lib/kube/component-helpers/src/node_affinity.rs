@@ -86,7 +86,7 @@ impl NameRequirement {
     }
 }
 
-/// A NodeSelector: terms of which one must match.
+/// A NodeSelector, which matches a node if at least one of its terms does.
 #[derive(Clone, Debug)]
 pub struct NodeSelector {
     pub terms: Vec<NodeSelectorTerm>,
@@ -122,8 +122,9 @@ impl RequiredNodeAffinity {
         Self { labels: LabelSelector::from_map(node_selector), selector, id: OnceLock::new() }
     }
 
-    /// Returns a key that is equal for equal requirements, and empty if there are none. The key is cached, because the
-    /// scheduler needs it in every scheduling cycle.
+    /// Returns a string that identifies the requirements: pods with the same requirements get the same string, and a
+    /// pod without any gets the empty string. The string is cached, because the scheduler needs it in every scheduling
+    /// cycle.
     pub fn id(&self) -> &str {
         if self.is_empty() { "" } else { self.id.get_or_init(|| format!("({}){:?}", self.labels, self.selector)) }
     }

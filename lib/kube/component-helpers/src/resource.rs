@@ -30,12 +30,14 @@ pub fn is_native_resource(name: &str) -> bool {
     !name.contains('/') || name.contains("kubernetes.io/")
 }
 
-/// Returns true for a name such as `example.com/gpu`, like upstream's `IsExtendedResourceName`. The name must stay
-/// valid with a quota's prefix `requests.`; `qualified_name` returns the validation errors.
+/// Returns true for a name such as `example.com/gpu`, like upstream's `IsExtendedResourceName`. A ResourceQuota refers
+/// to the resource as `requests.NAME`, so the name must be a valid qualified name even with that prefix.
 pub fn is_extended_resource(name: &str) -> bool {
-    !is_native_resource(name)
-        && !name.starts_with("requests.")
-        && qualified_name(&format!("requests.{name}")).is_empty()
+    if is_native_resource(name) || name.starts_with("requests.") {
+        return false;
+    }
+    let validation_errors = qualified_name(&format!("requests.{name}"));
+    validation_errors.is_empty()
 }
 
 /// An amount of one or several resources, in whichever representation a component uses. The default value is zero.
@@ -78,8 +80,9 @@ pub struct InitContainer<A> {
     pub is_sidecar: bool,
 }
 
-/// Returns the most that a pod's containers need at any moment: all containers with all sidecars, or an init container
-/// with the sidecars before it (KEP-753; upstream's `AggregateContainerRequests`).
+/// Returns the peak amount that a pod needs at any moment (KEP-753; upstream's `AggregateContainerRequests`). The peak
+/// is reached either while all main containers and all sidecars run, or while one init container runs together with the
+/// sidecars that were started before it.
 pub fn aggregate<A: Amount>(
     init_containers: impl Iterator<Item = InitContainer<A>>,
     containers: impl Iterator<Item = A>,
@@ -120,8 +123,10 @@ pub fn pod_totals(pod: &Value, which: &str) -> ResourceList {
     let mut total = container_totals(spec, which);
     total.extend(resource_list(at(spec, &["resources", which])));
     let mut overhead = resource_list(at(spec, &["overhead"]));
-    // A limit that is unset or zero means unlimited, so no overhead is added to it.
-    overhead.retain(|name, _| which == "requests" || total.get(name).is_some_and(|limit| !limit.is_zero()));
+    if which != "requests" {
+        // A limit that is unset or zero means unlimited, so no overhead is added to it.
+        overhead.retain(|name, _| total.get(name).is_some_and(|limit| !limit.is_zero()));
+    }
     total.add(&overhead);
     total
 }

@@ -21,7 +21,8 @@ pub fn class_of(object: &Value) -> &str {
     class_name(meta::annotations(object), tree::str_at(object, &["spec", "storageClassName"]))
 }
 
-/// Returns true if the claim names a class, and so does not get the default class. An empty name counts too.
+/// Returns true if the claim names a class, and so does not get the default class. An empty class name that is set
+/// explicitly counts as naming a class.
 pub fn has_class(claim: &Value) -> bool {
     tree::has(&claim["spec"], "storageClassName") || meta::annotation(claim, CLASS_ANNOTATION).is_some()
 }

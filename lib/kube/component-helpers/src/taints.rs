@@ -19,7 +19,8 @@ impl Taint {
         }
     }
 
-    /// Returns true if the taint keeps new pods without a toleration away; PreferNoSchedule does not.
+    /// Returns true if a new pod must tolerate the taint in order to be scheduled. `PreferNoSchedule` is only a
+    /// preference.
     #[inline]
     pub fn prevents_scheduling(&self) -> bool {
         self.effect == "NoSchedule" || self.effect == "NoExecute"

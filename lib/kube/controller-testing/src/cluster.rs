@@ -54,7 +54,8 @@ impl Cluster {
         }
     }
 
-    /// Returns a client for code that runs outside leader election. It suffers all faults except changes of the leader.
+    /// Returns a client for code that runs outside leader election. The client's requests suffer all faults except the
+    /// crashes, restarts and partitions of `Faults::leader_changes`.
     pub fn client(&self) -> Client {
         Link::to(&self.server).client()
     }
@@ -119,7 +120,7 @@ impl Cluster {
     }
 
     /// Suspends the faults, and waits until no object other than Leases and Events has changed for `quiet`. `quiet`
-    /// should exceed the longest backoff of the controller, and the 30 s that a change of the leader can take.
+    /// should exceed both the longest backoff of the controller and the 30 s that a change of the leader can take.
     ///
     /// # Panics
     /// If objects still change after an hour of simulated time, which means that the controller never converges.

@@ -14,7 +14,8 @@ use crate::server::{Link, Server};
 
 const LEASE_NAMESPACE: &str = "kube-system";
 const LEASE_NAME: &str = "controller-under-test";
-/// Long enough for the Lease to expire, so that another replica takes over.
+/// The duration of a network partition, and of a slow restart. It is long enough for the Lease to expire, so that
+/// another replica takes over.
 const OUTAGE: Duration = Duration::from_secs(25);
 
 /// Starts the work of a leader.
@@ -72,15 +73,15 @@ impl Replica {
     async fn lead(&self, client: Client) {
         let had_leader = self.has_leader.swap(true, Ordering::Relaxed);
         assert!(!had_leader, "two replicas are leading at the same time");
-        let _term = Term(&self.has_leader);
+        let _guard = LeaderGuard(&self.has_leader);
         (self.work)(client).await;
     }
 }
 
 /// Clears `has_leader` when the leader's work is dropped.
-struct Term<'a>(&'a AtomicBool);
+struct LeaderGuard<'a>(&'a AtomicBool);
 
-impl Drop for Term<'_> {
+impl Drop for LeaderGuard<'_> {
     fn drop(&mut self) {
         self.0.store(false, Ordering::Relaxed);
     }

@@ -41,7 +41,7 @@ pub fn simulate(seeds: Range<u64>, scenario: impl AsyncFn(&Cluster)) {
     }
 }
 
-/// Returns when a task has panicked.
+/// Returns as soon as any task has panicked. Panics itself if the scenario exceeds [`SCENARIO_TIMEOUT`].
 async fn watch_for_failure() {
     let deadline = Instant::now() + SCENARIO_TIMEOUT;
     while !HAS_PANICKED.get() {

@@ -21,8 +21,8 @@ use tracing::info;
 
 use crate::{Action, Api, Controller, Error, Informer, WorkQueue};
 
-/// The interval at which the definitions are checked without an event. An informer reports nothing about a definition
-/// that is created and deleted between two of its lists.
+/// The interval at which the definitions are checked without an event. Events alone are not enough, because an informer
+/// reports nothing about a definition that is created and deleted between two of its lists.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(300);
 /// The label that names the component that manages an object.
 pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
@@ -31,8 +31,8 @@ pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 const RELEASE: &str = "release";
 /// The annotation with the SHA-256 of the definition that was last written.
 const DIGEST: &str = "digest";
-/// The annotation with the `metadata.generation` after that write. A higher generation means that someone changed the
-/// spec.
+/// The annotation with the `metadata.generation` that the CRD had after the installer's last write. If the CRD's
+/// generation is now higher, someone else has changed the spec.
 const GENERATION: &str = "generation";
 
 /// The metadata of a CustomResourceDefinition, which is all that the installer's informers cache.
@@ -113,11 +113,11 @@ impl CrdInstaller {
 
     /// Returns true if the installer manages this CRD, so that the component may also delete it when it is unused.
     pub fn manages(&self, crd: &ObjectMeta) -> bool {
-        // Earlier builds set only one of these two marks.
+        // Either the label or the release annotation is enough, because earlier builds set only one of them.
         let is_marked = crd.label(MANAGED_BY) == Some(self.manager) || self.annotation(crd, RELEASE).is_some();
         let is_in_own_group = crd.name.split_once('.').is_some_and(|(_, group)| group == self.group);
-        // `kubectl apply` of another definition keeps our marks, but raises the generation. That ends our management,
-        // except for a CRD of our own group.
+        // If someone overwrites the CRD with `kubectl apply`, our label and annotations remain, but the generation
+        // rises. The installer stops managing such a CRD, unless the CRD belongs to its own group.
         is_marked && (is_in_own_group || crd.generation <= self.recorded_generation(crd))
     }
 
@@ -139,7 +139,8 @@ impl CrdInstaller {
             Decision::Update => {
                 let expected_generation = found.metadata.generation + 1;
                 let updated = api.patch(&found, self.marked(definition, &digest, expected_generation)).await?;
-                // The generation stays the same if the spec turns out to be unchanged.
+                // The API server does not raise the generation if the spec turns out to be unchanged. In that case the
+                // annotation that was just written is wrong, so correct it.
                 if updated.metadata.generation != expected_generation {
                     let annotations = json!({self.key(GENERATION): updated.metadata.generation.to_string()});
                     api.patch(&updated, json!({"metadata": {"annotations": annotations}})).await?;
@@ -150,11 +151,13 @@ impl CrdInstaller {
         Ok(())
     }
 
-    /// Decides whether to update an installed CRD. `digest` is the SHA-256 of `definition`, which is this build's.
+    /// Decides whether to update an installed CRD. `definition` is the CRD that this build wants to install, and
+    /// `digest` is its SHA-256.
     fn decide(&self, installed: &InstalledDefinition, definition: &Value, digest: &str) -> Decision {
         let crd = &installed.metadata;
         let written_by = self.annotation(crd, RELEASE).and_then(|release| Version::parse(release).ok());
         let this_release = Version::parse(self.release).ok();
+        // True if a build of this release wrote the CRD, and nobody has changed the spec since.
         let is_from_this_release = written_by == this_release
             && self.annotation(crd, DIGEST).is_some()
             && self.recorded_generation(crd) == crd.generation;
@@ -173,8 +176,8 @@ impl CrdInstaller {
         } else if is_from_this_release && self.annotation(crd, DIGEST) == Some(digest) {
             Decision::UpToDate
         } else if is_from_this_release && has_additional_fields(&installed.spec, &definition["spec"]) {
-            // All builds between two releases have the same version. Fields are only ever added, so they tell which
-            // build is the later one.
+            // All builds between two releases have the same version. Fields are only ever added, so the build whose
+            // schema has additional fields is the later one.
             Decision::Leave("a later build of this release has installed it")
         } else {
             Decision::Update
@@ -192,7 +195,7 @@ impl CrdInstaller {
     }
 
     /// Returns the generation after the installer's last write. A CRD without the annotation comes from an earlier
-    /// build that created CRDs but never updated them, so that generation is 1.
+    /// build that created CRDs but never updated them, so the result for such a CRD is 1.
     fn recorded_generation(&self, crd: &ObjectMeta) -> i64 {
         self.annotation(crd, GENERATION).and_then(|generation| generation.parse().ok()).unwrap_or(1)
     }

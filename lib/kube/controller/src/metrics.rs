@@ -1,7 +1,7 @@
 //! The standard metrics of controllers, under the names that client-go and controller-runtime use.
 //!
-//! Controllers, informers and leader electors register by themselves. A service only calls [`write`] for its page,
-//! or [`serve`] if it has no other metrics.
+//! Controllers, informers and leader electors register by themselves. A service only needs to call [`write`] when it
+//! renders its `/metrics` page. A service without metrics of its own can call [`serve`] instead.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use crate::workqueue::Metrics as QueueMetrics;
 use crate::{Key, WorkQueue};
 
-/// The name of each family that [`write`] adds to a page begins with one of these.
+/// The name of every metric that [`write`] adds to a page begins with one of these prefixes.
 pub const NAME_PREFIXES: &[&str] = &["controller_runtime_", "corten_informer_", "leader_election_", "workqueue_"];
 
 /// The controllers by name. The weak reference expires when its controller stops.

@@ -46,7 +46,8 @@ struct State<K> {
 }
 
 impl<K: Clone + Eq + Hash + fmt::Display> State<K> {
-    /// Marks a key as needing work. Returns true if the caller must now push it to `ready`.
+    /// Marks a key as needing work. Returns true if the caller must now push it to `ready`. That is not the case if the
+    /// queue is closed, the key is already dirty, or a worker is processing it (`done` pushes it afterwards).
     fn mark_dirty(&mut self, key: &K) -> bool {
         if self.closed || self.dirty.contains_key(key) {
             return false;
@@ -170,7 +171,8 @@ impl<K: Clone + Eq + Hash + fmt::Display + Send + 'static> WorkQueue<K> {
     }
 
     /// Like [`WorkQueue::add`], for a key that probably needs no work, as in controller-runtime's priority queue. All
-    /// such keys share one lane, so they neither delay the other keys nor starve.
+    /// low-priority keys share one lane, which gets one turn per round like a namespace. They therefore cannot crowd
+    /// out normal keys, and are never starved.
     pub fn add_with_low_priority(&self, key: K) {
         let mut state = self.0.state.lock();
         if state.mark_dirty(&key) {

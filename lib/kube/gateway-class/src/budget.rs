@@ -16,7 +16,8 @@ const DEFAULT_BYTES: usize = 32 << 20;
 /// that number.
 const KINDS: [(&str, usize); 6] =
     [("Ingress", 1), ("Gateway", 1), ("HTTPRoute", 1), ("GRPCRoute", 4), ("TLSRoute", 4), ("ReferenceGrant", 4)];
-/// The cost of a Gateway's listener. It is high because each listener also occupies one of the 4,000 node ports.
+/// The cost of a Gateway's listener. It is high because each listener also occupies a port on every node, and the
+/// gateway has only about 4,000 such ports.
 const LISTENER_BYTES: usize = 64 << 10;
 /// The overhead of a host name or an annotation, in addition to its text.
 const ENTRY_BYTES: usize = 1 << 10;
@@ -74,7 +75,8 @@ pub fn weigh(object: &Value) -> usize {
     let entries = crate::claims::names(object).len() + meta::annotations(object).map_or(0, |all| all.len());
     let listeners = tree::items(object, &["spec", "listeners"]).len();
     let parts: usize = ["metadata", "spec", "data"].iter().map(|field| size(&object[field])).sum();
-    // Managed fields are decoded but not kept, so three quarters of their size are subtracted again.
+    // `parts` includes the managed fields, which the gateway decodes but does not keep. Only a quarter of their size is
+    // charged.
     let discount = size(&object["metadata"]["managedFields"]) / 4 * 3;
     parts - discount + entries * ENTRY_BYTES + listeners * LISTENER_BYTES
 }

@@ -17,7 +17,8 @@ pub const ANNOTATION: &str = "corten.dev/hosts-claimed";
 /// The claim time of a manifest that was never stored. It sorts after every timestamp.
 const NEVER: &str = "never";
 
-/// Lists the hosts of rules, their aliases, and the names that redirect to them. A wildcard keeps its `*`.
+/// Returns the host names that an Ingress claims: the hosts of its rules, the names in `server-alias`, and, with
+/// `from-to-www-redirect`, each rule's host with `www.` added or removed. A wildcard keeps its `*`.
 ///
 /// A host under `tls` is not a claim, since many namespaces may list the same wildcard certificate.
 pub fn names(ingress: &Value) -> BTreeSet<String> {
@@ -77,18 +78,19 @@ pub(crate) fn times(ingress: &Value) -> BTreeMap<String, &str> {
 /// Builds the value of [`ANNOTATION`] for an Ingress that is written at `now`, an RFC 3339 time in UTC. Returns `None`
 /// if the Ingress claims no name.
 ///
-/// A name keeps its time from the `old` version. If a name is added, each name also inherits any earlier claim time
-/// from `others`, the namespace's other Ingresses. A new Ingress can thus replace an old Ingress without losing the
-/// host.
+/// A name that the `old` version already claimed keeps its claim time, and a new name gets `now`. If there is at least
+/// one new name, the namespace's other Ingresses (`others`) are consulted, and every name takes the earliest time at
+/// which any of them claimed it. A new Ingress can thus replace an old Ingress without losing the host.
 pub fn record(new: &Value, old: Option<&Value>, others: impl Iterator<Item = Value>, now: &str) -> Option<String> {
     let now = now.trim_end_matches('Z');
-    let kept = old.map(times).unwrap_or_default();
+    let old_times = old.map(times).unwrap_or_default();
     let timed = |name: String| {
-        let time = kept.get(&name).copied().unwrap_or(now);
+        let time = old_times.get(&name).copied().unwrap_or(now);
         (name, time.to_owned())
     };
     let mut claims: BTreeMap<String, String> = names(new).into_iter().map(timed).collect();
-    if claims.keys().any(|name| !kept.contains_key(name)) {
+    let has_new_name = claims.keys().any(|name| !old_times.contains_key(name));
+    if has_new_name {
         for other in others {
             for (name, time) in times(&other) {
                 if let Some(claimed_at) = claims.get_mut(&name)

@@ -27,9 +27,10 @@ type Names = BTreeSet<String>;
 pub struct Owners {
     /// The oldest claim to each name.
     first: BTreeMap<String, Claim>,
-    /// The lists of [`SHARE`], by the namespace that has written them and by host name.
+    /// Maps a namespace and a host name to the namespaces that it shares the name with. There is one set for each
+    /// Ingress that claims the name and has the annotation [`SHARE`].
     shared: BTreeMap<String, BTreeMap<String, Vec<Arc<Names>>>>,
-    /// The lists of [`ALLOWED`], by namespace.
+    /// Maps a namespace to the host names that its annotation [`ALLOWED`] lets it use.
     allowed: BTreeMap<String, Names>,
 }
 
@@ -95,8 +96,10 @@ impl Owners {
         if lists.any(|grantees| grantees.contains(namespace) || grantees.contains("*")) {
             return true;
         }
-        // The entry `*`, which allows every name, is stored as the empty key.
-        self.allowed.get(namespace).is_some_and(|names| keys(host).chain([""]).any(|key| names.contains(key)))
+        let Some(allowed) = self.allowed.get(namespace) else { return false };
+        // `to_key` turns the entry `*` into the empty key.
+        let allows_every_name = allowed.contains("");
+        allows_every_name || keys(host).any(|key| allowed.contains(key))
     }
 
     /// Explains why a namespace may not serve a name. Returns `None` if it may.
@@ -112,6 +115,7 @@ impl Owners {
     }
 }
 
+/// Converts a host name or a wildcard into a key of the maps in [`Owners`]: lower case, and without a leading `*`.
 fn to_key(name: &str) -> String {
     name.trim_start_matches('*').to_ascii_lowercase()
 }

@@ -16,7 +16,8 @@ pub enum Referent {
 }
 
 impl Referent {
-    /// Classifies a request by its resource and by the `type` that its field selector demands.
+    /// Determines which type of object an API request asks for. `secret_type` is the Secret `type` that the request's
+    /// field selector requires, if any.
     pub fn of(resource: &str, secret_type: Option<&str>) -> Option<Referent> {
         match resource {
             "secrets" => [Self::TlsSecret, Self::OpaqueSecret].into_iter().find(|r| r.secret_type() == secret_type),
@@ -33,7 +34,8 @@ impl Referent {
         }
     }
 
-    /// Returns whether an Ingress refers to such an object in its own namespace.
+    /// Returns whether an Ingress refers to the object of this type that is called `name` in the Ingress's own
+    /// namespace.
     pub fn is_named_by(self, ingress: &Value, name: &str) -> bool {
         let annotations: &[&str] = match self {
             Self::TlsSecret => &["proxy-ssl-secret"],
@@ -47,7 +49,8 @@ impl Referent {
     }
 }
 
-/// Returns the name in `NAME` or `NAMESPACE/NAME`, unless the namespace is not that of the Ingress.
+/// Returns the name from a reference of the form `NAME` or `NAMESPACE/NAME`. Returns `None` if the reference points to
+/// a namespace other than the Ingress's.
 pub fn local_name<'a>(ingress: &Value, reference: &'a str) -> Option<&'a str> {
     let (namespace, name) = meta::split_key(reference.trim());
     if namespace.is_empty() || namespace == meta::namespace(ingress) { Some(name) } else { None }

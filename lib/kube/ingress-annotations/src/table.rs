@@ -1,7 +1,7 @@
 //! Lists the annotations of the known Ingress controllers, and how the gateway treats each.
 //!
-//! If an Ingress has an annotation of such a controller that is missing here, it *fails closed*: it answers with status
-//! 500. A new or misspelled access restriction is therefore never ignored.
+//! If an annotation has the prefix of a known controller but is not listed here, its Ingress *fails closed*: the
+//! Ingress answers with status 500. A new or misspelled access restriction is therefore never ignored.
 
 use gateway_class::NGINX_PREFIX;
 
@@ -15,8 +15,8 @@ pub enum Support {
     Ignored,
     /// Unsupported, and the Ingress fails closed.
     FailsClosed,
-    /// Unsupported, and the host's other Ingresses of the class `nginx` fail closed too, because ingress-nginx applies
-    /// the annotation to the whole host.
+    /// Unsupported. The Ingress fails closed, and so do all Ingresses of the class `nginx` on the same host, because
+    /// ingress-nginx applies the annotation to the whole host.
     HostFailsClosed,
 }
 

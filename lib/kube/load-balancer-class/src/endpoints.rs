@@ -1,5 +1,5 @@
 //! Tracks which Services have a ready endpoint on this node. With `externalTrafficPolicy: Local`, a node announces
-//! the address of a Service only while it has such an endpoint in the family of that address.
+//! the address of a Service only while the node has a ready endpoint of the same IP family as that address.
 
 use std::collections::BTreeMap;
 
@@ -64,9 +64,9 @@ impl EndpointSlice {
 /// An index of the EndpointSlices that have a ready endpoint on this node. Other slices take no memory.
 #[derive(Debug, Default)]
 pub struct LocalEndpoints {
-    /// Keyed by the namespace and name of the slice.
+    /// Maps the namespace and name of a slice to the Service and IP family that the slice serves.
     slices: BTreeMap<(String, String), ServiceFamily>,
-    /// The number of those slices for each Service and family.
+    /// The number of entries in `slices` for each Service and IP family.
     counts: BTreeMap<ServiceFamily, usize>,
 }
 

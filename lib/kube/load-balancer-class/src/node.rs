@@ -64,7 +64,7 @@ impl Node {
 
     /// Drops what the methods above do not read, since every machine caches all Nodes.
     pub fn trim(&mut self) {
-        // Keep only `EXCLUDE_LABEL`. The label is moved to a new map, because the old map would keep its allocation.
+        // Keep only `EXCLUDE_LABEL`. Build a new map, because `retain` would not free the memory of the old map.
         self.metadata.labels = self.metadata.labels.remove_entry(EXCLUDE_LABEL).into_iter().collect();
         self.metadata.annotations = BTreeMap::new();
         self.spec = NodeSpec::default();

@@ -78,7 +78,7 @@ struct LoadBalancerIngress {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Announcement<'a> {
     Layer2,
-    /// By BGP with these communities, which are separated by spaces.
+    /// The address is announced by BGP. The string lists its BGP communities, separated by spaces.
     Bgp(&'a str),
 }
 

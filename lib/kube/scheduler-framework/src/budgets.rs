@@ -60,7 +60,7 @@ impl DisruptionBudgets {
         self.budgets.remove(&(namespace.into(), name.into()));
     }
 
-    /// Tells for each pod whether deleting it violates a budget, given that the pods before it are deleted too.
+    /// Tells for each pod whether deleting it violates a budget, assuming that all earlier pods in `pods` are deleted.
     pub fn violations<'p>(&self, pods: impl Iterator<Item = &'p Pod>) -> Vec<bool> {
         let mut remaining: Vec<(&DisruptionBudget, i64)> =
             self.budgets.values().map(|budget| (budget, budget.disruptions_allowed)).collect();

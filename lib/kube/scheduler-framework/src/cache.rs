@@ -27,7 +27,7 @@ pub struct Cache {
     free_slots: Vec<usize>,
     /// Result of [`Cache::order`]; empty if it has to be computed again.
     order: Vec<usize>,
-    /// For each pod that is bound or assumed (together: *assigned*), the slot of its node, by the pod's uid.
+    /// Maps the uid of each *assigned* pod to the slot of its node. A pod is assigned if it is bound or assumed.
     assigned: HashMap<Arc<str>, usize>,
     /// For each PersistentVolumeClaim, by namespace and name, the number of assigned pods that use it.
     claim_users: HashMap<(String, String), usize>,
@@ -35,7 +35,7 @@ pub struct Cache {
     assumed: HashSet<Arc<str>>,
     /// Nominated pods by node name.
     nominated_pods: HashMap<Arc<str>, Vec<Arc<Pod>>>,
-    /// Names of nominated nodes by uid of the pod.
+    /// Maps the uid of each nominated pod to the name of its node.
     nominated_nodes: HashMap<Arc<str>, Arc<str>>,
     namespaces: HashMap<Box<str>, Arc<Labels>>,
     index: TopologyIndex,
@@ -175,7 +175,8 @@ impl Cache {
             self.order.clear();
         }
         self.count_images(old.as_deref(), Some(&node));
-        // If the index depends on what changed, subtract the old node from the index and then add the new node.
+        // The topology index depends on labels and taints. If they changed, subtract the old node from the index here,
+        // and add the new node below.
         let affects_index = old.as_ref().is_none_or(|old| old.labels != node.labels || old.taints != node.taints);
         if affects_index {
             self.index_node(slot, -1);
@@ -260,7 +261,7 @@ impl Cache {
         self.remove_pod(uid)
     }
 
-    /// Removes a pod from its node. Simulations call this too.
+    /// Removes a pod from its node, either permanently or as a step of [`Cache::simulate`].
     pub fn remove_pod(&mut self, uid: &str) -> Option<Arc<Pod>> {
         let slot = self.assigned.remove(uid)?;
         let pod = self.nodes[slot].remove_pod(uid)?;
@@ -281,7 +282,7 @@ impl Cache {
         Some(pod)
     }
 
-    /// Adds a pod to the node in its `node_name`. Simulations call this too.
+    /// Adds a pod to the node in its `node_name`, either permanently or as a step of [`Cache::simulate`].
     pub fn add_pod(&mut self, pod: Arc<Pod>) {
         let slot = self.slot_for(&pod.node_name);
         self.version += 1;

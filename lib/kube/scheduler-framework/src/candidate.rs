@@ -14,7 +14,7 @@ pub struct Candidate {
     pub victims: Vec<Arc<Pod>>,
     /// Number of victims whose deletion violates a PodDisruptionBudget.
     pub pdb_violations: usize,
-    /// Pods of lower priority that were nominated to this node (were waiting for room on it) and lose their nomination.
+    /// Pods of lower priority that lose their nomination to this node. A nominated pod is waiting for room on a node.
     pub displaced_nominations: Vec<Arc<Pod>>,
 }
 

@@ -19,7 +19,8 @@ use crate::profile::Profile;
 use crate::status::Status;
 use crate::topology::TopologySpreadConstraint;
 
-/// Clusters with at most this many nodes are searched completely, and at least this many feasible nodes are scored.
+/// A search never stops early before it has found this many feasible nodes. A cluster with at most this many nodes is
+/// therefore searched completely.
 const MIN_FEASIBLE_NODES_TO_FIND: usize = 100;
 
 /// No node fits the pod; upstream's `FitError` with its `Diagnosis`.
@@ -28,7 +29,7 @@ pub struct FitError {
     num_all_nodes: usize,
     /// Reason of a plugin that rejected the pod before any node was evaluated.
     pre_filter_message: Option<String>,
-    /// Number of nodes per reason; a node can have several.
+    /// The number of nodes that were rejected for each reason. One node can be rejected for several reasons.
     reasons: BTreeMap<Cow<'static, str>, usize>,
     /// Plugins that rejected the pod on some node. Their queueing hints decide when to retry.
     pub unschedulable_plugins: BTreeSet<&'static str>,
@@ -249,8 +250,8 @@ impl Search<'_, '_> {
         let attempt = self.attempt;
         let mut evaluated = 0;
         // Nodes with nominated pods need a simulation that changes the cache. The filters borrow the cache, so these
-        // nodes are collected first and evaluated after the filters are dropped. If some of them turn out not to fit,
-        // the outer loop resumes the search.
+        // nodes are collected first and evaluated after the filters are dropped. If the pod turns out not to fit on
+        // some of the collected nodes, the outer loop resumes the search.
         while evaluated < slots.len() && self.feasible.len() < enough {
             let mut with_nominated_pods = Vec::new();
             {

@@ -35,7 +35,7 @@ pub enum Normalize {
     None,
     /// Divides by the maximum.
     Max,
-    /// Divides by the maximum and reverses, so that zero is best.
+    /// Divides by the maximum and reverses the order, so that a raw score of zero gets the highest score.
     ReversedMax,
     /// Maps the minimum to 0 and the maximum to 100.
     MinMax,

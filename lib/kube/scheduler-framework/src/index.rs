@@ -55,7 +55,8 @@ impl DomainCounts {
         self.domains.len()
     }
 
-    /// Pods in the domain with the fewest, the "global minimum" of topology spreading; 0 if there are no domains.
+    /// Returns the smallest number of matching pods in any domain, or 0 if there are no domains. Topology spreading
+    /// calls this number the "global minimum".
     pub fn min(&self) -> i64 {
         self.domains_by_pods.first_key_value().map_or(0, |(pods, _)| *pods)
     }
@@ -134,7 +135,7 @@ pub struct ExistingTerm {
     pub term: Arc<PodAffinityTerm>,
     /// Sum of weights by domain; for required terms each pod weighs 1.
     pub domains: HashMap<Box<str>, i64>,
-    /// Number of pods with this term, also on nodes without the topology label.
+    /// The number of pods that have this term, including pods on nodes that lack the topology label.
     pods: usize,
 }
 
@@ -224,7 +225,8 @@ impl Placements {
             None => self.0.values().collect(),
         };
         let all = namespaces.into_iter().flat_map(HashMap::values);
-        // Replicas differ in whether they are terminating. Assume that they are not, which can only add nodes.
+        // The shared spec does not say which replicas are terminating, so assume that none is. This assumption may add
+        // needless nodes to the result, but never omits a node.
         let is_terminating = false;
         let matching = all.filter(|placed| {
             pods.matches(&placed.spec.namespace, &placed.spec.labels, is_terminating, namespace_labels)
@@ -240,7 +242,8 @@ pub struct TopologyIndex {
     placements: Placements,
     /// The affinity terms of assigned pods.
     pub terms: ExistingTerms,
-    /// Number of calls of [`TopologyIndex::ensure`], which orders queries by use.
+    /// A logical clock that each call of [`TopologyIndex::ensure`] advances. It identifies the least recently used
+    /// queries.
     clock: u64,
 }
 

@@ -39,7 +39,7 @@ const REPLICATIONCONTROLLERS: Resource =
 
 /// A change of any watched object.
 pub enum Update {
-    /// Boxed, since a pod is twice as large as the others.
+    /// The delta is boxed, because a pod is twice as large as the other kinds of objects.
     Pod(Box<Delta<PodObject>>),
     Node(Delta<NodeObject>),
     Namespace(Delta<NamespaceObject>),

@@ -54,7 +54,7 @@ impl Node {
         }
     }
 
-    /// Region and zone, empty without the labels.
+    /// Returns the node's region and zone. Each is empty if its label is missing.
     pub fn zone(&self) -> (&str, &str) {
         let of = |key| label(&self.labels, key).unwrap_or_default();
         (of("topology.kubernetes.io/region"), of("topology.kubernetes.io/zone"))
@@ -72,7 +72,8 @@ pub struct NodeInfo {
     pub pods: Vec<Arc<Pod>>,
     /// Sum of the pods' requests.
     pub requested: Resource,
-    /// Sum of the pods' requests with defaults for containers that request nothing; only for scores.
+    /// Sum of the pods' requests, where a container that requests nothing counts with default values. Only score
+    /// plugins use this sum.
     pub non_zero_requested: Resource,
     pub used_ports: Vec<HostPort>,
     /// Changes whenever the node, its pods or the pods nominated to it change. It is never 0, and no value is reused.

@@ -41,7 +41,8 @@ pub struct Unassigned {
     pub controller: Option<(Box<str>, Box<str>)>,
     pub resource_version: Box<str>,
     pub resource_claims: Vec<PodResourceClaim>,
-    /// Init containers, then the others. Empty unless one of them requests an extended resource.
+    /// The requests of the init containers, followed by those of the regular containers. The list is empty unless some
+    /// container requests an extended resource.
     pub container_requests: Vec<ContainerRequests>,
 }
 

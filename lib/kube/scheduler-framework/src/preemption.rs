@@ -87,8 +87,8 @@ fn not_eligible(reason: &str) -> NoCandidate {
     NoCandidate { message: format!("not eligible due to {reason}"), clear_nomination: false }
 }
 
-/// Tells whether earlier victims of the pod are still terminating on its nominated node. Returns false if deleting pods
-/// can no longer make that node fit, because waiting for the victims would then be pointless.
+/// Tells whether earlier victims of the pod are still terminating on its nominated node. Returns false if preemption
+/// can no longer make the pod fit on that node, because waiting for the victims would be pointless.
 fn has_terminating_victims(pod: &Pod, cache: &Cache, fit_error: &FitError) -> bool {
     let Some(slot) = cache.slot(pod.nominated_node_name()) else { return false };
     fit_error.resolvable.contains(&slot)
@@ -117,8 +117,8 @@ fn dry_run(attempt: &Attempt<'_>, cache: &mut Cache, slot: usize) -> Arc<DryRun>
 }
 
 /// Finds a minimal set of victims. It removes all pods of lower priority, and then puts back as many as still fit
-/// beside the pod. Pods whose deletion would violate a disruption budget are put back first, and within each of the two
-/// groups the more important pods come first.
+/// beside the pod. Pods whose deletion would violate a disruption budget are put back before the remaining pods. Within
+/// each of these two groups, the more important pods are put back first.
 fn select_victims_on_node(attempt: &Attempt<'_>, cache: &mut Cache, slot: usize) -> DryRun {
     let priority = attempt.pod.spec.priority;
     let node = Arc::clone(&cache.node_info(slot).node.name);

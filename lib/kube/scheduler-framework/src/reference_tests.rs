@@ -55,15 +55,17 @@ impl Model {
     /// Tells whether an affinity term of the pod `owner` selects the pod `other`.
     fn matches(&self, term: &Value, owner: &Value, other: &Value) -> bool {
         let namespace = &other["metadata"]["namespace"];
-        let listed = array(term, "/namespaces").any(|n| n == namespace);
-        let chosen = term.get("namespaceSelector").is_some_and(|selector| {
+        let namespace_is_listed = array(term, "/namespaces").any(|n| n == namespace);
+        let namespace_is_selected = term.get("namespaceSelector").is_some_and(|selector| {
             selector.as_object().is_some_and(Map::is_empty)
                 || selects(selector, &self.namespaces[namespace.as_str().unwrap()])
         });
-        let own = array(term, "/namespaces").next().is_none()
+        // A term that neither lists nor selects namespaces applies to the namespace of its owner.
+        let is_default_namespace = array(term, "/namespaces").next().is_none()
             && term.get("namespaceSelector").is_none()
             && *namespace == owner["metadata"]["namespace"];
-        (listed || chosen || own) && selects(&term["labelSelector"], &other["metadata"]["labels"])
+        (namespace_is_listed || namespace_is_selected || is_default_namespace)
+            && selects(&term["labelSelector"], &other["metadata"]["labels"])
     }
 
     /// Lists the topology domain of `node`: all nodes that have the same value for the label `key`. The list is empty
@@ -404,7 +406,7 @@ impl Both {
                 let name = any(random, &names);
                 self.model.nodes.remove(&name);
                 self.cache.remove_node(&name);
-                // The model cannot have pods on a missing node, so they go too.
+                // The model cannot have pods on a missing node, so delete the node's pods as well.
                 let assigned: Vec<String> =
                     pods.into_iter().filter(|p| self.model.pods[p]["spec"]["nodeName"] == *name).collect();
                 for pod in assigned {

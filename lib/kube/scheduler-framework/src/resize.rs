@@ -10,18 +10,19 @@ use crate::objects::{ContainerStatus, PodSpec, PodStatus};
 /// Raises the requests in a pod's spec to what its containers may still hold.
 pub fn apply_resizes(spec: &mut PodSpec, status: &PodStatus) {
     let is_infeasible = status.conditions.iter().any(|c| &*c.kind == "PodResizePending" && &*c.reason == "Infeasible");
-    // Pod-level requests are raised only if the spec has any. Container-level requests follow below.
+    // Raise the pod-level requests, but only if the spec sets pod-level requests at all.
     if let Some(actual) = &status.resources
         && !spec.resources.requests.is_empty()
     {
         let requests = &mut spec.resources.requests;
         apply_resize(requests, [&actual.requests, &status.allocated_resources], is_infeasible);
-        // The status also has totals of resources that cannot be set at pod level, so remove those again.
+        // `apply_resize` has copied every resource from the status, including totals for resources that cannot be
+        // requested at pod level. Remove those totals.
         requests.retain(|name, _| name == "cpu" || name == "memory" || name.starts_with("hugepages-"));
     }
     for container in spec.containers.iter_mut().chain(&mut spec.init_containers) {
         let mut statuses = status.container_statuses.iter().chain(&status.init_container_statuses);
-        // Without resources in the status the kubelet has not started the container yet.
+        // Skip a container whose status has no `resources`, because the kubelet has not started it yet.
         if let Some(ContainerStatus { resources: Some(actual), allocated_resources, .. }) =
             statuses.find(|status| status.name == container.name)
         {

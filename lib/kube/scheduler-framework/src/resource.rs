@@ -8,7 +8,8 @@ use serde_json::{Map, Value};
 
 use crate::objects::{Container, PodSpec};
 
-/// The CPU request that scoring assumes for a container without one, so that such pods are spread over nodes too.
+/// The CPU request that scoring assumes for a container without one, so that pods without requests do not all land on
+/// the same node.
 const DEFAULT_MILLI_CPU_REQUEST: i64 = 100;
 /// The memory request in bytes that scoring assumes for a container without one.
 const DEFAULT_MEMORY_REQUEST: i64 = 200 * 1024 * 1024;
@@ -44,7 +45,7 @@ impl Resource {
         resource
     }
 
-    /// Combines each amount with the other's amount of the same resource.
+    /// Combines each amount with the amount of the same resource in `other`.
     pub fn merge(&mut self, other: &Resource, combine: impl Fn(i64, i64) -> i64) {
         self.milli_cpu = combine(self.milli_cpu, other.milli_cpu);
         self.memory = combine(self.memory, other.memory);
@@ -59,7 +60,7 @@ impl Resource {
         }
     }
 
-    /// Tells whether any amount is larger than the other's.
+    /// Tells whether any amount is larger than the amount of the same resource in `other`.
     pub fn exceeds(&self, other: &Resource) -> bool {
         self.milli_cpu > other.milli_cpu
             || self.memory > other.memory

@@ -13,8 +13,8 @@ use crate::selectors::label;
 
 /// Namespace and name of a CSIStorageCapacity.
 type Key = (Box<str>, Box<str>);
-/// The objects of one StorageClass, indexed by the key and then the value of a node label that they require. Objects
-/// that require no single label value are under the empty key and value.
+/// Maps the key and the value of a node label to the CSIStorageCapacity objects whose node selector requires that
+/// label. If a selector does not fix any label to one value, the object is stored under an empty label key and value.
 type ByLabel = HashMap<Box<str>, HashMap<Box<str>, BTreeSet<Key>>>;
 
 #[derive(Debug, PartialEq)]
@@ -28,7 +28,7 @@ struct Capacity {
 }
 
 impl Capacity {
-    /// Returns `None` for an object without nodes or without a size, which offers nothing.
+    /// Returns `None` if the object offers no space, because it has no size or no valid node selector.
     fn read(object: &CapacityObject) -> Option<Capacity> {
         let largest = quantity(&object.maximum_volume_size).or_else(|| quantity(&object.capacity))?.value();
         if !object.node_topology.is_object() {
@@ -101,7 +101,8 @@ impl StorageCapacities {
     /// node with these labels, or `None` if the volume fits nowhere.
     pub fn free_space(&self, class: &str, bytes: i64, labels: &Labels) -> Option<i64> {
         let by_label = self.by_class.get(class).into_iter().flatten();
-        // For each indexed label key, look up the node's value. The empty key finds the objects without such a label.
+        // For each indexed label key, look up the node's value. No node has a label with an empty key, so that lookup
+        // yields the empty value, and finds the objects that are not indexed by any label.
         let keys = by_label.filter_map(|(name, by_value)| by_value.get(label(labels, name).unwrap_or_default()));
         let candidates = keys.flatten().filter_map(|key| self.all.get(key));
         let usable = candidates.filter(|capacity| capacity.largest >= bytes && capacity.nodes.matches(Some(labels)));

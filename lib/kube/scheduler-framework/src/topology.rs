@@ -1,8 +1,8 @@
 //! Parses the constraints of a pod that depend on where other pods run: topology spread constraints, and pod affinity
 //! and anti-affinity terms.
 //!
-//! Both need to know how many matching pods there are per topology domain. A [`CountQuery`] describes such a count; the
-//! [topology index](crate::index) keeps it up to date.
+//! Both kinds of constraint need to know how many matching pods there are per topology domain. A [`CountQuery`]
+//! describes such a count; the [topology index](crate::index) keeps it up to date.
 //!
 //! A *topology domain* is the set of nodes that have the same value for the label named by `topologyKey`.
 
@@ -161,8 +161,8 @@ pub fn read_spread_constraints(
     tolerations: &Arc<[Toleration]>,
 ) -> Vec<TopologySpreadConstraint> {
     let is_hard = |c: &Value| tree::str_at(c, &["whenUnsatisfiable"]) != "ScheduleAnyway";
-    // A node counts for a hard constraint only if it has the topology keys of all hard constraints. The same holds
-    // among the soft constraints.
+    // A node counts for a hard constraint only if it has the topology keys of all hard constraints. Likewise, it counts
+    // for a soft constraint only if it has the keys of all soft constraints.
     let topology_keys = |hard: bool| -> Arc<[String]> {
         constraints
             .iter()
@@ -270,7 +270,8 @@ pub struct PodAffinity {
     pub required: Vec<Arc<PodAffinityTerm>>,
     /// Preferred terms with their weights.
     pub preferred: Vec<(i64, Arc<PodAffinityTerm>)>,
-    /// Counts of the pods that match all required terms at once, one for the topology key of each term.
+    /// One query for each required term. Each query counts the pods that match all required terms at once, grouped by
+    /// the topology key of its own term.
     pub all_required: Vec<Arc<CountQuery>>,
 }
 

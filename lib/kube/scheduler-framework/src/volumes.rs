@@ -64,7 +64,7 @@ pub enum Conflict {
 /// Decisions about a pod's unbound claims, to be written before the pod is bound; upstream's `PodVolumes`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PodVolumes {
-    /// Names of existing volumes with the claims that get them.
+    /// Each entry has the name of an existing volume and the claim to bind it to.
     pub static_bindings: Vec<(Box<str>, ClaimKey)>,
     /// Claims for which volumes are provisioned.
     pub dynamic_provisions: Vec<ClaimKey>,
@@ -105,7 +105,8 @@ pub struct Volumes {
     claims: HashMap<ClaimKey, ClaimObject>,
     volumes: HashMap<Box<str>, Volume>,
     classes: HashMap<Box<str>, ClassObject>,
-    /// The CSI drivers of each node, with the numbers of volumes that they can attach.
+    /// Maps a node name and a CSI driver name to the number of volumes that the driver can attach to the node. `None`
+    /// means that there is no limit.
     limits: HashMap<Box<str>, HashMap<Box<str>, Option<i64>>>,
     /// Static bindings that the informers have not confirmed yet, by volume.
     assumed: HashMap<Box<str>, ClaimKey>,
@@ -257,7 +258,8 @@ impl Volumes {
         self.limits.get(node).is_some_and(|drivers| drivers.contains_key(driver))
     }
 
-    /// Names the drivers of a pod's claims that a node must have before it gets the pod.
+    /// Returns the CSI drivers that must be installed on a node before the pod can be scheduled there. These are the
+    /// drivers of the pod's claims that set `preventPodSchedulingIfMissing`.
     pub fn required_drivers(&self, pod: &Pod) -> BTreeSet<&str> {
         let claims = pod.volume_claims().filter_map(|(name, _)| self.claim(&pod.spec.namespace, &name));
         let drivers = claims.filter_map(|claim| match self.volume(&claim.spec.volume_name) {
@@ -265,7 +267,7 @@ impl Volumes {
             None => self.classes.get(&claim.spec.storage_class_name).map(|class| &*class.provisioner),
         });
         drivers
-            .filter(|name| self.drivers.get(*name).is_some_and(|own| own.prevent_pod_scheduling_if_missing))
+            .filter(|name| self.drivers.get(*name).is_some_and(|driver| driver.prevent_pod_scheduling_if_missing))
             .collect()
     }
 
@@ -294,7 +296,7 @@ impl Volumes {
         let (bound, unbound): (Vec<_>, Vec<_>) = claims.partition(|claim| self.claim_state(claim) == ClaimState::Bound);
         let bound = bound.iter().map(|claim| self.volume(&claim.spec.volume_name)).collect();
         let mut delay_binding: Vec<_> = unbound.into_iter().map(|claim| self.unbound_claim(claim)).collect();
-        // As in upstream, smaller claims choose first. The key makes duplicates adjacent.
+        // As in upstream, smaller claims choose first. Sorting by key as well makes duplicates adjacent for `dedup_by`.
         delay_binding.sort_by(|a, b| (a.bytes, &a.key).cmp(&(b.bytes, &b.key)));
         // A pod may name a claim twice.
         delay_binding.dedup_by(|a, b| a.key == b.key);
@@ -375,8 +377,9 @@ impl Volumes {
     }
 
     /// Returns, for each StorageClass of the claims, the requested bytes as a percentage of the available bytes. If any
-    /// claim gets an existing volume on the node, only such claims count, and the sizes of their volumes are available.
-    /// Otherwise the free space that the CSI driver reports is available.
+    /// claim gets an existing volume on the node, the claims that need provisioning are ignored, and the available
+    /// bytes are the sizes of the chosen volumes. If all claims need provisioning, the available bytes are the free
+    /// space that the CSI driver reports.
     pub fn utilizations(&self, delay_binding: &[UnboundClaim<'_>], node: &Node) -> Vec<i64> {
         let bindings = self.find_pod_volumes(delay_binding, node).unwrap_or_default().static_bindings;
         let mut classes: BTreeMap<&str, ClassUsage> = BTreeMap::new();
@@ -425,8 +428,8 @@ impl Volumes {
             && (class.allowed_topologies.is_empty() || class.allowed_topologies.iter().any(matches))
     }
 
-    /// Reserves the volumes of static bindings, and ties the other claims to the node, until the informers confirm
-    /// these decisions.
+    /// Reserves the volumes of static bindings, and ties the claims that need provisioning to the node, until the
+    /// informers confirm these decisions.
     pub fn assume(&mut self, pod_volumes: &PodVolumes, node: &str) {
         self.version += 1;
         let is_free = |name: &str| self.volumes.get(name).is_some_and(|volume| volume.object.spec.claim_ref.is_none());

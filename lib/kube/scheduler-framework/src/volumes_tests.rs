@@ -15,7 +15,7 @@ fn read<T: DeserializeOwned>(object: Value) -> T {
 }
 
 /// Builds a cluster with the node n1 in zone a, the node n2 in zone b, and three StorageClasses: `local` has only
-/// static volumes, `made` provisions volumes in zone a, and `now` binds claims immediately.
+/// static volumes, `dynamic` provisions volumes in zone a, and `now` binds claims immediately.
 fn storage() -> Cache {
     let zone =
         |zone: &'static str| move |n: &mut Value| n["metadata"]["labels"]["topology.kubernetes.io/zone"] = zone.into();
@@ -23,7 +23,7 @@ fn storage() -> Cache {
     let topologies = json!([{"matchLabelExpressions": [{"key": "topology.kubernetes.io/zone", "values": ["a"]}]}]);
     for (name, provisioner, mode, allowed) in [
         ("local", "kubernetes.io/no-provisioner", "WaitForFirstConsumer", json!([])),
-        ("made", "example.com/csi", "WaitForFirstConsumer", topologies),
+        ("dynamic", "example.com/csi", "WaitForFirstConsumer", topologies),
         ("now", "example.com/csi", "Immediate", json!([])),
     ] {
         let class = json!({"metadata": {"name": name}, "provisioner": provisioner, "volumeBindingMode": mode,
@@ -63,13 +63,13 @@ fn volume(cache: &mut Cache, name: &str, size: &str, on: &str, change: impl Fn(&
 }
 
 /// Builds a pod that mounts the claim.
-fn user(name: &str, claim: &str) -> Pod {
+fn claim_pod(name: &str, claim: &str) -> Pod {
     pod(name, |p| p["spec"]["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": claim}}]))
 }
 
 /// Tries to schedule a pod that mounts the claim, and returns the reason why that fails.
 fn message(cache: &mut Cache, claim: &str) -> String {
-    schedule(cache, &user("p", claim), &[]).unwrap_err().message()
+    schedule(cache, &claim_pod("p", claim), &[]).unwrap_err().message()
 }
 
 #[test]
@@ -97,27 +97,27 @@ fn a_bound_claim_selects_the_node() {
     let mut cache = storage();
     volume(&mut cache, "disk", "5Gi", "n2", |_| {});
     claim(&mut cache, "data", "local", bound_to("disk"));
-    assert_eq!(schedule(&mut cache, &user("p", "data"), &[]).as_deref(), Ok("n2"));
+    assert_eq!(schedule(&mut cache, &claim_pod("p", "data"), &[]).as_deref(), Ok("n2"));
 }
 
 #[test]
 fn unbound_claims_get_the_smallest_volume_or_a_new_one() {
     let mut cache = storage();
-    // `right` is the best match for 5 GiB. `kept` and `gold` would be closer in size, but `kept` is reserved for
+    // `right` is the best match for 5 GiB. `held` and `gold` would be closer in size, but `held` is reserved for
     // another claim, and `gold` has a VolumeAttributesClass that the claim does not ask for.
     volume(&mut cache, "small", "1Gi", "n2", |_| {});
     volume(&mut cache, "large", "50Gi", "n2", |_| {});
     volume(&mut cache, "right", "6Gi", "n2", |_| {});
-    volume(&mut cache, "kept", "5Gi", "n2", |v| v["spec"]["claimRef"] = json!({"namespace": "n", "name": "other"}));
+    volume(&mut cache, "held", "5Gi", "n2", |v| v["spec"]["claimRef"] = json!({"namespace": "n", "name": "other"}));
     volume(&mut cache, "gold", "5Gi", "n2", |v| v["spec"]["volumeAttributesClassName"] = "gold".into());
     claim(&mut cache, "data", "local", |_| {});
-    claim(&mut cache, "new", "made", |_| {});
-    assert_eq!(schedule(&mut cache, &user("p", "data"), &[]).as_deref(), Ok("n2"));
-    assert_eq!(schedule(&mut cache, &user("p", "new"), &[]).as_deref(), Ok("n1"), "only zone a is provisioned");
+    claim(&mut cache, "new", "dynamic", |_| {});
+    assert_eq!(schedule(&mut cache, &claim_pod("p", "data"), &[]).as_deref(), Ok("n2"));
+    assert_eq!(schedule(&mut cache, &claim_pod("p", "new"), &[]).as_deref(), Ok("n1"), "only zone a is provisioned");
 
     let pod_volumes = |cache: &Cache, name: &str, on: &str| {
         let slot = cache.slot(on).unwrap();
-        let claims = cache.volumes.pod_volume_claims(&user("p", name));
+        let claims = cache.volumes.pod_volume_claims(&claim_pod("p", name));
         cache.volumes.find_pod_volumes(&claims.delay_binding, &cache.node_info(slot).node)
     };
     let key = |name: &str| ("n".into(), name.into());
@@ -185,7 +185,7 @@ fn provisioning_is_checked_only_after_the_write_is_seen() {
         ),
         ("11", Some("n1"), Some("here"), Ok(true)),
     ] {
-        claim(&mut cache, "new", "made", |c| {
+        claim(&mut cache, "new", "dynamic", |c| {
             if let Some(volume) = bound {
                 bound_to(volume)(c);
             }
@@ -205,7 +205,7 @@ fn new_volumes_need_free_capacity_if_their_driver_reports_capacity() {
     cache.volumes.set_class("any", Some(read(class)));
     claim(&mut cache, "new", "any", |_| {});
     // The same pod spec is used throughout, so that a stale cached filter result would fail the test.
-    let pod = user("p", "new");
+    let pod = claim_pod("p", "new");
     // Returns the chosen node, or else the error message.
     let outcome = |cache: &mut Cache| schedule(cache, &pod, &[]).unwrap_or_else(|error| error.message());
     // Publishes the free storage of a node as a CSIStorageCapacity.
@@ -243,7 +243,7 @@ fn the_node_with_the_most_free_storage_is_preferred() {
         cache.volumes.set_driver("d", Some(read(json!({"storageCapacity": true}))));
         claim(&mut cache, "new", "any", |_| {});
         // The claim `new` is scored by each node's CSIStorageCapacity, and `existing` by the size of each node's static
-        // volume. The loop below gives both the same size.
+        // volume. The loop below gives a node's CSIStorageCapacity and its static volume the same size.
         claim(&mut cache, "existing", "local", |_| {});
         for (node, size) in ["n1", "n2"].into_iter().zip(sizes) {
             cache.volumes.set_capacity(&read(json!({"metadata": {"name": node}, "storageClassName": "any",
@@ -251,7 +251,7 @@ fn the_node_with_the_most_free_storage_is_preferred() {
             volume(&mut cache, node, size, node, |_| {});
         }
         for claim in ["new", "existing"] {
-            assert_eq!(schedule(&mut cache, &user("p", claim), &[]).as_deref(), Ok(expected), "{claim}");
+            assert_eq!(schedule(&mut cache, &claim_pod("p", claim), &[]).as_deref(), Ok(expected), "{claim}");
         }
     }
 }
@@ -259,7 +259,7 @@ fn the_node_with_the_most_free_storage_is_preferred() {
 #[test]
 fn a_driver_can_keep_pods_from_nodes_that_lack_it() {
     let mut cache = storage();
-    claim(&mut cache, "new", "made", |_| {});
+    claim(&mut cache, "new", "dynamic", |_| {});
     volume(&mut cache, "v", "5Gi", "n1", |v| v["spec"]["csi"] = json!({"driver": "example.com/csi"}));
     claim(&mut cache, "bound", "local", bound_to("v"));
     let missing = "0/2 nodes are available: 2 example.com/csi CSI driver is not installed on the node.";
@@ -270,7 +270,7 @@ fn a_driver_can_keep_pods_from_nodes_that_lack_it() {
         cache.volumes.set_driver("example.com/csi", Some(read(json!({"preventPodSchedulingIfMissing": prevents}))));
         cache.volumes.set_limits("n1", Some(&read(json!({"spec": {"drivers": drivers}}))));
         for claim in ["new", "bound"] {
-            assert_eq!(schedule(&mut cache, &user("p", claim), &[]).unwrap_or_else(|e| e.message()), expected);
+            assert_eq!(schedule(&mut cache, &claim_pod("p", claim), &[]).unwrap_or_else(|e| e.message()), expected);
         }
     }
 }
@@ -291,14 +291,14 @@ fn read_write_once_pod_and_volume_limits() {
     });
     claim(&mut cache, "c2", "local", bound_to("v2"));
     // The ReadWriteOncePod claim is in use, so no node can take a second pod that mounts it.
-    assign(&mut cache, &user("first", "c1"), "n1");
+    assign(&mut cache, &claim_pod("first", "c1"), "n1");
     let once = "node has pod using PersistentVolumeClaim with the same name and ReadWriteOncePod access mode";
     assert_eq!(message(&mut cache, "c1"), format!("0/2 nodes are available: 2 {once}."));
 
     // n1 allows one volume of the driver, which the pod `first` already uses.
     let limits = json!({"spec": {"drivers": [{"name": "d", "allocatable": {"count": 1}}]}});
     cache.volumes.set_limits("n1", Some(&read(limits)));
-    assert_eq!(schedule(&mut cache, &user("p", "c2"), &[]).as_deref(), Ok("n2"), "n1 is at its volume limit");
+    assert_eq!(schedule(&mut cache, &claim_pod("p", "c2"), &[]).as_deref(), Ok("n2"), "n1 is at its volume limit");
     let limits = json!({"spec": {"drivers": [{"name": "d", "allocatable": {"count": 0}}]}});
     cache.volumes.set_limits("n2", Some(&read(limits)));
     assert_eq!(message(&mut cache, "c2"), "0/2 nodes are available: 2 node(s) exceed max volume count.");

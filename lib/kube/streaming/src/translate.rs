@@ -80,7 +80,7 @@ enum Reply {
 }
 
 impl Channels {
-    /// The streams to open, in the order in which backends expect them.
+    /// Creates the channels for the requested streams, in the order in which backends expect the streams to be opened.
     pub fn new(streams: StreamOptions) -> Self {
         // Each row has the channel number, the SPDY stream type, and whether the stream is opened.
         let kinds = [
@@ -191,7 +191,7 @@ where
     }
     // The client's input is held back until the backend has accepted all streams.
     let (accepted, may_send) = oneshot::channel();
-    // `deliver` takes `channels`, so the client's direction gets its own copy for looking up stream IDs.
+    // `deliver` takes `channels`, so `forward` gets its own copy, in which it only looks up stream IDs.
     let client_channels = Channels::new(streams);
     let pongs = sender.clone();
     let writer = tokio::spawn(task::isolated(write_all(to_backend, queue)));
@@ -233,7 +233,8 @@ where
         if let Some(bytes) = channels.on_client_message(&data)
             && sender.send(bytes).await.is_err()
         {
-            // The backend connection is closed; the other direction reports that to the client.
+            // The backend connection is closed. Do not return, because `run` would then cancel `deliver` before the
+            // client has been told.
             return std::future::pending().await;
         }
     }
@@ -273,7 +274,8 @@ where
                     return None;
                 }
             }
-            // If the queue is full, drop the pong: the queued data shows liveness too.
+            // If the queue is full, drop the reply to the ping. The queued data will show the backend that the
+            // connection is alive.
             Reply::ToBackend(bytes) => drop(pongs.try_send(bytes)),
             Reply::Nothing => {}
         }

@@ -38,7 +38,7 @@ pub struct Series {
     pub count: u32,
     /// Time of the first occurrence.
     pub first: Timestamp,
-    /// True if the Event aggregates different messages. It then shows the latest.
+    /// True if the Event aggregates different messages. An aggregated Event shows the latest message.
     pub combined: bool,
 }
 
@@ -68,12 +68,14 @@ struct TokenBucket {
 }
 
 impl Correlator {
-    /// Counts an occurrence. Returns `None` if the spam filter drops it, in which case it is still counted.
+    /// Counts an occurrence and returns its series. Returns `None` if the spam filter drops the occurrence. A dropped
+    /// occurrence is included in the count of its series nevertheless.
     pub fn correlate(&mut self, event: &Occurrence<'_>, now: Timestamp) -> Option<Series> {
         let Occurrence { object, kind, reason, message, .. } = *event;
         let by_reason = self.hasher.hash_one((object, kind, reason));
         let combined = self.should_aggregate(by_reason, self.hasher.hash_one(message), now);
-        // Aggregated events share one series. Otherwise, only identical events do.
+        // Aggregated events share one series, whatever their messages. An event that is not aggregated shares its
+        // series only with identical events.
         let key = if combined { by_reason } else { self.hasher.hash_one(event) };
         let series = match self.series.get(key) {
             Some(earlier) => Series { count: earlier.count.saturating_add(1), ..earlier },
@@ -215,7 +217,8 @@ mod tests {
             recent.put(key, key);
         }
         assert!(recent.young.len() + recent.old.len() <= CACHE_SIZE);
-        // The cache keeps at least the latest 2,048 keys, which include 8,500, and at most 4,096, which exclude 1,000.
+        // The cache keeps at least the latest 2,048 keys, so key 8,500 must be present. It keeps at most the latest
+        // 4,096 keys, so key 1,000 must be gone.
         assert_eq!([7, 9_999, 8_500, 1_000].map(|key| recent.get(key)), [Some(7), Some(9_999), Some(8_500), None]);
     }
 }

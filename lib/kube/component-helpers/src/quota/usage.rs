@@ -12,18 +12,20 @@ use crate::devices::{CLASS_RESOURCE_PREFIX, EXTENDED_CLAIM, extended_claim_name}
 use crate::resource::{Amount as _, ResourceList, is_native_resource, pod_totals, quantity, resource_list};
 use crate::storage::class_of;
 
-/// Follows the StorageClass name in a quota's resource name.
+/// The text after the StorageClass name in a quota's resource name, as in
+/// `gold.storageclass.storage.k8s.io/requests.storage`.
 const CLASS_SUFFIX: &str = "storageclass.storage.k8s.io";
 /// Resources that are also counted under their plain name, which predates `count/`.
 const LEGACY_COUNT_NAMES: [&str; 7] =
     ["configmaps", "persistentvolumeclaims", "pods", "replicationcontrollers", "resourcequotas", "secrets", "services"];
-/// Follows the DeviceClass name in a quota's resource name.
+/// The text after the DeviceClass name in a quota's resource name, as in `gpu.deviceclass.resource.k8s.io/devices`.
 const DEVICE_CLASS_SUFFIX: &str = "deviceclass.resource.k8s.io/devices";
 /// Maximum number of devices allocated to one claim.
 const MAX_DEVICES: i64 = 32;
 
-/// Returns the group and plural of the objects that count towards a name in `spec.hard`. Some valid names count
-/// nothing, such as `limits.example.com/gpu`. Upstream's counterpart is each evaluator's `MatchingResources`.
+/// Returns the group and plural of the objects that count towards a name in `spec.hard`. Returns `None` if no objects
+/// count towards the name, which is the case even for some valid names, such as `limits.example.com/gpu`. Upstream's
+/// counterpart is each evaluator's `MatchingResources`.
 pub fn counted_resource(name: &str) -> Option<(&str, &str)> {
     if let Some(counted) = name.strip_prefix("count/") {
         let (plural, group) = counted.split_once('.').unwrap_or((counted, ""));
@@ -39,7 +41,8 @@ pub fn counted_resource(name: &str) -> Option<(&str, &str)> {
     }
 }
 
-/// Returns the object's usage by the names of `spec.hard`. The caller checks the quota's scopes.
+/// Returns the object's usage, keyed by the resource names that a quota uses in `spec.hard`. The caller checks the
+/// quota's scopes.
 pub fn object_usage(group: &str, plural: &str, object: &Value, now: Timestamp) -> ResourceList {
     let one = Quantity::from_value(1);
     let count = if group.is_empty() { format!("count/{plural}") } else { format!("count/{plural}.{group}") };
@@ -108,7 +111,8 @@ fn is_pod_resource(name: &str) -> bool {
     }
 }
 
-/// Tells whether a name in `spec.hard` is that of an extended resource, to which [`extended_usage`] can add.
+/// Returns true if a name in `spec.hard` limits the requests for an extended resource. The devices of ResourceClaims
+/// can count towards such a name; see [`extended_usage`].
 pub fn counts_claimed_devices(name: &str) -> bool {
     name.strip_prefix("requests.").is_some_and(|r| !is_native_resource(r) || r.starts_with(CLASS_RESOURCE_PREFIX))
 }
@@ -135,10 +139,13 @@ pub fn extended_usage<'a>(
         }
     }
     let is_scheduler_claim_of = |pod: &&Value| {
-        let named = pod["status"]["extendedResourceClaimStatus"]["resourceClaimName"].as_str().map(str::to_owned);
+        // The pod's status names its claim. If it does not yet, expect the name that the scheduler would choose.
+        let name_in_status =
+            pod["status"]["extendedResourceClaimStatus"]["resourceClaimName"].as_str().map(str::to_owned);
+        let expected_name = name_in_status.unwrap_or_else(|| extended_claim_name(meta::name(pod), meta::uid(pod)));
         meta::annotation(claim, EXTENDED_CLAIM) == Some("true")
             && meta::is_controlled_by(claim, pod)
-            && meta::name(claim) == named.unwrap_or_else(|| extended_claim_name(meta::name(pod), meta::uid(pod)))
+            && meta::name(claim) == expected_name
     };
     if let Some(pod) = owner.filter(is_scheduler_claim_of) {
         for (name, charged) in object_usage("", "pods", pod, now) {
@@ -185,8 +192,8 @@ fn add_pvc_usage(used: &mut ResourceList, claim: &Value) {
     }
 }
 
-/// Counts the worst-case number of devices per class. Mode `All` counts as the maximum per claim; among subrequests,
-/// the largest of each class counts.
+/// Counts the worst-case number of devices per class. A request with the allocation mode `All` counts as
+/// [`MAX_DEVICES`]. If a request has alternatives (`firstAvailable`), the largest alternative of each class counts.
 fn devices_by_class(claim: &Value) -> ResourceList {
     let mut used = ResourceList::new();
     let count = |request: &Value| {

@@ -10,7 +10,8 @@ use apimachinery::tree;
 use client::resource::CUSTOMRESOURCEDEFINITIONS;
 use serde_json::Value;
 
-/// Asserts that a built-in kind has every field that `T` reads. A misspelt field would otherwise read as absent.
+/// Asserts that a built-in kind has every field that `T` reads. This catches a misspelt field name, which serde would
+/// silently treat as an absent field.
 ///
 /// The fields of a struct that uses `#[serde(flatten)]` cannot be seen, and are not checked.
 #[track_caller]
@@ -33,7 +34,8 @@ fn assert_fields_exist_in<T: Object>(kind: TypeRef<'_>) {
     assert!(unknown.is_empty(), "{} has no fields {unknown:?}", T::RESOURCE.kind);
 }
 
-/// Compares the struct that `T` has at `path` with the schema of that place, and then all structs inside it.
+/// Checks the struct that is nested in `T` at `path` against `shape`, the schema for that path, and recurses into its
+/// fields. Adds the path of each field that the schema lacks to `unknown`.
 fn find_unknown_fields<T: Object>(path: &mut Vec<&'static str>, mut shape: Shape<'_>, unknown: &mut Vec<String>) {
     while let Shape::List(element) | Shape::Map(element) = shape {
         shape = element.shape();
@@ -86,7 +88,8 @@ fn compare(path: &str, old: &Value, new: &Value, found: &mut Vec<String>) {
     if let (Value::Object(old_fields), Value::Object(new_fields)) = (old, new) {
         let added = new_fields.keys().filter(|name| !old_fields.contains_key(*name));
         for name in old_fields.keys().chain(added) {
-            // A property that is itself called `description` has an object as its value.
+            // Skip the schema keyword `description`, whose value is a string. A property that happens to be named
+            // `description` has an object as its value, and must be compared.
             let is_description = name == "description" && (old[name].is_string() || new[name].is_string());
             if !is_description {
                 compare(&format!("{path}.{name}"), &old[name], &new[name], found);

@@ -18,7 +18,8 @@ use tokio::time::sleep;
 use super::handler::ApiRequest;
 use super::{ApiError, Server, watch};
 
-/// Every request takes some time. Otherwise a busy loop would stop the simulated clock, and no timeout could end it.
+/// The minimum duration of a request. The simulated clock advances only while all tasks wait. If requests took no time,
+/// a busy loop of requests would stop the clock, and no timeout could end the loop.
 const MIN_LATENCY: Duration = Duration::from_millis(1);
 
 /// A handle to the connection of one process. It is cheap to clone.
@@ -54,7 +55,8 @@ impl Link {
 
     /// Delivers a request and its reply. Returns `None` if the reply is lost.
     async fn exchange(self, request: ApiRequest) -> Option<Response<Body>> {
-        // Background requests are those for Leases and Events. Like reads, they are only delayed or failed.
+        // Background requests are those for Leases and Events. Like reads, they can be delayed or fail with status 500,
+        // but suffer no other faults.
         let is_background = request.key.is_background();
         let faults = if request.method == Method::GET || is_background {
             self.server.injector.lock().for_background_request()

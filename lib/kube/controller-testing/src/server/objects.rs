@@ -49,7 +49,7 @@ impl ObjectKey {
         self.plural == LEASES.plural || self.plural == EVENTS.plural
     }
 
-    /// Returns the name of the resource, which is also the name of its CustomResourceDefinition.
+    /// Returns the name of the resource as `PLURAL.GROUP`, which is also the name of its CustomResourceDefinition.
     fn resource(&self) -> String {
         format!("{}.{}", self.plural, self.group)
     }
@@ -93,7 +93,7 @@ pub(super) struct Collection {
 /// The state of the simulated cluster at one instant.
 #[derive(Default)]
 pub struct Objects {
-    /// Keyed by [`ObjectKey::resource`], like `custom_kinds`.
+    /// This map and `custom_kinds` are keyed by `PLURAL.GROUP`; see [`ObjectKey::resource`].
     collections: BTreeMap<String, Collection>,
     custom_kinds: HashMap<String, Arc<Kind>>,
     /// The resource version of the latest change.
@@ -118,12 +118,12 @@ impl Objects {
 
     pub(crate) fn restore(&mut self, Snapshot(wanted): &Snapshot) {
         let Snapshot(present) = self.snapshot();
-        let is_same_object = |entry, object: &Value| wanted.get(entry).is_some_and(|old| old.uid() == object.uid());
+        let is_in_snapshot = |entry, object: &Value| wanted.get(entry).is_some_and(|old| old.uid() == object.uid());
         for (entry, object) in &present {
             // Remove the objects that the snapshot lacks. CustomResourceDefinitions are never removed, because that
             // would remove their custom resources too.
             let key = ObjectKey::from_snapshot(entry);
-            if !is_same_object(entry, object) && key.plural != CUSTOMRESOURCEDEFINITIONS.plural {
+            if !is_in_snapshot(entry, object) && key.plural != CUSTOMRESOURCEDEFINITIONS.plural {
                 self.remove(&key);
             }
         }

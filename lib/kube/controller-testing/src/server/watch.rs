@@ -93,7 +93,8 @@ impl Watch {
         }
     }
 
-    /// Converts a change into an event, unless the watch selects neither state of the object.
+    /// Converts a change into an event. Returns `None` if the object matches the watch's namespace and selectors
+    /// neither before nor after the change.
     fn to_event(&self, entry: &LogEntry) -> Option<Bytes> {
         let old = entry.old.as_deref().filter(|old| self.request.selects(old));
         let new = entry.new.as_deref().filter(|new| self.request.selects(new));

@@ -30,7 +30,8 @@ pub(super) struct Cache<T> {
     subscribers: Vec<mpsc::UnboundedSender<Notification<T>>>,
 }
 
-/// Finds objects by a key that several of them can share. The inner maps are keyed by [`CachedObject::address`].
+/// Maps an index key to all objects that have that key. Each inner map serves as a set of objects, which are identified
+/// by [`CachedObject::address`].
 pub(super) struct Index<T>(HashMap<Box<str>, HashMap<usize, CachedObject<T>>>);
 
 impl<T> Index<T> {
@@ -141,7 +142,9 @@ impl<T: Meta> Cache<T> {
 
     /// Replaces the content with that of a new list, and publishes the differences.
     pub fn replace(&mut self, listed: Cache<T>) {
-        // The subscribers stay with the old cache until the end, so that `self` can be borrowed while `old` publishes.
+        // From here on, `self` holds the new objects, and `old` holds the previous objects and the subscribers.
+        // Publishing through `old` lets the loop below iterate over `self` at the same time. The subscribers are moved
+        // back at the end.
         let mut old = std::mem::replace(self, listed);
         let mut vanished = Vec::new();
         for (namespace, name, cached) in old.entries() {

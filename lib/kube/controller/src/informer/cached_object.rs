@@ -36,9 +36,9 @@ enum Form<T> {
 /// An object of a compact cache.
 struct Text<T> {
     json: Json,
-    /// The result of the last decoding, for as long as a reader or the [`TextStorage`] holds it.
+    /// The result of the last decoding. It can be reused for as long as a reader or the [`TextStorage`] keeps it alive.
     decoded: Mutex<Weak<T>>,
-    /// See [`CachedObject::typed`].
+    /// The cached result of [`CachedObject::typed`].
     typed: OnceLock<Arc<dyn Any + Send + Sync>>,
     storage: Arc<TextStorage<T>>,
 }
@@ -52,8 +52,9 @@ enum Json {
 pub(crate) struct TextStorage<T> {
     encode: fn(&T) -> Vec<u8>,
     decode: fn(&[u8]) -> T,
-    /// An object is read many times when it or a related object changes, and then not for days. Keeping the objects
-    /// that were decoded last therefore avoids most decoding at little cost.
+    /// The most recently decoded objects. Reads come in bursts: an object is read many times when it or a related
+    /// object changes, and then may not be read for days. Keeping a few decoded objects therefore avoids most decoding
+    /// at little cost.
     recent: Mutex<Recent<T>>,
     /// Signals that `recent` is no longer empty.
     added: Notify,
@@ -116,7 +117,7 @@ impl<T> TextStorage<T> {
 }
 
 impl<T> CachedObject<T> {
-    /// Stores the object as text if there is a `storage`, and otherwise as it is.
+    /// Stores the object as JSON text if `storage` is given, and in decoded form if it is `None`.
     pub(crate) fn new(object: &Arc<T>, storage: Option<&Arc<TextStorage<T>>>) -> Self {
         let Some(storage) = storage else { return CachedObject(Form::Decoded(Arc::clone(object))) };
         let text = (storage.encode)(object);

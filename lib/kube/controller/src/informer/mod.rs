@@ -125,8 +125,9 @@ impl<T: Meta> Informer<T> {
 
     /// Returns the objects that exist but do not fit `T`, each with the error of its deserialization.
     ///
-    /// This happens if a later release has stored a value that this release does not know. All other methods treat such
-    /// an object as absent, so check this list before you destroy anything because an object is missing.
+    /// An object can be unreadable if a later release has stored a value that this release does not know. All other
+    /// methods treat such an object as absent, so check this list before you destroy anything because an object is
+    /// missing.
     pub fn unreadable(&self) -> Vec<(ObjectRef, String)> {
         self.cache.read().unreadable.iter().map(|(object, error)| (object.clone(), error.clone())).collect()
     }

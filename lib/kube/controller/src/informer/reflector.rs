@@ -20,7 +20,8 @@ use crate::ObjectRef;
 /// An object that does not fit `T` must not fail the watch, or a single bad object would stop all updates of the cache.
 pub(super) enum Decoded<T> {
     Object(T),
-    /// Bookmarks usually arrive in this form too, since they have nothing but a resource version.
+    /// An object that does not fit `T`. The object of a bookmark event usually ends up as this variant, because it
+    /// contains nothing but a resource version.
     Unreadable {
         identity: Identity,
         error: String,

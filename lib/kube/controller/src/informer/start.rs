@@ -118,8 +118,9 @@ pub struct InformerParams {
     pub mask: Option<&'static FieldMask>,
     /// Removes unused fields from each object to save memory. A trimmed object must never be sent back in an update.
     pub trim: Option<fn(&mut Value)>,
-    /// Stores JSON text instead of trees, for numerous objects that are rarely read. A read then takes a few
-    /// microseconds, unless the object has just changed or been read. A large resource is also compressed.
+    /// Stores JSON text instead of trees, which saves memory if there are many objects that are rarely read. Each read
+    /// must decode the text, which takes a few microseconds, unless the object has just changed or been read. Once the
+    /// cache is large, the text is compressed.
     pub compact: bool,
     /// Names the keys under which [`Informer::by_index`] finds an object.
     pub index: Option<IndexFunc>,

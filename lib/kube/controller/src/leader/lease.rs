@@ -102,8 +102,9 @@ impl Candidate {
         }
     }
 
-    /// Retries until an attempt has no error, and returns whether we hold the Lease. Conflicts are retried too, because
-    /// only a fresh read shows who leads. A repeated error is logged once.
+    /// Retries until an attempt has no error, and returns whether we hold the Lease. A conflict is retried like any
+    /// other error, because only a fresh read shows who holds the Lease. An error that repeats is logged only the first
+    /// time.
     async fn attempt_until_answered(&mut self) -> bool {
         let mut backoff = RETRY;
         let mut reported = String::new();
@@ -120,7 +121,8 @@ impl Candidate {
         }
     }
 
-    /// Writes the record that client-go leaves behind: no holder, and a duration of one second.
+    /// Releases the Lease if we still hold it. As in client-go, a released Lease has no holder and a duration of one
+    /// second.
     async fn clear_holder(&mut self) -> Result<(), Error> {
         let Some(mut lease) = self.read().await? else { return Ok(()) };
         if lease["spec"]["holderIdentity"] != self.identity.as_str() {
@@ -131,8 +133,8 @@ impl Candidate {
         self.client.update(LEASES, Some(&self.namespace), &self.name, &lease).await.map(drop)
     }
 
-    /// Acquires or renews the Lease if allowed, and returns whether we hold it. Without contention the result of the
-    /// last write is still current, so a renewal takes one request.
+    /// Acquires or renews the Lease if allowed, and returns whether we hold it. A renewal starts from the Lease that
+    /// our last write returned instead of reading it again, so it normally takes only one request.
     async fn attempt(&mut self) -> Result<bool, Error> {
         let lease = match self.held.take() {
             Some(lease) => Some(lease),

@@ -97,7 +97,8 @@ impl LeaderElector {
     }
 
     /// Like [`LeaderElector::run`], but also returns when the Lease is lost. Use it if the work spawns tasks that would
-    /// outlive the dropped future. The component must then exit, as upstream's components do.
+    /// outlive the dropped future. To stop those tasks, the component must exit when the Lease is lost, as upstream's
+    /// components do.
     pub async fn run_once<F: Future>(&self, shutdown: &Shutdown, start_work: impl FnOnce() -> F) -> Stopped<F::Output> {
         let Some(mut leadership) = self.acquire(shutdown).await else { return Stopped::Shutdown };
         let stopped = tokio::select! {
@@ -107,7 +108,8 @@ impl LeaderElector {
             () = shutdown.wait() => Stopped::Shutdown,
             output = start_work() => Stopped::Finished(output),
         };
-        // The work has been dropped, so the next leader may begin.
+        // The work has been dropped, so it is safe to let the next leader begin. Tell the renewal task to release the
+        // Lease, and wait for it to finish.
         drop(leadership.resign);
         let _ = leadership.renewal.await;
         stopped

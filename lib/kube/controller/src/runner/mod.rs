@@ -29,7 +29,8 @@ const DEFAULT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration
 pub enum Action {
     /// Reconcile the key when an event source reports it again.
     AwaitChange,
-    /// Also reconcile the key after this delay. Use this for deadlines, and for state that no event reports.
+    /// Reconcile the key again after this delay, or earlier if an event source reports it. Use this for deadlines, and
+    /// for state that no event reports.
     Requeue(Duration),
 }
 
@@ -49,9 +50,9 @@ pub struct Controller<'a, K = ObjectRef> {
     workers: usize,
     backoff: Backoff,
     has_cooldown: bool,
-    /// Each of these adds keys to the queue.
+    /// The event sources. Each is a future that adds keys to the queue while it is polled.
     sources: Vec<BoxFuture<'a, ()>>,
-    /// Each of these resolves when a cache is synced.
+    /// One future for each informer that the workers wait for. It resolves when the informer's cache is synced.
     caches: Vec<BoxFuture<'a, ()>>,
 }
 

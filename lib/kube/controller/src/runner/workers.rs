@@ -40,20 +40,21 @@ impl<K: Key> Workers<'_, '_, K> {
 
     async fn work(&self) {
         while let Some(key) = self.queue.next().await {
-            // A reconciliation that finds nothing to do never waits. Thousands in a row would hold up everything else
-            // that shares this task or thread, such as the other workers and the renewal of the leader's Lease.
+            // Yield explicitly, because a reconciliation that finds nothing to do never yields by itself. Thousands of
+            // those in a row would hold up everything else that shares this task or thread, such as the other workers
+            // and the renewal of the leader's Lease.
             tokio::task::yield_now().await;
             let (result, cpu_time) = measure_cpu_time((self.reconcile)(key.clone())).await;
             self.schedule_next_attempt(&key, result);
-            if cpu_time < COOLDOWN_THRESHOLD || !self.has_cooldown {
-                self.queue.done(&key);
-            } else {
+            if self.has_cooldown && cpu_time >= COOLDOWN_THRESHOLD {
                 // Until the key is marked as done, the queue collects its events without handing it out.
                 let queue = self.queue.clone();
                 tokio::spawn(task::isolated(async move {
                     tokio::time::sleep(cooldown_after(cpu_time)).await;
                     queue.done(&key);
                 }));
+            } else {
+                self.queue.done(&key);
             }
         }
     }

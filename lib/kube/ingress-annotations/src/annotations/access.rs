@@ -19,7 +19,8 @@ pub struct Access {
     denylist: Vec<IpNet>,
     pub basic: Option<BasicAuth>,
     pub external: Option<ExternalAuth>,
-    /// True if passing one of the checks is enough.
+    /// True if a request needs to pass only one of the configured checks (source ranges, Basic authentication or
+    /// external authentication) instead of all of them.
     pub satisfy_any: bool,
 }
 
@@ -64,7 +65,7 @@ impl BasicAuth {
             (false, true) => reader.reject("auth-type", "set together with auth-secret"),
             (true, true) => {}
         }
-        // The result is not needed. The call reports any other type as invalid.
+        // This call only validates the annotation: it reports any type other than `basic` as invalid.
         reader.choice("auth-type", &["basic"]);
         let challenge = reader.parse("auth-realm", "one line", |realm| format!("Basic realm={realm:?}").parse().ok());
         Some(BasicAuth {
@@ -82,16 +83,18 @@ pub struct ExternalAuth {
     /// The server's name or address. `None` stands for the host of the Ingress's rule.
     pub host: Option<String>,
     pub port: u16,
-    /// The path and the query to ask for.
+    /// The path and the query of the subrequest.
     pub target: Template,
     pub method: Method,
     /// The URL to which a client is sent after status 401.
     pub signin: Option<Template>,
     /// The headers that are copied from the authentication response to the backend's request.
     pub response_headers: Vec<HeaderName>,
+    /// The value of the subrequest's header `X-Auth-Request-Redirect`. The default is the original path and query.
     pub request_redirect: Option<Template>,
-    /// The name of a ConfigMap with more headers for the server.
+    /// The name of a ConfigMap with additional headers to send to the authentication server.
     pub proxy_set_headers: Option<String>,
+    /// True if the authentication server's cookies are passed to the client even when authentication fails.
     pub always_set_cookie: bool,
 }
 
@@ -146,7 +149,8 @@ fn split_url(url: &str) -> Option<AuthUrl> {
     };
     let is_tls = scheme == "https";
     let port = authority.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
-    // A target that starts with `$` starts with `$request_uri`, which has its own leading slash.
+    // Make the target begin with a slash. A leading `$` can only be that of `$request_uri`, whose value already begins
+    // with one.
     let slash = if target.starts_with(['/', '$']) { "" } else { "/" };
     Some(AuthUrl { is_tls, host, port, target: Template::parse(&format!("{slash}{target}"))? })
 }

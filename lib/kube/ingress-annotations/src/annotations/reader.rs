@@ -42,8 +42,8 @@ impl<'a> Reader<'a> {
             let value = value.as_str().unwrap_or_default().trim();
             // Helm charts leave unused annotations empty, so those are skipped. An empty allowlist is kept and later
             // rejected, because skipping it would admit everybody.
-            if value.is_empty() && !key.ends_with("whitelist-source-range") && !key.ends_with("allowlist-source-range")
-            {
+            let is_allowlist = key.ends_with("whitelist-source-range") || key.ends_with("allowlist-source-range");
+            if value.is_empty() && !is_allowlist {
                 continue;
             }
             match support(key, value) {
@@ -67,6 +67,7 @@ impl<'a> Reader<'a> {
         reader
     }
 
+    /// Returns true if no supported annotation is left to read.
     pub fn is_empty(&self) -> bool {
         self.unread.is_empty()
     }

@@ -50,7 +50,7 @@ impl Redirect {
 
 impl Routing {
     pub(super) fn read(reader: &mut Reader<'_>, has_nginx_class: bool) -> Routing {
-        // Requests for `/` are redirected to the app root, so `/` itself would cause a redirect loop.
+        // Requests for `/` are redirected to the app root, so an app root of `/` would cause a redirect loop.
         let app_root = |path: &str| {
             if !path.starts_with('/') || path == "/" {
                 return None;

@@ -23,11 +23,13 @@ pub struct Transport {
 /// The settings for TLS to the backend (`proxy-ssl-*`).
 #[derive(Debug)]
 pub struct ProxySsl {
-    /// The Secret with `ca.crt`, and perhaps with a client certificate.
+    /// The name of the Secret that holds `ca.crt` and, optionally, a client certificate.
     pub secret: Option<String>,
+    /// True if the backend's certificate is verified.
     pub verifies: bool,
+    /// The server name of the backend (`proxy-ssl-name`).
     pub name: Option<String>,
-    /// True if the name is sent as SNI.
+    /// True if the server name is sent as SNI.
     pub sends_name: bool,
 }
 
@@ -80,7 +82,7 @@ fn switch(reader: &mut Reader<'_>, name: &str) -> Option<bool> {
 /// Parses an nginx size such as `512k` or `8m` into bytes.
 fn size(text: &str) -> Option<u64> {
     let (digits, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
-    // A unit's position is its power of 1024, which is 2^10.
+    // The unit at index `n` of this list multiplies the number by 1024^n, which is 2^(10 * n).
     let power = ["", "k", "m", "g"].iter().position(|known| known.eq_ignore_ascii_case(unit))?;
     digits.parse::<u64>().ok()?.checked_mul(1 << (10 * power))
 }

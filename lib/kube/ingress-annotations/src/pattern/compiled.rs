@@ -23,7 +23,8 @@ const MAX_TEXT_BYTES: usize = 4 << 10;
 const MAX_NFA_BYTES: usize = 64 << 10;
 /// The maximum size of each of an expression's deterministic finite automata (DFAs).
 const MAX_DFA_BYTES: usize = 16 << 10;
-/// The maximum number of capture groups. A search keeps their positions for every state.
+/// The maximum number of capture groups. The limit matters because a search stores the position of every group for
+/// every NFA state.
 const MAX_GROUPS: usize = 64;
 /// The maximum number of steps (NFA states times input bytes) of one search, which bounds its duration.
 const MAX_STEPS: usize = 4 << 20;
@@ -107,7 +108,8 @@ impl Pattern {
     }
 
     fn charge(&self, started: Instant, text: &[u8]) {
-        // Caps the elapsed time, since any excess means that this thread was preempted.
+        // Charge at most the worst-case duration of the search. If more time has elapsed, this thread was preempted,
+        // and the namespace should not pay for that time.
         let limit = Duration::from_nanos(self.steps(text) as u64 * STEP_NANOS);
         self.throttle.charge(started, started.elapsed().min(limit));
     }
@@ -162,8 +164,8 @@ impl Patterns {
         }
         let throttle = throttles.get_or_make(namespace.to_owned(), Arc::default);
         let pattern = compiled.get_or_make(key, || Pattern::new(text, throttle).map(Arc::new));
-        // A failed compilation is charged as the largest NFA. If this charge exceeds the budget, the current expression
-        // is still accepted, and the next new expression is rejected.
+        // Charge the memory of the compiled expression, or the maximum NFA size if the compilation failed. The result
+        // of `charge` is ignored on purpose: exceeding the budget here rejects only the next new expression.
         meter.charge(namespace, pattern.as_deref().map_or(MAX_NFA_BYTES, Pattern::size));
         pattern.ok_or(PatternError::Unsupported)
     }

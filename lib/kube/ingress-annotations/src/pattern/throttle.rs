@@ -12,7 +12,8 @@ const BURST: Duration = Duration::from_millis(50);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Overloaded;
 
-/// One namespace's bucket, stored as the time at which it will be empty. A search adds `SHARE` times its duration.
+/// One namespace's leaky bucket, stored as the time at which the bucket will be empty. Each search postpones that time
+/// by the search's duration multiplied by `SHARE`.
 #[derive(Debug, Default)]
 pub(super) struct Throttle(Mutex<Option<Instant>>);
 

@@ -18,7 +18,7 @@ use super::{Action, Claims, Entry, Host, Location, Plan, is_acme_challenge};
 use crate::Finding;
 use crate::annotations::routing::{MAX_ALIASES, Redirect};
 
-/// Entries by their path and its type.
+/// Maps a path and its `pathType` to an entry.
 type ByPath<'a> = BTreeMap<(&'a str, Option<&'a str>), Entry<'a>>;
 
 impl<'a> Plan<'a> {
@@ -87,7 +87,7 @@ impl<'a> Plan<'a> {
         if ingress.is_closed {
             return Action::Close;
         }
-        // The restriction spares Ingresses of other classes than nginx, and the path of ACME challenges.
+        // The host-wide restriction applies only to Ingresses of the class nginx, and never to ACME challenges.
         let is_subject_to_restriction = annotations.has_nginx_class && !is_acme_challenge(entry.path);
         // `auth.host` is `None` if the `auth-url` takes its host from the request.
         let auth_uses_host = annotations.access.external.as_ref().is_some_and(|auth| auth.host.is_none());

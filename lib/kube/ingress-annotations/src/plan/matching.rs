@@ -39,7 +39,7 @@ pub enum Matcher {
 /// The precedence of a location; the greater wins.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Precedence {
-    /// By the length of the path as it is written, then by its text.
+    /// Holds the length and the text of the path as it is written. The longer path wins, and the text breaks ties.
     Length(usize, String),
     /// An exact match beats all prefixes and patterns.
     Exact,
@@ -74,8 +74,8 @@ impl<'a> Ingress<'a> {
         let path = entry.path;
         let without_slash = path.trim_end_matches('/');
         let with_slash = format!("{without_slash}/");
-        // In any class, a guarded path must match every request that it would match in ingress-nginx. Otherwise
-        // an unguarded path would get the remaining requests.
+        // In any class, a guarded path must match every request that it would match in ingress-nginx. If it matched
+        // fewer requests, the missed ones could reach an unguarded path.
         let is_guarded = self.is_guarded();
         let is_like_nginx = self.annotations.has_nginx_class || is_guarded;
         let is_guarded_pattern = is_guarded && path.contains(pattern::METACHARACTERS);
@@ -94,7 +94,8 @@ impl<'a> Ingress<'a> {
         // Add the location that the Ingress API specifies. In the class nginx, only Exact and Prefix paths on a host
         // without regular expressions get this location. In other classes every path gets it, even a guarded path, for
         // which the locations of ingress-nginx are added below. Guarding a path thus never lowers its precedence.
-        if !self.annotations.has_nginx_class || (!is_regex && (is_exact || is_prefix)) {
+        let nginx_follows_api = !is_regex && (is_exact || is_prefix);
+        if !self.annotations.has_nginx_class || nginx_follows_api {
             locations.push(if is_exact {
                 entry.location(Matcher::Exact(path.to_owned()), Precedence::Exact, action.clone())
             } else {
@@ -112,7 +113,7 @@ impl<'a> Ingress<'a> {
         } else if is_like_nginx && !is_exact && !is_prefix {
             // In ingress-nginx, an ImplementationSpecific path is a plain string prefix.
             if with_slash == path && !without_slash.is_empty() {
-                // nginx redirects to the path with the trailing slash, unless another location matches the request.
+                // For a path such as `/a/`, nginx redirects `/a` to `/a/`, unless another location matches `/a`.
                 let redirect = Redirect::new(StatusCode::MOVED_PERMANENTLY, "$scheme://$http_host$uri/$is_args$args");
                 let action = match redirect {
                     Some(redirect) if !self.is_closed => Action::Redirect(redirect),
@@ -136,7 +137,7 @@ impl<'a> Ingress<'a> {
         }
         self.pattern_count += 1;
         let unsupported = |fault: String| Finding::closed("UnsupportedPath", &fault);
-        // Nothing is compiled for an Ingress that is already closed because of its size, or beyond the limit.
+        // Do not compile the pattern if the Ingress is already closed because of its size, or has too many patterns.
         if self.is_too_large || self.pattern_count > MAX_PATTERNS {
             let fault = format!("some paths are beyond the limit of {MAX_PATTERNS} regular expressions");
             self.findings.insert(unsupported(fault));
@@ -174,7 +175,8 @@ impl Plan<'_> {
             }
             let pattern_prefix = pattern::literal_prefix(location.path);
             let steps = self.steps.entry(meta::namespace(ingress.object)).or_default();
-            // Longer guarded paths already come first. Of the others, find the shortest that the pattern shadows.
+            // Guarded paths that are longer than the pattern already come before it. Among the remaining guarded paths,
+            // find the shortest one that the pattern shadows.
             let mut shorter = guarded.iter().take_while(|(path, _)| path.len() <= location.path.len());
             let shadowed = shorter.find(|(_, prefix)| {
                 // A pattern yields only to a guarded path that is more specific, so the guarded prefix must extend the

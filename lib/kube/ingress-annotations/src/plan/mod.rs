@@ -34,7 +34,7 @@ const ACME_CHALLENGE_PATH: &str = "/.well-known/acme-challenge";
 
 /// Returns true if a path of an Ingress can match nothing but ACME challenges.
 fn is_acme_challenge(path: &str) -> bool {
-    // With an alternation, a regular expression could match other paths and exempt them too.
+    // A regular expression with an alternation could match unrelated paths, and so exempt them from authentication.
     path.starts_with(ACME_CHALLENGE_PATH) && !path.contains('|')
 }
 
@@ -69,7 +69,7 @@ pub struct Host<'a> {
     /// The first location that matches handles a request.
     pub locations: Vec<Location<'a>>,
     pub default_backend: Option<Location<'a>>,
-    /// Further names, none of which is a host itself.
+    /// Additional names of this host (`server-alias`). No alias is also a key of `Plan::hosts`.
     pub aliases: Vec<String>,
     /// This host's name with `www.` added or removed, if requests for that name are redirected here.
     pub redirected_from: Option<String>,
@@ -175,8 +175,8 @@ impl<'a> Plan<'a> {
             }
             if let Some(backend) = source.object["spec"].get("defaultBackend") {
                 let mut names: BTreeSet<&str> = source.hosts().filter(is_admitted).collect();
-                // The default backend also serves the catch-all host, whose name is empty. In the class nginx, as in
-                // ingress-nginx, this applies only to an Ingress without rules.
+                // The default backend also serves the catch-all host, whose name is empty. As in ingress-nginx, an
+                // Ingress of the class nginx serves the catch-all host only if the Ingress has no rules.
                 if !source.annotations.has_nginx_class || source.hosts().next().is_none() {
                     names.insert("");
                 }
@@ -221,7 +221,8 @@ impl<'a> Ingress<'a> {
     /// Adds a finding for each host of the Ingress that belongs to another namespace.
     fn report_lost_hosts(&mut self, owners: &Owners) {
         let tls_hosts = tree::items(self.object, &["spec", "tls"]).iter().flat_map(|tls| tree::items(tls, &["hosts"]));
-        // Wildcards under `tls` are no conflict, because the certificate still serves the namespace's own names.
+        // A wildcard under `tls` is never reported as a conflict, because its certificate can serve the matching host
+        // names that this namespace owns.
         let tls_hosts = tls_hosts.filter_map(Value::as_str).filter(|host| !host.starts_with('*')).take(MAX_ENTRIES);
         for host in claims::names(self.object).iter().map(String::as_str).chain(tls_hosts) {
             if let Some(fault) = owners.ownership_conflict(host, meta::namespace(self.object)) {

@@ -10,7 +10,7 @@ use sha2::{Digest, Sha256};
 use crate::objects::Device;
 
 /// Returns how much of each capacity of a device an allocation with these `capacity.requests` consumes, or `None` if
-/// even the unused device cannot satisfy them.
+/// the device could not satisfy the requests even with all of its capacity free.
 ///
 /// For a device that is allocated as a whole, the result is an empty list: the requests only state its minimum size.
 pub fn consumption(device: &Device, requests: &ResourceList) -> Option<ResourceList> {

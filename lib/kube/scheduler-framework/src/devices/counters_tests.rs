@@ -51,7 +51,7 @@ fn pool(amounts: &[u32], of_a: &[Value], of_b: &[Value]) -> Cache {
     cache
 }
 
-/// Builds a GPU with 8 GiB that can be allocated whole or in halves, or as a quarter on another node.
+/// Builds a GPU with 8 GiB. Node `a` can allocate it whole or in halves, and node `b` can allocate one quarter of it.
 fn partitioned_gpu() -> Cache {
     let of_a = [partition("whole", "whole", &[8]), partition("h0", "half", &[4]), partition("h1", "half", &[4])];
     pool(&[8], &of_a, &[partition("far", "quarter", &[2])])
@@ -63,7 +63,7 @@ fn request(kind: &str, count: usize) -> Value {
     exactly(json!({"count": count, "selectors": [{"cel": {"expression": expression}}]}))
 }
 
-/// Adds a claim to which `device` is already allocated. If `device` is empty, all real devices stay free.
+/// Adds a claim to which `device` is already allocated. An empty name matches no device, so all devices stay free.
 fn hold(cache: &mut Cache, name: &str, device: &str) {
     let results = json!([{"request": "r", "driver": "d", "pool": "p", "device": device}]);
     cache.devices.set_claim(claim(name, request("", 1), json!({"allocation": {"devices": {"results": results}}})));
@@ -165,7 +165,7 @@ impl Model {
         suitable.map(|index| [held, &[index]].concat()).any(|held| self.is_valid(&held) && self.has_room(&held, rest))
     }
 
-    /// Schedules a pod with random claims, which must succeed exactly if there is room.
+    /// Schedules a pod with random claims, and asserts that this succeeds if and only if the model has room for them.
     fn add_pod(&mut self, cache: &mut Cache, pod: usize, random: &mut SmallRng) {
         let mut names = Vec::new();
         let mut kinds = Vec::new();

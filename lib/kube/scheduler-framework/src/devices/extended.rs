@@ -31,8 +31,8 @@ struct Request {
 }
 
 impl Devices {
-    /// Maps each `extendedResourceName` to a class. If several classes have the same one, the newest class wins, and
-    /// then the first by name.
+    /// Maps each `extendedResourceName` to a class. If several classes declare the same resource name, the newest class
+    /// wins. Among classes of equal age, the class whose name sorts first wins.
     pub(super) fn index_extended_resources(&mut self) {
         let named = self.classes.iter().filter(|(_, class)| !class.spec.extended_resource_name.is_empty());
         let mut named: Vec<_> = named.collect();
@@ -66,7 +66,8 @@ impl Devices {
         self.claim(&pod.spec.namespace, &name)
     }
 
-    /// Builds the claim that the pod needs on a node, if any: once for the device allocator, and once as an API object.
+    /// Builds the claim that the pod needs on a node, or returns `None` if it needs no claim. The claim is returned in
+    /// two forms: a [`ResourceClaim`] for the device allocator, and an [`ExtendedClaim`] to create through the API.
     pub fn extended_claim(&self, pod: &Pod, node: &Node) -> Option<(ResourceClaim, ExtendedClaim)> {
         let containers = pod.container_requests();
         let (mut requests, mut mappings) = (Vec::new(), Vec::new());

@@ -109,9 +109,9 @@ pub struct Devices {
     allocated: HashMap<DeviceId, usize>,
     /// The shares that claims have of each device.
     shares: HashMap<DeviceId, Vec<ResourceList>>,
-    /// Selectors and taints of the DeviceTaintRules that prevent allocations, by name.
+    /// Maps the name of each DeviceTaintRule that prevents allocations to the rule's device selector and taint.
     rules: HashMap<Box<str>, (Value, Taint)>,
-    /// Names of classes by the extended resource that they serve.
+    /// Maps the name of an extended resource to the name of the DeviceClass that provides it.
     extended: HashMap<Box<str>, Box<str>>,
     selectors: SelectorCache,
     classes: HashMap<Box<str>, DeviceClassObject>,
@@ -347,8 +347,8 @@ impl Devices {
             return Ok(Vec::new());
         }
         let accessible = self.accessible_devices(node);
-        // Check each later claim alone first. Otherwise a claim that can never be satisfied would be retried with every
-        // choice for the earlier claims.
+        // Before the joint search, check on its own each claim that follows the first. Without this check, backtracking
+        // would retry an unsatisfiable claim for every choice of devices for the claims before it.
         let is_unsatisfiable = |claim: &&ResourceClaim| {
             matches!(Search::run(self, &[claim], &accessible), Err(AllocationError::Insufficient))
         };
@@ -421,7 +421,7 @@ impl Devices {
         accessible
     }
 
-    /// Returns the number and the slices of the latest generation of a slice's pool.
+    /// Returns the latest generation of the pool that `slice` belongs to, and the names of that generation's slices.
     fn latest_generation(&self, slice: &SliceObject) -> Option<(&i64, &SliceNames)> {
         self.pools.get(&slice.pool_id())?.last_key_value()
     }

@@ -238,7 +238,8 @@ impl<'a, 'c> Search<'a, 'c> {
     /// between the two would change nothing.
     fn first_candidate(&self, request: &DeviceRequest<'_>) -> usize {
         let is_unconstrained = |claim: usize| self.list(claim, "constraints").is_empty();
-        // With shares the two requests may use the same device, and with constraints a swap can change the result.
+        // The shortcut is not valid if a share has been chosen, because both requests might use the same device. Nor is
+        // it valid if either claim has constraints, because swapping devices could then change the result.
         let is_alike = |last: &&ChosenDevice<'_>| {
             last.subrequest == request.subrequest
                 && !self.has_shares()
@@ -387,8 +388,8 @@ impl<'a, 'c> Search<'a, 'c> {
     }
 }
 
-/// Builds the node selector of an allocation: this node if one of the devices is local or binds to it, otherwise the
-/// conjunction of the devices' selectors.
+/// Builds the node selector of an allocation. If any device is local to `node` or has `bindsToNode` set, the selector
+/// matches only `node`. In all other cases it matches the nodes that satisfy the selectors of all the devices.
 pub fn node_selector(chosen: &[ChosenDevice<'_>], node: &Node) -> Option<Value> {
     if chosen.iter().any(|chosen| chosen.device.is_local || chosen.device.device.binds_to_node) {
         let field = json!({"key": "metadata.name", "operator": "In", "values": [&*node.name]});

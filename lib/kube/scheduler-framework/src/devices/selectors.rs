@@ -66,7 +66,7 @@ impl SelectorCache {
         if let Some(cached) = cache.get(expression) {
             return Arc::clone(cached);
         }
-        // Each expression counts as one more result, so that expressions without results cannot accumulate either.
+        // Add 1 for each expression itself, so that the limit also bounds the expressions that have no cached results.
         if cache.values().map(|cached| cached.results.lock().len() + 1).sum::<usize>() > MAX_RESULTS {
             cache.clear();
         }

@@ -270,7 +270,7 @@ fn claims_that_cannot_be_allocated() {
         pod["spec"]["resourceClaims"] = json!([{"name": "g", "resourceClaimTemplateName": "t"}]);
         pod["status"]["resourceClaimStatuses"] = json!([{"name": "g"}]);
     });
-    // These other pods use up all reservations that a claim can have.
+    // `others` fills a claim's `reservedFor` to its maximum length, which leaves no room for the pod under test.
     let others: Vec<Value> = (0..MAX_RESERVED_FOR).map(|n| json!({"resource": "pods", "uid": n.to_string()})).collect();
     let plain = || exactly(json!({}));
     // Each row has a pod, the claim that exists, and the reason for the rejection, which is empty if the pod fits.

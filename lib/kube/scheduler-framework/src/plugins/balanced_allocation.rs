@@ -35,7 +35,8 @@ impl BalancedAllocation {
             with_pod.add(requested, allocatable);
             without_pod.add(info.requested.get(name), allocatable);
         }
-        // A balance is between 50 and 100. This maps its change, from -50 to 50, to a score from 50 to 100.
+        // A balance is between 50 and 100, so the pod changes it by -50 to 50. Map that change linearly to a score from
+        // 50 to 100.
         MAX_NODE_SCORE / 2 + (MAX_NODE_SCORE / 2 + with_pod.balance() - without_pod.balance()) / 2
     }
 }
@@ -61,7 +62,7 @@ impl Utilizations {
         self.sum_of_squares += fraction * fraction;
     }
 
-    /// Returns 100 if all utilizations are equal, and less the larger their standard deviation is.
+    /// Returns 100 if all utilizations are equal. The result decreases as their standard deviation grows.
     fn balance(&self) -> i64 {
         let Utilizations { count, sum, sum_of_squares } = *self;
         // The variance is the mean of the squares minus the square of the mean. Rounding can make it slightly negative.

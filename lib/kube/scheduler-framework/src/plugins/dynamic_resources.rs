@@ -27,7 +27,7 @@ impl DynamicResources {
             let reason = "filterTimeout: not supported: the search for devices is limited in steps, not in time";
             return Err(FieldError::new(reason));
         }
-        // The timeout is only validated here. The scheduler keeps its value in the profile.
+        // The plugin only validates `bindingTimeout`. The value is stored in `Profile::device_binding_timeout`.
         binding_timeout(args)?;
         Ok(DynamicResources)
     }

@@ -79,7 +79,7 @@ impl Fit {
         let mut check = |name: &str, request: i64, allocatable: i64, requested: i64| {
             if request > 0 && request > allocatable - requested {
                 status.reasons.push(format!("Insufficient {name}").into());
-                // Preemption cannot help if the request exceeds even the empty node.
+                // Preemption cannot help if the request would not fit even on an empty node.
                 if request > allocatable {
                     status.code = Code::UnschedulableAndUnresolvable;
                 }
@@ -90,8 +90,9 @@ impl Fit {
         let storage = requests.ephemeral_storage;
         check("ephemeral-storage", storage, allocatable.ephemeral_storage, requested.ephemeral_storage);
         for (name, request) in requests.scalar_resources.iter().filter(|(name, _)| !self.is_ignored(name)) {
-            // Skip a resource that the node does not offer but a DeviceClass does. DynamicResources checks those.
-            if allocatable.get(name) > 0 || devices.class_of(name).is_none() {
+            // The DynamicResources plugin checks any resource that a DeviceClass provides and the node does not offer.
+            let is_provided_by_class = allocatable.get(name) <= 0 && devices.class_of(name).is_some();
+            if !is_provided_by_class {
                 check(name, *request, allocatable.get(name), requested.get(name));
             }
         }
@@ -172,7 +173,7 @@ impl Plugin for Fit {
                 (old.allocatable != new.allocatable || old.allowed_pod_number != new.allowed_pod_number)
                     && self.fits_empty_node(&pod.spec.requests, new, &cache.devices)
             }
-            // Even a pod without requests counts towards the number of pods.
+            // Deleting any pod may help, because even a pod without requests counts towards the node's limit of pods.
             ClusterEvent::AssignedPodDeleted(_) => true,
             // A pod that was scaled down in place frees resources.
             ClusterEvent::AssignedPod { pod: new, old: Some(old) } => old.spec.requests.exceeds(&new.spec.requests),

@@ -90,8 +90,8 @@ impl Plugin for InterPodAffinity {
         let affinity_terms: Vec<_> = affinity.required.iter().zip(counts).collect();
         let anti_affinity_terms: Vec<_> =
             anti_affinity.required.iter().map(|term| (term, counts_of(&cycle, term))).collect();
-        // The first pod of a group with affinity to itself finds no match anywhere. It may go to any node that has the
-        // topology labels; otherwise the group could never start.
+        // If a group of pods has affinity to itself, its first pod finds no matching pod anywhere. That pod may go to
+        // any node that has the topology labels. Without this exception, the group could never start.
         let matches_no_pod = affinity_terms.iter().all(|(_, counts)| counts.is_none_or(|counts| counts.total() == 0));
         let is_first_of_group = matches_no_pod && affinity.required.iter().all(|term| cycle.is_matched_by(term));
         Some(Box::new(move |info| {
@@ -153,7 +153,7 @@ impl Plugin for InterPodAffinity {
             ClusterEvent::Node { old: Some(old), new } => old.labels != new.labels,
             ClusterEvent::Node { old: None, .. } => true,
             // An existing pod was updated. If its labels have changed, it may newly match an affinity term or no longer
-            // match an anti-affinity term. The labels are not compared here, so every such event counts.
+            // match an anti-affinity term. The labels are not compared here, so every update causes a retry.
             ClusterEvent::AssignedPod { old: Some(_), .. } => true,
             ClusterEvent::AssignedPod { pod: assigned, .. } => matches(&pod.spec.pod_affinity.required, assigned),
             ClusterEvent::AssignedPodDeleted(deleted) => {

@@ -4,13 +4,19 @@ use crate::node::NodeInfo;
 use crate::spec::Spec;
 
 /// Returns the node's allocatable and requested amounts of a resource. The requested amount includes the pod that is
-/// being scheduled. With `non_zero`, containers that request no CPU or memory count with default requests.
+/// being scheduled. If `use_default_requests` is set, a container that requests no CPU or memory counts as requesting a
+/// default amount.
 ///
 /// `None` if the resource does not affect the score: the node has none of it, or it is an extended resource that the
 /// pod does not request.
-pub fn allocatable_and_requested(name: &str, non_zero: bool, spec: &Spec, info: &NodeInfo) -> Option<(i64, i64)> {
+pub fn allocatable_and_requested(
+    name: &str,
+    use_default_requests: bool,
+    spec: &Spec,
+    info: &NodeInfo,
+) -> Option<(i64, i64)> {
     let allocatable = info.node.allocatable.get(name);
-    let (requests, requested) = if non_zero && matches!(name, "cpu" | "memory") {
+    let (requests, requested) = if use_default_requests && matches!(name, "cpu" | "memory") {
         (&spec.non_zero_requests, &info.non_zero_requested)
     } else {
         (&spec.requests, &info.requested)

@@ -113,7 +113,7 @@ impl Plugin for PodTopologySpread {
         let node_affinity = &pod.spec.required_node_affinity;
         let constraint = |default: &DefaultConstraint| {
             // With `require_all_topologies`, a hard constraint counts a node only if the node has the topology labels
-            // of all hard constraints, and likewise for soft constraints. Otherwise, no label is required.
+            // of all hard constraints, and likewise for soft constraints. Without that setting, no label is required.
             let mut required_keys: Vec<String> = Vec::new();
             if self.require_all_topologies {
                 let same_kind = self.default_constraints.iter().filter(|other| other.is_hard == default.is_hard);
@@ -170,7 +170,7 @@ impl Plugin for PodTopologySpread {
         if constraints.is_empty() {
             return None;
         }
-        // A pod's own constraints always require all topology labels. Only the system defaults do not.
+        // A node is scored only if it has all topology labels, except when the system default constraints are in use.
         let require_all = self.require_all_topologies || !cycle.pod.spec.topology_spread_constraints.is_empty();
         let keys: Vec<&'a str> = constraints.iter().map(|(constraint, _)| constraint.topology_key.as_str()).collect();
         let is_scored =

@@ -26,7 +26,8 @@ pub struct VolumeBinding {
 impl VolumeBinding {
     pub fn from_args(args: &Value) -> Result<Self, FieldError> {
         deny_unknown_fields(args, &["bindTimeoutSeconds", "shape"])?;
-        // The timeout is only validated here. The scheduler keeps its value in the profile. The default is 600 seconds.
+        // The plugin only validates the timeout, which defaults to 600 seconds. The value is stored in
+        // `Profile::bind_timeout_seconds`.
         number(args, "bindTimeoutSeconds", 600, 0..=i64::MAX)?;
         let is_default = tree::items(args, &["shape"]).is_empty();
         Ok(VolumeBinding { shape: if is_default { vec![(0, MAX_NODE_SCORE), (100, 0)] } else { read_shape(args)? } })
@@ -129,8 +130,8 @@ impl Plugin for VolumeBinding {
     }
 }
 
-/// Returns whether the pod may use the claim. Replicas share one queueing hint, but their ephemeral claims have
-/// different names, so an ephemeral volume matches any claim.
+/// Returns whether the pod may use the claim. An ephemeral volume is treated as matching every claim in the namespace,
+/// because one queueing hint is computed for all replicas, and each replica's ephemeral claim has a different name.
 fn may_use(pod: &Pod, (namespace, name): &ClaimKey) -> bool {
     let matches = |claim: &VolumeClaim| match claim {
         VolumeClaim::Named(claim_name) => claim_name == name,

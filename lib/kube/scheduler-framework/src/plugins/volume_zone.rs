@@ -54,7 +54,8 @@ fn matches_topology(volume: &Labels, node: &Labels) -> bool {
         let Some(zones) = label(volume, key) else { return true };
         label(node, key).is_some_and(|zone| zones.split("__").any(|z| z == zone))
     };
-    !TOPOLOGY_LABELS.iter().any(|key| node.contains_key(*key)) || TOPOLOGY_LABELS.iter().all(matches)
+    let node_has_topology = TOPOLOGY_LABELS.iter().any(|key| node.contains_key(*key));
+    !node_has_topology || TOPOLOGY_LABELS.iter().all(matches)
 }
 
 #[cfg(test)]

@@ -307,7 +307,8 @@ mod tests {
             control(kind::RST_STREAM, &[0, 0, 0, 1, 0, 0, 0, 2]),
         ];
         fuzzing::check(1000, &[frames.concat()], |bytes| {
-            // Only data frames depend on how the bytes arrive.
+            // Data frames are emitted in pieces that depend on how the input is split, so compare only the control
+            // frames.
             let is_control = |frame: &Frame| !matches!(frame, Frame::Data { .. });
             let controls = |step| decode(bytes, step).map(|all| all.into_iter().filter(is_control).collect::<Vec<_>>());
             let whole = controls(usize::MAX);
