@@ -57,7 +57,7 @@ pub fn community(text: &str) -> Option<Vec<u32>> {
 pub struct Status {
     pub sessions: Vec<Session>,
     pub routes: Vec<Route>,
-    /// What the speaker needs before it announces all routes.
+    /// Describes what the speaker is waiting for before it announces all routes.
     pub waiting_for: Option<String>,
 }
 

@@ -58,7 +58,8 @@ impl FromStr for Address {
             "wol" => (Protocol::Wol, 9),
             _ => return Err(unknown()),
         };
-        // Under a scheme that it does not know, `Url` neither checks nor normalizes the host.
+        // `Url` checks and normalizes the host only for well-known schemes such as `https`, so parse the host
+        // separately.
         let host = url.host_str().and_then(|host| Host::parse(host).ok()).ok_or_else(unknown)?;
         if !url.username().is_empty() || url.password().is_some() {
             return Err(invalid("must not contain a user name or a password"));

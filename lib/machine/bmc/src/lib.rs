@@ -156,7 +156,8 @@ impl Bmc {
         .await
     }
 
-    /// Makes the next start a network boot with UEFI. Call it while the server is off, and before each such start.
+    /// Makes the next start a network boot with UEFI. The override applies only once, so call this before every network
+    /// boot, while the server is off.
     ///
     /// # Errors
     /// The BMC did not accept the boot override.

@@ -19,8 +19,8 @@ impl Wol {
 
     pub async fn wake(&self) -> Result<(), Error> {
         for mac in &self.macs {
-            // A magic packet has six bytes of 0xff, followed by the MAC address 16 times.
-            // Use a new socket for each packet. Otherwise an ICMP error about one packet would fail the next send.
+            // A magic packet has six bytes of 0xff, followed by the MAC address 16 times. Use a new socket for each
+            // packet. On a shared socket, an ICMP error about one packet would fail the next send.
             self.address.connect_udp().await?.send(&[vec![0xff; 6], mac.repeat(16)].concat()).await?;
         }
         Ok(())

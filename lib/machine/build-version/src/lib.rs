@@ -27,7 +27,8 @@ pub fn emit() {
     }
 }
 
-/// Returns the version of a checkout. It ends in `.dirty` if tracked code is changed, and in `+unknown` without git.
+/// Returns the version of a checkout. It ends in `.dirty` if tracked code has uncommitted changes, and in `+unknown` if
+/// git cannot name the commit.
 pub fn of_checkout(checkout: &Path) -> String {
     let status = [&["status", "--porcelain", "--untracked-files=no", "--"][..], &CODE_ONLY].concat();
     let changes = git(checkout, &status).unwrap_or_default();
@@ -39,8 +40,8 @@ fn of_commit(checkout: &Path) -> String {
     format!("{}+{}", env!("CARGO_PKG_VERSION"), commit.get(..COMMIT_DIGITS).unwrap_or("unknown"))
 }
 
-/// Lists the files to watch, at least one of which changes whenever HEAD moves. A packed branch has no file of its own,
-/// but a commit on it still changes the reflog.
+/// Lists the files to watch, at least one of which changes whenever HEAD moves. The reflog (`logs/HEAD`) is included
+/// because a branch in `packed-refs` has no file of its own to watch.
 fn head_files(checkout: &Path) -> Vec<PathBuf> {
     let branch = git(checkout, &["symbolic-ref", "HEAD"]);
     let names = ["HEAD", "logs/HEAD", "reftable"].into_iter().chain(branch.as_deref());

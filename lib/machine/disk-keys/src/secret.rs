@@ -8,7 +8,8 @@ use zeroize::Zeroizing;
 /// How much of the stack is wiped. It exceeds what the deepest call in this crate uses, even in a debug build.
 const STACK_BYTES: usize = 256 << 10;
 
-/// Bytes that are wiped on drop, compared in constant time and never printed. They cannot grow, and so never move.
+/// Bytes that are wiped on drop, compared in constant time and never printed. The buffer cannot grow, so no
+/// reallocation leaves a copy behind.
 #[derive(Clone)]
 pub struct Secret(Zeroizing<Vec<u8>>);
 

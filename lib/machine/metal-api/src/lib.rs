@@ -30,9 +30,10 @@ pub const MACHINE_POOLS: Resource = Resource::new(GROUP, "v1", "machinepools", "
 
 /// An object whose spec and status have not been decoded yet.
 ///
-/// Both kinds are decoded in two stages, so that an object which a later release has written stays in the caches of
-/// controllers. Otherwise the object would look deleted, and would no longer count towards safety limits such as the
-/// quorum of the control plane.
+/// Both kinds are first decoded into this type, and their spec and status are decoded separately. An object that a
+/// later release has written thus stays in the caches of controllers, even if its spec or status cannot be decoded. If
+/// decoding failed as a whole, the object would look deleted, and would no longer count towards safety limits such as
+/// the quorum of the control plane.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct RawObject {

@@ -12,7 +12,8 @@ fn the_api_server_accepts_the_definitions() {
     schemas::assert_valid_definition(&MachinePool::definition());
 }
 
-/// The API server stores all integers with 64 bits, so the format `int64` rejects nothing new.
+/// The API server stores all integers with 64 bits, so adding the format `int64` rejects no value that was valid
+/// before.
 #[test]
 fn the_definitions_differ_from_the_previous_release_only_in_integer_formats() {
     let differences =

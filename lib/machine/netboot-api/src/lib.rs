@@ -62,7 +62,8 @@ pub struct Client {
     pub time: u64,
     /// Why the client's last boot attempt failed.
     pub error: Option<String>,
-    /// The address that the client last requested from the site's DHCP server, as firmware or as the booted system.
+    /// The address that the client last requested from the site's DHCP server. The request may have come from the
+    /// firmware or from the booted system.
     pub address: Option<Ipv4Addr>,
 }
 

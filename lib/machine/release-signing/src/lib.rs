@@ -15,7 +15,8 @@ pub type PublicKey = [u8; 32];
 
 /// A kind of manifest that can be signed.
 pub trait Signable: Serialize + DeserializeOwned {
-    /// Precedes the signed text, so that a signature made for another purpose is of no use here.
+    /// A prefix that is signed together with the JSON, so that a signature for one kind of manifest is not valid for
+    /// any other kind.
     const CONTEXT: &str;
 }
 
@@ -66,7 +67,7 @@ impl SigningKey {
         Ed25519KeyPair::from_pkcs8(block.contents()).map(Self).map_err(|_| Error::Key)
     }
 
-    /// Returns the public key as `machine.upgrade.trustedKeys` takes it.
+    /// Returns the public key in base64, the format that `machine.upgrade.trustedKeys` expects.
     pub fn public_base64(&self) -> String {
         STANDARD.encode(self.0.public_key())
     }

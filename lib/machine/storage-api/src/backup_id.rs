@@ -1,5 +1,5 @@
-//! The ID of a backup, which appears in the status of a LocalVolume, in annotations of claims, and in the bucket.
-//! Also the ID of the cluster that a backup is from.
+//! Defines the ID of a backup, which appears in the status of a LocalVolume, in annotations of claims, and in the
+//! bucket. This module also builds the ID of the cluster that a backup is from.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,14 +9,14 @@ use jiff::civil::DateTime;
 use jiff::tz::Offset;
 use serde::{Deserialize, Serialize};
 
-/// The cluster ID for a backup that does not name its cluster. The backups of earlier releases do not.
+/// The cluster ID for a backup that does not name its cluster, such as a backup that an earlier release made.
 pub const UNKNOWN_CLUSTER: &str = "unknown";
 
 /// Returns the ID by which backups name their cluster, such as `production.1a2b3c4d`, from `cluster.name` and the UID
 /// of the namespace `kube-system`.
 ///
-/// That UID is random for each new cluster, even one with the same configuration, and it is part of every snapshot of
-/// the store. Unlike the certificate authorities, it is never rotated.
+/// That UID is random for each new cluster, even one with the same configuration, and it survives a restore because it
+/// is part of every snapshot of the store. Unlike the certificate authorities, it is never rotated.
 pub fn cluster_id(name: &str, uid: &str) -> String {
     // The ID becomes part of an object's name, which some S3 servers store as a file name of at most 255 bytes.
     let safe = |text: &str| text.replace(|letter: char| !letter.is_ascii_alphanumeric() && letter != '.', "-");

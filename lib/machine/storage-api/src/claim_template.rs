@@ -66,7 +66,7 @@ mod tests {
     #[test]
     fn transient_and_oversized_annotations_are_removed() {
         // Each row has an annotation's key, the length of its value, whether it is kept, and what `sanitize` returns.
-        // The small annotation `z` comes after it, and must always be kept.
+        // The small annotation `z` sorts after the row's annotation, and must always be kept.
         for (key, bytes, is_kept, is_complete) in [
             ("meta.helm.sh/release-name", 3, true, true),
             ("pv.kubernetes.io/bind-completed", 3, false, true),

@@ -91,7 +91,7 @@ impl LocalVolume {
         self.status.observed_generation == self.metadata.generation
     }
 
-    /// Returns true if the node has the data, and has followed the current spec.
+    /// Returns true if the node has the data, and has applied the current spec.
     pub fn is_available(&self) -> bool {
         let has_data = self.status.created.is_some() && self.status.problem.is_none();
         has_data && self.has_current_status() && self.newer_ownership().is_none()

@@ -31,8 +31,9 @@ pub struct Ownership {
 impl Ownership {
     /// Returns true if `spec` comes from an older state of the cluster than `self`, the ownership on the disk.
     ///
-    /// After a store restore, the control plane can reach the same generation a second time by a different change.
-    /// Generation 0 is exempt, because earlier releases change the claim without raising the generation.
+    /// A spec with the same generation but a different owner also counts as outdated, because after a store restore the
+    /// control plane can reach the same generation a second time by a different change. This rule does not apply to
+    /// generation 0, because earlier releases change the claim without raising the generation.
     pub fn outranks(&self, spec: &Spec) -> bool {
         let has_same_owner = self.claim_ref.uid == spec.claim_ref.uid && self.replaced_by == spec.replaced_by;
         self.generation > spec.generation
@@ -92,8 +93,9 @@ impl Orphan {
             bytes: self.bytes,
             // Without this field, earlier releases would take the volume for a failed attempt, and erase it.
             persistent_volume_name: (self.kind == Kind::Volume).then(|| format!("pvc-{}", claim_ref.uid)),
-            // No pod may get the data before its claim is confirmed. Generation 0 is exempt, because earlier releases
-            // let a hand-written PersistentVolume use data without an object.
+            // Seal the volume, so that no pod gets the data before the volume's claim is confirmed. A volume of
+            // generation 0 stays unsealed unless it has been replaced, because earlier releases let a hand-written
+            // PersistentVolume use data that has no LocalVolume.
             sealed: replaced_by.is_some() || (generation > 0 && self.kind == Kind::Volume),
             scheduled_backups: self.scheduled_backups,
             released: self.released,
@@ -116,7 +118,8 @@ impl Orphan {
     ) -> Spec {
         let recovered = self.spec(node);
         let generation = self.ownership.generation.max(existing.map_or(0, LocalVolume::latest_generation));
-        // A volume whose disk is now on another node replaces itself, because its PersistentVolume names the node.
+        // The claim's current volume is replaced unless it is this same volume on this same node. If the disk has moved
+        // to another node, the volume replaces itself, because its PersistentVolume still names the old node.
         let replaced = current.filter(|current| current.metadata.name != self.name || current.spec.node_name != node);
         Spec {
             claim_ref: claim,
@@ -165,29 +168,32 @@ impl LocalVolume {
 
     /// Describes how the cluster's objects disagree with the node's disk, and the command that resolves it.
     pub fn disagreement(&self) -> Option<String> {
+        if self.metadata.is_terminating() {
+            return None;
+        }
         let name = &self.metadata.name;
         let claim = &self.spec.claim_ref;
         let bind = |claim: &ClaimRef, volume: &str| format!("`cortenctl volumes bind {claim} --volume {volume}`");
         let set_aside =
             format!("`kubectl patch localvolume {name} --type=merge -p '{{\"spec\":{{\"released\":true}}}}'`");
         let newer = self.newer_ownership();
+        // The name of the volume that has replaced this one, taken from the disk or else from a recovered spec.
         let replaced_by = match newer {
             Some(ownership) if ownership.claim_ref.uid == claim.uid => ownership.replaced_by.as_ref(),
             None if self.is_lost() => self.status.ownership.as_ref().and_then(|on_disk| on_disk.replaced_by.as_ref()),
             None if self.awaits_claim() => self.spec.replaced_by.as_ref(),
             _ => None,
         };
-        if self.metadata.is_terminating() {
-            None
-        } else if let Some(successor) = replaced_by {
-            // The replacement may have been aborted just before the store was restored, unknown to this disk.
+        if let Some(successor) = replaced_by {
+            // The message offers both volumes, because the replacement may have been aborted just before the store was
+            // restored, and the record on this disk would not show that.
             let remedy = format!("run {}, or use `--volume {name}` if you aborted that", bind(claim, successor));
-            let rest = if newer.is_none() && !self.is_lost() {
+            let set_aside_hint = if newer.is_none() && !self.is_lost() {
                 format!("; if the claim is in order, run {set_aside}")
             } else {
                 String::new()
             };
-            Some(format!("the volume {name} of {claim} has since been replaced; {remedy}{rest}"))
+            Some(format!("the volume {name} of {claim} has since been replaced; {remedy}{set_aside_hint}"))
         } else if let Some(problem) = &self.status.problem
             && self.is_lost()
         {
@@ -245,7 +251,7 @@ mod tests {
             (json!({"generation": 2}), on_disk("data", None), None),
             (json!({"generation": 1}), on_disk("data", Some("new")), Some("volumes bind shop/data --volume new")),
             (json!({"generation": 1}), on_disk("other", None), Some("volumes bind shop/other --volume old")),
-            // The controller catches up with the disk by itself.
+            // Only the generation differs. The controller catches up with the disk by itself, so no command is needed.
             (json!({"generation": 1}), on_disk("data", None), None),
             (json!({"recovered": true}), json!({}), Some("volumes bind shop/data --volume old")),
             (json!({"recovered": true, "released": true}), json!({}), None),

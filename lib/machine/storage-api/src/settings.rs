@@ -15,7 +15,8 @@ pub struct Settings {
     /// The share of DATA (the disk that holds /var) that is never offered to volumes, because the kubelet would evict
     /// pods to keep it free.
     pub keep_free_percent: u8,
-    /// The same limit in bytes. The larger of the two limits applies.
+    /// The number of bytes of DATA that are never offered to volumes. The larger of this amount and `keep_free_percent`
+    /// applies.
     pub keep_free_bytes: u64,
     /// Whether to install the VolumeSnapshot CRDs and bind VolumeSnapshots to their contents, for every CSI driver.
     pub snapshot_controller: bool,
@@ -55,7 +56,7 @@ pub struct Backups {
 /// Which backups of each volume are kept. A backup stays if any of the rules keeps it, as with `restic forget`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retention {
-    /// The number of newest backups.
+    /// Keeps the newest `last` backups.
     pub last: u32,
     /// Keeps the newest backup of each of the last `hourly` hours. Only hours that have a backup count.
     pub hourly: u32,

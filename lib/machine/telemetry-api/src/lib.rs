@@ -43,7 +43,7 @@ pub mod metrics_port {
     pub const METAL_CONTROLLER_MANAGER: u16 = 10277;
 }
 
-/// Where `telemetry` finds the VictoriaMetrics of its control plane.
+/// How `telemetry` on a control-plane machine reaches the VictoriaMetrics instance on that machine.
 pub mod victoria_metrics {
     pub const ADDRESS: &str = "127.0.0.1:10263";
     pub const DATA_DIRECTORY: &str = "/var/lib/victoria-metrics";

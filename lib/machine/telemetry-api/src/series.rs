@@ -42,7 +42,8 @@ pub enum Function {
     /// The last sample up to an instant.
     #[default]
     Value,
-    /// A counter's increase per second over the step, or between its last two samples if those are further apart.
+    /// A counter's increase per second over the last step. If the counter's last two samples are more than a step
+    /// apart, the increase is measured between those samples.
     Rate,
 }
 

@@ -28,7 +28,7 @@ pub struct ContainerUsage {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Usage {
-    /// The end of the window, by the node's clock.
+    /// The end of the measurement window, by the node's clock.
     #[serde(with = "crate::rfc3339")]
     pub time: Timestamp,
     pub window_millis: u64,

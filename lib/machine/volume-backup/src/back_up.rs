@@ -49,7 +49,7 @@ impl Repository {
         if let Some(lost) = manifest.packs.iter().find(|pack| listed.binary_search(pack).is_err()) {
             return Err(Error::Lost(lost.name(&volume_path)));
         }
-        // The origin comes first, so that the backup never exists without it.
+        // Upload the origin object before the manifest, so that the backup never exists without its origin.
         self.store_origin(id, origin).await?;
         let (keys, name) = (self.keys.clone(), manifest::name(id));
         let payload = spawn_blocking(move || keys.seal(&name, &manifest.encode())).await??;
@@ -158,15 +158,16 @@ impl Scanner {
         let hash = |block| if pack::is_zeros(block) { ZEROS } else { self.keys.hash(block) };
         let hashes = data.chunks_exact(BLOCK_BYTES).map(hash).collect();
         // A segment's record lists its packs as *layers*, in which newer blocks hide older ones. `entries` is the table
-        // of the new pack, or `None` if nothing needs to be uploaded. The closure tells `next` whether an old pack is
-        // still in the bucket.
+        // of the new pack, or `None` if nothing needs to be uploaded.
         let old = self.index.read(number).unwrap_or_default();
-        let (mut new, entries) = old.next(hashes, |pack| self.listed.binary_search(&pack).is_ok());
+        let is_in_bucket = |pack: Pack| self.listed.binary_search(&pack).is_ok();
+        let (mut new, entries) = old.next(hashes, is_in_bucket);
         let mut upload = None;
         if let Some(entries) = entries
             && let Some(layer) = new.layers.last_mut()
         {
-            // The last layer is the new pack. Encryption needs the pack's name, but `bytes` is known only afterwards.
+            // The last layer is the new pack. It is filled in two steps, because encryption needs the pack's name, and
+            // the size in `bytes` is known only after encryption.
             layer.pack = Pack { segment: number, run: self.run, bytes: 0 };
             let name = layer.pack.name(&self.volume_path);
             let payload = self.keys.seal(&name, pack::encode(&entries, &mut self.buffer))?;

@@ -1,8 +1,8 @@
 //! Lists the backups in the bucket, with the cluster that each is from and whether it is pinned.
 //!
-//! These facts are in the names of small objects beside each manifest, so one listing shows them for all backups. The
-//! names are not valid backup IDs, so earlier releases ignore these objects. The objects are below `manifests/NODE/`,
-//! where a bucket policy already lets the node write.
+//! The cluster and the pin are recorded in the names of small objects beside each manifest, so one listing shows both
+//! for all backups. The names are not valid backup IDs, so earlier releases ignore these objects. The objects are below
+//! `manifests/NODE/`, where a bucket policy already lets the node write.
 //!
 //! The *manifest* is the object that lists the data of one backup. An *origin* object names the backup's cluster and
 //! holds the template of its claim. A *pin* object keeps the backup from being pruned.

@@ -90,7 +90,8 @@ impl Image {
             }
             offset += bytes.len() as u64;
         }
-        // Start at 0, because pages that were still dirty during earlier calls can only be dropped now.
+        // Uncache from the start of the image instead of only this segment, because pages that were still dirty during
+        // earlier calls can only be dropped now.
         uncache(&self.file, 0..offset);
         Ok(())
     }

@@ -59,7 +59,7 @@ impl Index {
             entries: u16::from_le_bytes([low, high]),
         };
         Some(Segment {
-            // Unused places for layers are filled with zeros, and so have no entries.
+            // A record always has `MAX_PACKS` slots for layers. An unused slot is all zeros, so its `entries` is 0.
             layers: layers.as_chunks().0.iter().map(layer).filter(|layer| layer.entries > 0).collect(),
             owners: owners.iter().map(|&owner| if owner == NO_OWNER { None } else { Some(owner) }).collect(),
             hashes: hashes.as_chunks().0.to_vec(),

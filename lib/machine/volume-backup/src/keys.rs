@@ -78,7 +78,7 @@ impl Keys {
         seal().ok_or_else(|| Error::Seal(name.to_owned()))
     }
 
-    /// Decrypts and decompresses an object. This fails under any other `name` than it was sealed with.
+    /// Decrypts and decompresses an object. Fails unless `name` is the name that the object was sealed with.
     pub(crate) fn open(&self, name: &str, mut object: Vec<u8>) -> Result<Vec<u8>, Error> {
         let damaged = || Error::Damaged(name.to_owned());
         let (header, body) = object.split_at_mut_checked(HEADER_BYTES).ok_or_else(damaged)?;
@@ -108,7 +108,7 @@ fn nonce() -> Nonce {
     Nonce::assume_unique_for_key([0; NONCE_LEN])
 }
 
-/// Returns the first bytes of the HMAC of the joined parts.
+/// Computes the HMAC of the concatenated `parts`, truncated to `BYTES` bytes.
 fn sign<const BYTES: usize>(key: &hmac::Key, parts: &[&[u8]]) -> [u8; BYTES] {
     let mut context = hmac::Context::with_key(key);
     for part in parts {

@@ -16,7 +16,7 @@ pub(crate) const MAX_OBJECT_BYTES: usize = SEGMENT_BYTES + (1 << 20);
 /// The state of one block in a pack. It is stored as one byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Entry {
-    /// The pack leaves the block as the older packs have it.
+    /// The pack does not contain the block, so a restore keeps the block's content from the older packs.
     Absent = 0,
     Data = 1,
     /// The block consists of zeros, even if an older pack has data for it.

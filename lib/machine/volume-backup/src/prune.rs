@@ -12,8 +12,9 @@ impl Repository {
     /// they are `in_use`. Then deletes every pack that is no longer needed. The volume must not be backed up at the
     /// same time.
     ///
-    /// Backups that cannot be read, for example because their key was removed, expire like the others. As long as one
-    /// of them is kept, no pack is deleted, because it is unknown which packs that backup needs.
+    /// Backups that cannot be read, for example because their key was removed, expire by the same rules as readable
+    /// ones. As long as an unreadable backup is kept, no pack is deleted, because it is unknown which packs that backup
+    /// needs.
     ///
     /// # Errors
     /// Fails if the repository is read-only, if a request to the bucket fails, or if the bucket lacks `newest`.
@@ -27,13 +28,14 @@ impl Repository {
         }
         let expired = retention::expired(&all, newest, retention, in_use);
         let kept: Vec<&BackupId> = all.iter().map(|backup| &backup.id).filter(|id| !expired.contains(id)).collect();
-        // A backup exists as long as its manifest, the list of its packs, does. Delete the manifests first, so that an
-        // interruption never leaves a backup whose other objects are gone.
+        // A backup counts as existing while the bucket has its manifest, which is the list of its packs. Delete the
+        // manifests first, so that an interruption never leaves a backup whose other objects are gone.
         for id in expired {
             self.bucket.delete(&manifest::name(id)).await?;
         }
-        // Delete the metadata objects (claim templates and pins) that belong to no kept backup. A failed backup, or the
-        // pruning of an earlier release, may have left such objects behind too.
+        // Delete the metadata objects (claim templates and pins) that belong to no kept backup. Besides those of the
+        // expired backups, this removes leftovers from failed backups and from earlier releases, which pruned only the
+        // manifest.
         for object in objects.iter().filter(|object| object.kind != Kind::Manifest && !kept.contains(&&object.id)) {
             self.bucket.delete(&object.name()).await?;
         }

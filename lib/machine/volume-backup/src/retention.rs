@@ -10,10 +10,11 @@ const WEEK: i64 = 7 * DAY;
 /// The Unix time of a Monday at midnight in UTC, from which hours, days and weeks are counted.
 const A_MONDAY: i64 = 4 * DAY;
 
-/// Returns the backups that nothing keeps. `all` are those of one volume, oldest first.
+/// Returns the backups that are not pinned, not `in_use`, and not kept by any rule of `retention`. `all` must hold the
+/// backups of one volume, oldest first.
 ///
-/// `newest` always stays. So do the backups that are dated after it, which a wrong clock can cause; they do not count
-/// for any rule.
+/// `newest` never expires. After the clock has been set back, some backups may be dated later than `newest`. Those
+/// backups do not expire either, and do not count towards the number that a rule keeps.
 pub(crate) fn expired<'a>(
     all: &'a [Backup],
     newest: &BackupId,
@@ -24,8 +25,9 @@ pub(crate) fn expired<'a>(
     candidates.reverse();
     let mut is_kept: Vec<bool> =
         candidates.iter().map(|backup| backup.is_pinned || in_use.contains(&backup.id)).collect();
-    // Each rule keeps the newest backup in each of the most recent periods that have a backup. The rule `last` uses
-    // periods of one second, which works because no two backups of a volume are from the same second.
+    // Each rule keeps the newest backup of a period. For example, `daily: 3` keeps one backup from each of the three
+    // most recent days that have a backup. The rule `last` uses periods of one second, which works because no two
+    // backups of a volume are from the same second.
     let Retention { last, hourly, daily, weekly } = retention;
     for (seconds, mut remaining) in [(1, last.max(1)), (HOUR, hourly), (DAY, daily), (WEEK, weekly)] {
         let mut previous_period = None;

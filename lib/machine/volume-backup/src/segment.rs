@@ -82,18 +82,19 @@ impl Segment {
     }
 }
 
-/// Returns the indexes of the layers to keep, in order. The live blocks of all others go into the new pack.
+/// Returns the indexes of the layers to keep, in order. The live blocks of the dropped layers go into the new pack.
 ///
 /// `live` has the number of live blocks in each layer, and `changed` is the number of changed blocks. A layer is
 /// dropped if its pack is lost, if less than half of its entries are live, or to stay within [`MAX_PACKS`].
 fn layers_to_keep(layers: &[Layer], live: &[usize], changed: usize, exists: impl Fn(Pack) -> bool) -> Vec<usize> {
-    let (mut kept, replaced): (Vec<usize>, Vec<usize>) = (0..layers.len())
-        .partition(|index| exists(layers[*index].pack) && 2 * live[*index] >= layers[*index].entries.into());
+    let is_half_live = |index: usize| 2 * live[index] >= usize::from(layers[index].entries);
+    let (mut kept, replaced): (Vec<usize>, Vec<usize>) =
+        (0..layers.len()).partition(|&index| exists(layers[index].pack) && is_half_live(index));
     let mut new_blocks = changed + replaced.iter().map(|index| live[*index]).sum::<usize>();
     if new_blocks > 0 && kept.len() == MAX_PACKS {
         // Merge the smallest layer into the new pack, and then every layer that is no larger than the new pack so far.
-        // Merging only the smallest would upload the same blocks again in every backup. This way, a block's pack at
-        // least doubles in size each time the block is uploaded again.
+        // Merging only the smallest would upload the same blocks again in every backup. With the additional merges, a
+        // block's pack at least doubles in size each time the block is uploaded again.
         kept.sort_by_key(|index| std::cmp::Reverse(live[*index]));
         while let Some(&smallest) = kept.last()
             && (kept.len() == MAX_PACKS || live[smallest] <= new_blocks)

@@ -30,7 +30,8 @@ pub struct Peer {
     pub password: Option<String>,
     /// How long a side may stay silent before the session ends: 3 to 65,535 s. Zero disables keepalives and the timer.
     pub hold_time: Duration,
-    /// Offers graceful restart: the peer keeps the routes this long after the connection closes. At most 4,095 s.
+    /// If set, the speaker offers graceful restart, and asks the peer to keep our routes for this long after the
+    /// connection closes. The maximum is 4,095 s.
     pub restart_time: Option<Duration>,
     pub bfd: Option<Bfd>,
 }

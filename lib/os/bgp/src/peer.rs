@@ -26,7 +26,8 @@ use crate::status::{Shared, State};
 
 const PORT: u16 = 179;
 /// The delay between connection attempts. A router rejects a rebooted node until the old session has timed out. This
-/// side does not listen, so the router cannot connect once it is ready, and attempts must be frequent.
+/// speaker does not listen, so the router cannot open the connection itself after that timeout. The delay is therefore
+/// short, so that the session comes back quickly.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_millis(1300));
 /// The timeout for connecting, and for finding an *unnumbered* peer. Such a peer is configured by interface, and its
 /// address is learned from its IPv6 router advertisement, which may be delayed by 3.5 s.
@@ -105,10 +106,8 @@ impl Task {
     fn record_error(&self, error: &Error, cause: &mut Option<String>) {
         let mut status = self.status.lock();
         let mut text = error.to_string();
-        // An error is a cause if it ends an established session, or is a wrong AS number or a BGP notification.
-        if status.state == State::Established
-            || matches!(error, Error::PeerAs { .. } | Error::Sent(_) | Error::Received(_))
-        {
+        let is_protocol_error = matches!(error, Error::PeerAs { .. } | Error::Sent(_) | Error::Received(_));
+        if status.state == State::Established || is_protocol_error {
             *cause = Some(text.clone());
         } else if let Some(cause) = cause
             && *cause != text
@@ -124,7 +123,8 @@ impl Task {
         self.status.lock().enter(State::Connect);
         let (remote, discovery) = locate(&peer.remote).await?;
         self.status.lock().address = Some(remote.ip());
-        // BFD starts before the connection, which may depend on it. An error is reported only after connecting.
+        // Start BFD first, because some routers accept no connection until BFD is up. If BFD cannot start, the error is
+        // reported below, once the connection has succeeded.
         let bfd = match peer.bfd {
             Some(config) => Monitor::ensure(&mut self.bfd, config, remote, &self.status).await,
             None => Ok(()),
@@ -132,7 +132,7 @@ impl Task {
         let stream = timeout(CONNECT_TIMEOUT, socket::connect(remote, peer.password.as_deref())).await;
         let stream = stream.map_err(|_| Error::Timeout)?.map_err(Error::Connect)?;
         let local = stream.local_addr()?;
-        // Routes without BFD are better than none.
+        // Continue even if BFD could not start, because announcing routes without BFD is better than announcing none.
         if let Err(error) = bfd {
             self.status.lock().fail(format!("cannot start BFD: {error}"));
         }

@@ -16,7 +16,8 @@ pub enum Community {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Route {
     pub prefix: IpNet,
-    /// At most 256, so that they fit into an UPDATE message. A route with more is not announced.
+    /// A route may have at most 256 communities, so that they fit into an UPDATE message. A route with more is not
+    /// announced.
     pub communities: Arc<[Community]>,
 }
 

@@ -12,7 +12,7 @@ use tokio::net::{TcpSocket, TcpStream};
 
 /// A packet that still has this TTL on arrival was not forwarded by any router (RFC 5082).
 pub const TTL: u32 = 255;
-/// DSCP CS6, which switches drop last.
+/// The DSCP class CS6 (network control). A congested switch drops packets of this class last.
 const NETWORK_CONTROL: u32 = 0xc0;
 
 /// The kernel's `tcp_md5sig`: a socket address in 128 bytes, 8 bytes with the key's length, and the key.
@@ -70,8 +70,8 @@ pub async fn connect(remote: SocketAddr, password: Option<&str>) -> io::Result<T
         setsockopt(&socket, TcpMd5, &md5_key(remote.ip(), password)?)?;
     }
     socket.set_tcp_nodelay(true)?;
-    // BGP's hold timer misses two failures. TCP keepalives detect a dead peer if the hold time is zero, and the user
-    // timeout detects a peer that sends but does not read.
+    // BGP's hold timer cannot detect two kinds of failure, so TCP must detect them. TCP keepalives detect a dead peer
+    // if the hold time is zero, and the user timeout detects a peer that sends but does not read.
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(Duration::from_secs(60)))?;
     socket.set_tcp_user_timeout(Some(Duration::from_secs(480)))?;
     TcpSocket::from_std_stream(socket.into()).connect(remote).await

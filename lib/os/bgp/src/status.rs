@@ -13,7 +13,8 @@ pub type Shared = Arc<Mutex<Status>>;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     pub remote: Remote,
-    /// The peer's address. It is `None` for an unnumbered peer (configured only by its link) that is not found yet.
+    /// The peer's address. It is `None` for an unnumbered peer (configured only by its link) that has not been found
+    /// yet.
     pub address: Option<IpAddr>,
     /// The peer's AS number.
     pub asn: u32,

@@ -37,8 +37,9 @@ where
     tls_unverified(listener.into(), config, shutdown, move |mut stream, peer| {
         let (socket, session) = stream.get_mut();
         socket.is_peer_verified = true;
-        // There is an expiry only if the client has sent a certificate, and is therefore authenticated. rustls does not
-        // validate the certificate again when a session is resumed, so enforce the expiry here.
+        // `chain_expiry` returns `Some` only if the client has sent a certificate. The handshake has verified that
+        // certificate, so the client is authenticated. rustls does not validate the certificate again when a session is
+        // resumed, so enforce the expiry here.
         if let Some(expiry) = chain_expiry(session.peer_certificates().unwrap_or_default()) {
             socket.expire_at(expiry);
             socket.pre_auth_limits().lift();
@@ -69,7 +70,7 @@ pub(crate) async fn tls_unverified<S, F>(
         tokio::spawn(task::isolated(async move {
             match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
                 Ok(Ok(stream)) => serve(stream, peer).await,
-                // rustls reports TLS errors as `InvalidData`. Any other kind means that the connection was lost.
+                // rustls reports TLS errors as `InvalidData`. Any other error kind means that the connection was lost.
                 Ok(Err(error)) if error.kind() != std::io::ErrorKind::InvalidData => {
                     tracing::debug!(%peer, %error, "TLS handshake broken off");
                 }

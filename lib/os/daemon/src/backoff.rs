@@ -65,7 +65,8 @@ impl Backoff {
 }
 
 impl Default for Backoff {
-    /// 100 ms to 5 s: recovers quickly from a peer's restart without overloading a peer that stays down.
+    /// Doubles from 100 ms to 5 s, which recovers quickly from a peer's restart without overloading a peer that stays
+    /// down.
     fn default() -> Self {
         const { Backoff::new(Duration::from_millis(100), Duration::from_secs(5)) }
     }

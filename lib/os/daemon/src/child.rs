@@ -2,8 +2,8 @@
 //!
 //! A child gets `PR_SET_PDEATHSIG`, which kills it when the *thread* that started it exits. The threads of a pool may
 //! exit at any time, so each child is started from a dedicated thread, which inherits the caller's namespaces. Only
-//! that thread waits for the child. The caller never blocks on it, because a process that is stuck in the kernel
-//! ignores even SIGKILL.
+//! that thread waits for the child. The caller never waits for a killed child to exit, because a process that is stuck
+//! in the kernel ignores even SIGKILL.
 
 use std::io::{self, ErrorKind, Write as _};
 use std::process::{Child, Command, Output, Stdio};
@@ -34,7 +34,7 @@ pub async fn run(command: Command, input: Vec<u8>, timeout: Duration) -> io::Res
     tokio::time::timeout(timeout, wait).await.map_err(|_| timed_out(timeout))?
 }
 
-/// Like [`run`], without input and for threads that may block.
+/// Like [`run`], but blocks the calling thread, and gives the program an empty standard input.
 ///
 /// # Errors
 /// As for [`run`].

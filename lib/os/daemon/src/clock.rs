@@ -5,7 +5,8 @@ use std::time::{Duration, SystemTime};
 
 use nix::time::ClockId;
 
-/// Timers use the monotonic clock, so the wall clock is read again at least this often to notice steps.
+/// The longest single sleep. Timers use the monotonic clock and do not notice when the wall clock is stepped, so
+/// [`sleep_through`] wakes up at least this often to read the wall clock again.
 const MAX_SLEEP: Duration = Duration::from_secs(60);
 
 /// Returns the time of the wall clock.

@@ -32,9 +32,9 @@ pub type Failure = Box<dyn std::error::Error + Send + Sync>;
 /// The result of a whole process.
 pub type Outcome = Result<(), Failure>;
 
-/// The future that a process's `run` returns. A future is compiled in the crate that first boxes or polls it.
-/// Boxing it in the process's own crate applies that crate's optimization profile, and a change to one process does not
-/// recompile the other processes.
+/// The future that a process's `run` returns. A future is compiled in the crate that first boxes or polls it. Each
+/// process boxes its future in its own crate, so that the future is compiled with that crate's optimization profile,
+/// and so that a change to one process does not recompile the other processes.
 pub type Running = Pin<Box<dyn Future<Output = Outcome> + Send>>;
 
 /// Runs `process` on a runtime with `threads` workers. SIGTERM and SIGINT trigger its [`Shutdown`].

@@ -60,7 +60,7 @@ impl Histogram {
         self.sum += value;
     }
 
-    /// Adds the observations of `other`, which must have all bounds of this histogram and may have more.
+    /// Adds the observations of `other`, whose bucket bounds must be a superset of this histogram's bounds.
     pub fn merge(&mut self, other: &Histogram) {
         for (bound, count) in other.bounds.iter().zip(&other.buckets) {
             self.add_to_bucket(*bound, *count);

@@ -17,7 +17,8 @@ use crate::reloading::Reloading;
 use crate::socket::Listener;
 use crate::tls::{self, ServerOptions, TlsError};
 
-/// The result of verifying a client's certificate against one CA file. Only a valid certificate is accessible.
+/// The result of verifying a client's certificate against one CA file. An invalid certificate is not stored, so callers
+/// cannot use it by mistake.
 #[derive(Clone, Debug)]
 pub enum ClientCertificate {
     /// The client sent no certificate, or there is no CA file.
@@ -69,8 +70,8 @@ impl<const N: usize> SecureServing<N> {
             let path = file.to_owned();
             *roots = Some(Reloading::new(&[file], move || tls::roots(&path))?);
         }
-        // The handshake advertises the CAs that were loaded at startup, even after a reload. That is only a hint that
-        // helps a client choose its certificate.
+        // The handshake advertises the CAs that were loaded at startup, even after a reload. An outdated list is
+        // tolerable, because the list is only a hint that helps a client choose its certificate.
         let initial_cas: Vec<Roots> = client_cas.iter().flatten().map(Reloading::current).collect();
         let verifier = pki::possession_verifier(&initial_cas);
         let mut config = options.builder()?.with_client_cert_verifier(verifier).with_cert_resolver(certificate);
@@ -95,8 +96,8 @@ impl<const N: usize> SecureServing<N> {
             if certificates.iter().any(|certificate| certificate.verified().is_some()) {
                 stream.get_ref().0.pre_auth_limits().lift();
             } else {
-                // A CA file that lacks the issuer only reports "unknown authority", so any other error is more
-                // informative.
+                // There is one result for each CA file. Every file that lacks the certificate's issuer yields "unknown
+                // authority", so prefer to log a different error if there is one.
                 let errors = || certificates.iter().filter_map(ClientCertificate::verify_error);
                 let informative = errors().find(|error| **error != VerifyError::UnknownAuthority);
                 if let Some(reason) = informative.or_else(|| errors().next()) {

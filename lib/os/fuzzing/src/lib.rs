@@ -11,8 +11,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 pub use random::Random;
 
-/// Runs a fuzz target on valid inputs, the `seeds`, and then on `rounds` mutations of them, which are the same in
-/// every run. Under `cargo fuzzer`, libFuzzer takes over after that, and this function does not return.
+/// Runs a fuzz target on the `seeds`, which must be valid inputs, and then on `rounds` mutated seeds. The mutations are
+/// the same in every run. Under `cargo fuzzer`, libFuzzer takes over after that, and this function does not return.
 ///
 /// The target returns true if the parser accepted the input, and panics if it finds a fault.
 ///

@@ -4,7 +4,8 @@ use std::panic::AssertUnwindSafe;
 use std::path::Path;
 use std::{env, fs, io, thread};
 
-/// Fuzzes in `.corten/fuzz/TEST/`, where the corpus and failing inputs stay for the next run, and ends the process.
+/// Fuzzes `target`, and then ends the process. The corpus and any failing inputs are kept for the next run in
+/// `.corten/fuzz/TEST/`, where TEST is the name of the calling test.
 pub fn run(seeds: &[&[u8]], target: &mut dyn FnMut(&[u8]) -> bool) -> io::Result<()> {
     // The test harness names each thread after its test.
     let thread = thread::current();

@@ -51,7 +51,7 @@ impl Client {
         Ok(Client { bucket: bucket.clone(), web: web::Client::new(roots.client()), retries: 0 })
     }
 
-    /// Sets how often a request is retried after a transient error, with backoff. Streams are never retried.
+    /// Sets how many times a request is retried after a transient error, with backoff. Streams are never retried.
     #[must_use]
     pub fn with_retries(self, retries: u32) -> Self {
         Client { retries, ..self }

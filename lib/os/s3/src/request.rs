@@ -13,8 +13,9 @@ use md5::{Digest as _, Md5};
 use rusty_s3::{BucketError, Credentials, S3Action as _, UrlStyle};
 use storage_api::Bucket;
 
-/// How long a signature is valid. Servers check it only when a request begins, and each attempt is signed anew, so this
-/// only has to cover the difference between the clocks. S3 allows the same clock skew for signatures in headers.
+/// How long a signature is valid. Servers check it only when a request begins, and each attempt is signed anew, so the
+/// lifetime only has to cover the difference between our clock and the server's. S3 allows the same clock skew for
+/// signatures in headers.
 const SIGNATURE_LIFETIME: Duration = Duration::from_secs(15 * 60);
 
 /// The content of an object with its MD5 digest, by which the server detects a damaged upload.

@@ -22,8 +22,8 @@ pub(crate) struct Object {
 ///
 /// Callers use the listing to decide what to delete, so entries must never be dropped silently.
 pub(crate) fn parse_page(xml: &str) -> Option<Page> {
-    // The parser knows only Amazon's XML namespace, but some servers declare another one or none. So the root
-    // element's start tag is replaced.
+    // The parser knows only Amazon's XML namespace, but some servers declare another one or none. The root element's
+    // start tag is therefore replaced with `LISTING_START`, which declares Amazon's namespace.
     let (_, attributes_and_content) = xml.split_once("<ListBucketResult")?;
     let (_, content) = attributes_and_content.split_once('>')?;
     if !content.trim_end().ends_with("</ListBucketResult>") {

@@ -209,8 +209,8 @@ impl Blocks {
         i64::try_from(self.retention.seconds.saturating_mul(1000)).unwrap_or(i64::MAX)
     }
 
-    /// Returns how long a block stays open. Whole blocks are deleted, so a block covers about a quarter of the
-    /// retention at most.
+    /// Returns how long a block stays open. Retention can only delete whole blocks, so a block is limited to about a
+    /// quarter of the retention time.
     fn block_duration(&self) -> i64 {
         (self.retention_millis() / 4).clamp(MIN_BLOCK_DURATION, MAX_BLOCK_DURATION)
     }
@@ -277,8 +277,9 @@ impl Blocks {
     /// Begins a new block if the open block is old or large enough. Returns true if it did.
     pub fn rotate(&mut self) -> bool {
         let Block { number, summary: Summary { duration, .. }, .. } = self.open;
-        // Only closed blocks can be deleted or dropped from memory. So the open block is closed early once it exceeds
-        // an eighth of the size limit, or a quarter of the memory limit. Even then it must span the minimum duration.
+        // Only closed blocks can be deleted or dropped from memory. The open block is therefore closed early once it
+        // exceeds an eighth of the size limit, or a quarter of the memory limit. A block that is closed early must
+        // still span `MIN_BLOCK_DURATION`.
         let is_large =
             self.open.bytes() > self.retention.bytes / 8 || self.open.unwritten_bytes() > MEMORY_RETENTION.bytes / 4;
         let min_duration = if is_large { MIN_BLOCK_DURATION } else { self.block_duration() };

@@ -101,19 +101,19 @@ impl Head {
                 }
                 let stored = deflater.deflate(&target.rows);
                 Section::put(&mut payload, number, is_new.then_some(labels), target.rows.len(), &stored);
-                // Keep the buffer for the next frame, whose rows will have about the same size, and allow twice that
-                // size as headroom. Free it after a target's first rows in a block, which are unusually large because
-                // they also define its series.
+                // The rows of the next frame will have about the same size, so keep the buffer, with a capacity of at
+                // most twice that size. A target's first rows in a block are unusually large, because they also define
+                // its series, so free the buffer after those rows.
                 let capacity = if is_new { 0 } else { 2 * target.rows.len() };
                 target.rows.clear();
                 target.rows.shrink_to(capacity);
             }
-            // A target is no longer scraped if its last scrape is far from both ends of the frame. Both ends are
-            // checked, because the clock may have jumped within the frame. A frame in which no time has elapsed, such
-            // as an empty one, is not used for this test.
+            // A target counts as no longer scraped if its last scrape is more than `LOOKBACK` away from both the
+            // earliest and the latest time in the frame. Both times are checked, because the clock may have jumped
+            // within the frame. The check is skipped if no time has elapsed in the frame, as in an empty frame.
             let is_far = |time: i64| (time - target.times.last).abs() > LOOKBACK;
-            let is_gone =
-                target.has_ended() || (summary.duration > 0 && is_far(summary.earliest) && is_far(summary.latest));
+            let is_no_longer_scraped = summary.duration > 0 && is_far(summary.earliest) && is_far(summary.latest);
+            let is_gone = target.has_ended() || is_no_longer_scraped;
             if is_gone {
                 self.quota.release(labels, target.bytes);
             }
@@ -153,9 +153,10 @@ impl Head {
 
 /// Advances `clock` to the `time` of a scrape. Returns the new clock and the time that has elapsed.
 ///
-/// The age of data is the sum of these elapsed times, each of which is capped, so a jump of the wall clock does not
-/// expire the history. A step back of up to half a minute is ignored, because slow scrapes arrive slightly out of
-/// order. A larger step back resets the clock, and no time elapses.
+/// Retention measures the age of data by adding up the elapsed times that this function returns. Each result is capped
+/// at [`LOOKBACK`], so a forward jump of the wall clock does not expire the history. A step back of up to half a minute
+/// is ignored, because slow scrapes arrive slightly out of order. A larger step back resets the clock, and no time
+/// elapses.
 fn advance(clock: i64, time: i64) -> (i64, i64) {
     match time - clock {
         passed @ 0.. => (time, passed.min(LOOKBACK)),

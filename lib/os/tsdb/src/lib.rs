@@ -53,8 +53,8 @@ struct State {
 }
 
 impl Db {
-    /// Opens the database in a directory, with a retention. Without a directory, or while the disk fails, the database
-    /// keeps up to an hour in memory. A disk failure is logged as a warning.
+    /// Opens the database. `disk` holds its directory and its retention limits. If `disk` is `None`, or while the disk
+    /// fails, the database keeps up to an hour in memory. A disk failure is logged as a warning.
     ///
     /// Data ages only while the database is recording, so neither a jump of the clock nor a time without power causes
     /// data to expire.

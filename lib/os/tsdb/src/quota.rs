@@ -7,7 +7,7 @@ use telemetry_api::exposition;
 use telemetry_api::series::Labels;
 
 /// The memory for the series of one namespace: enough for about 30,000 series with typical labels. A series that has
-/// ended still counts until its page is no longer scraped, or the block ends.
+/// disappeared from its page keeps using this quota until the page is no longer scraped or the block ends.
 pub const SERIES_BYTES: usize = 4 << 20;
 
 #[derive(Default)]
@@ -51,7 +51,7 @@ pub struct Quota {
     own_series: Limit,
     /// Series about a namespace on the machine's own pages, such as the kubelet's. The limit is separate, so that a pod
     /// that floods its own page does not lose its CPU and memory metrics.
-    other_series: Limit,
+    machine_series: Limit,
     /// The bytes that the scrapes of a namespace's pods take in the block.
     rows: Limit,
 }
@@ -61,7 +61,7 @@ impl Quota {
     pub fn new(row_bytes: usize) -> Self {
         Quota {
             own_series: Limit::new(SERIES_BYTES, "these pods have too many series; new ones are dropped"),
-            other_series: Limit::new(
+            machine_series: Limit::new(
                 SERIES_BYTES,
                 "there are too many series about this namespace; new ones are dropped",
             ),
@@ -76,7 +76,7 @@ impl Quota {
             return self.own_series.take(namespace, bytes);
         }
         let (_, namespace) = exposition::labels(series).find(|(name, _)| *name == "namespace").unwrap_or_default();
-        self.other_series.take(&namespace, bytes)
+        self.machine_series.take(&namespace, bytes)
     }
 
     /// Refunds the series of a pod that is gone, so that a rollout does not use up the quota.

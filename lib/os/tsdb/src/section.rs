@@ -13,7 +13,7 @@ use telemetry_api::series::Labels;
 use crate::encoding::{Reader, put, put_bytes, put_signed};
 
 /// Rows that are shorter than this many bytes are not compressed, because deflate would gain nothing.
-const WORTH_DEFLATING: usize = 200;
+const MIN_DEFLATE_BYTES: usize = 200;
 
 /// Sections are raw deflate streams. The frame's checksum makes zlib's header and checksum unnecessary.
 const HAS_ZLIB_HEADER: bool = false;
@@ -61,7 +61,7 @@ pub struct Section<'a> {
     pub target: u64,
     /// The labels of the target. Only its first section in a block has them.
     pub labels: Option<Labels>,
-    /// The uncompressed length of the rows. If `stored` is shorter than this, it is compressed.
+    /// The uncompressed length of the rows. `stored` is compressed exactly if it is shorter than this length.
     length: usize,
     stored: &'a [u8],
 }
@@ -73,7 +73,7 @@ pub struct Deflater(Option<Compress>);
 impl Deflater {
     /// Compresses the rows. Returns them unchanged if that would not make them shorter.
     pub fn deflate<'a>(&mut self, rows: &'a [u8]) -> Cow<'a, [u8]> {
-        if rows.len() < WORTH_DEFLATING {
+        if rows.len() < MIN_DEFLATE_BYTES {
             return rows.into();
         }
         let compress = self.0.get_or_insert_with(|| Compress::new(Compression::default(), HAS_ZLIB_HEADER));
@@ -88,7 +88,7 @@ impl<'a> Section<'a> {
     /// Appends a section to `out`. `stored` is the result of [`Deflater::deflate`] for rows of `length` bytes.
     pub fn put(out: &mut Vec<u8>, target: u64, labels: Option<&Labels>, length: usize, stored: &[u8]) {
         put(out, target);
-        // 0 stands for no labels. Otherwise, the number is one more than the count of labels.
+        // The count of labels is stored plus one, so that 0 can stand for `None`.
         put(out, labels.map_or(0, |labels| labels.len() as u64 + 1));
         for (name, value) in labels.into_iter().flatten() {
             put_bytes(out, name.as_bytes());

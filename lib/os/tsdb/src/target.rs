@@ -11,7 +11,7 @@ use crate::encoding::{put, put_bytes, put_cells, put_signed};
 use crate::quota::Quota;
 use crate::table::{Key, Table};
 
-/// Something that was recorded in the last two scrapes of a target.
+/// A value or a timestamp from each of the last two scrapes of a target.
 #[derive(Clone, Copy, Default)]
 pub struct LastTwo<T> {
     pub previous: T,
@@ -114,7 +114,8 @@ impl Target {
             put_signed(out, i64::from(key.labels) - i64::from(previous.labels));
             previous = *key;
         }
-        // Each value is encoded relative to its previous value, which a block's first row must not rely on.
+        // Each value is encoded relative to its previous value. The first row of a block uses NaN as the previous
+        // value, so that it can be decoded without the preceding block.
         let change = |values: &LastTwo<f64>| (if is_first_row { f64::NAN } else { values.previous }, values.last);
         put_cells(out, self.values.iter().map(change));
     }

@@ -204,7 +204,8 @@ fn a_power_cut_loses_one_minute_and_a_damaged_end_of_a_file_is_truncated() {
     // Zeros after the last frame make the file count as torn. Opening the database cuts them off.
     assert_eq!(reopened(&[&whole[..], &[0; 4096]].concat()), (9, 1.0));
     assert_eq!(fs::read(&path).unwrap(), whole);
-    // Cutting the file at a byte and flipping a bit in that byte both keep exactly the frames before it.
+    // Damage each byte in two ways: truncate the file there, or flip one of its bits. In both cases, exactly the frames
+    // that end before that byte must survive.
     let mut kept = 0;
     for at in 0..whole.len() {
         let (minutes, _) = reopened(&whole[..at]);

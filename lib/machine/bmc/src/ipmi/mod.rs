@@ -9,7 +9,7 @@ use self::packet::Command;
 use self::session::Session;
 use crate::{Action, Address, Error, Identity, Power, Settings, identity};
 
-/// The completion codes of a BMC that lacks a command, or the data for it.
+/// The completion codes with which a BMC reports an unsupported command (0xc1) or missing data (0xcb).
 const NOT_AVAILABLE: [u8; 2] = [0xc1, 0xcb];
 /// Boot option 3 (section 28.13), set so that the BMC does not clear the boot flags after 60 s.
 const KEEP_BOOT_FLAGS: [u8; 2] = [3, 0x08];

@@ -13,7 +13,7 @@ use crate::Error;
 pub const RMCP: &[u8] = &[6, 0, 0xff, 7];
 /// The authentication type that marks a datagram as RMCP+.
 const RMCP_PLUS: u8 = 6;
-/// The payload type of a message that is encrypted and authenticated.
+/// The payload type of a *sealed* message, which means one that is encrypted and authenticated.
 const SEALED: u8 = 0xc0;
 /// The address of the BMC in a message.
 const BMC: u8 = 0x20;
@@ -46,7 +46,7 @@ impl Command {
     }
 
     /// Decodes the response to this command, or returns `None` if the message is not that response. The message's
-    /// checksums are not verified, because the datagram's HMAC already covers it.
+    /// checksums are not verified, because the datagram's HMAC already covers the message.
     pub fn response(self, sequence: u8, message: &[u8]) -> Option<Response> {
         // The skipped bytes are our address, the first checksum, the BMC's address and the last checksum.
         let [_, function, _, _, their_sequence, command, code, data @ .., _] = message else { return None };
@@ -92,7 +92,7 @@ pub fn frame(kind: u8, session: [u8; 4], sequence: u32, payload: &[u8]) -> Vec<u
     [RMCP, &[RMCP_PLUS, kind], &session, &sequence.to_le_bytes(), &length, payload].concat()
 }
 
-/// Returns the payload of a datagram of this type.
+/// Returns the payload of an RMCP+ datagram, or `None` unless its payload type is `kind`.
 pub fn payload(kind: u8, datagram: &[u8]) -> Option<&[u8]> {
     let rest = datagram.strip_prefix(RMCP)?.strip_prefix(&[RMCP_PLUS, kind])?;
     // Skip the session ID and the sequence number, of 4 bytes each.
@@ -128,9 +128,9 @@ impl Keys {
     }
 
     fn sign(&self, mut datagram: Vec<u8>) -> Vec<u8> {
-        // The session trailer: two bytes of padding, the padding's length, and the "next header" value 7. The signed
-        // bytes must be a multiple of 4. The session header has 12 bytes and the payload consists of whole AES blocks,
-        // so two bytes of padding are always right.
+        // The session trailer: two bytes of padding, the padding's length, and the "next header" value 7. The number of
+        // signed bytes must be a multiple of 4. The session header has 12 bytes and the payload consists of whole AES
+        // blocks, so two bytes of padding are always right.
         datagram.extend([0xff, 0xff, 2, 7]);
         let code = hmac::sign(&self.integrity, &datagram[RMCP.len()..]);
         [&datagram, &code.as_ref()[..self.auth_code_length]].concat()

@@ -46,7 +46,8 @@ impl Suite {
     /// wrong.
     pub fn parse_open_session_response(self, response: &[u8]) -> Result<[u8; 4], Error> {
         let (id, rest) = body(response)?.split_first_chunk().ok_or(TRUNCATED)?;
-        // The same three records follow as in the request. Byte 4 of each record has the algorithm in its low six bits.
+        // After the BMC's session ID come three algorithm records, in the same format as in the request. Byte 4 of each
+        // record has the algorithm in its low six bits.
         let chosen = [4, 12, 20].map(|at| rest.get(at).map(|algorithm| algorithm & 0x3f));
         if chosen != [Some(self.authentication), Some(self.integrity), Some(AES_CBC_128)] {
             return Err(Error::Malformed("names a cipher suite that was not offered"));
@@ -94,7 +95,8 @@ impl Handshake<'_> {
         [&[0; 3][..], &self.bmc_id, &self.nonce, &[ROLE, 0, 0, self.username.len() as u8], self.username].concat()
     }
 
-    /// Verifies RAKP 2. There is no status code for a wrong password: it only makes the HMAC of this message differ.
+    /// Verifies RAKP 2. The BMC cannot report a wrong password at this step, so a wrong password shows only as a
+    /// mismatch of this message's HMAC.
     pub fn rakp2(&self, response: &[u8]) -> Result<VerifiedBmc, Error> {
         // The body has the BMC's nonce and GUID, of 16 bytes each, and then the HMAC.
         let (bmc_nonce, rest) = body(response)?.split_at_checked(16).ok_or(TRUNCATED)?;

@@ -136,8 +136,8 @@ impl Session {
         let mut backoff = RETRANSMISSION;
         let keys = loop {
             match transport.authenticate(&handshake, backoff.next_delay()).await {
-                // Restart the handshake. Some BMCs ignore a repeated RAKP 1, and others answer it with a different
-                // nonce.
+                // Restart the whole handshake instead of retransmitting one message. Some BMCs ignore a repeated RAKP
+                // 1, and others answer it with a different nonce.
                 Err(Error::Timeout) => handshake = transport.offer(handshake.suite, bmc).await?,
                 keys => break keys?,
             }
@@ -157,7 +157,8 @@ impl Session {
     }
 }
 
-/// Closes the session, also after an error or a timeout. If the datagram is lost, the session expires in the BMC.
+/// Closes the session, even if the operation has failed or timed out. The request is sent only once. If it is lost, the
+/// BMC eventually expires the session.
 impl Drop for Session {
     fn drop(&mut self) {
         let request = Command::CLOSE_SESSION.request(self.commands + 1, &self.bmc_id);

@@ -69,8 +69,9 @@ impl<'a> Connection<'a> {
         self.exchange(Request::builder(), path, Bytes::new()).await
     }
 
-    /// Sends a request that changes something. The first attempt has no `If-Match`. While the BMC answers 412 or 428,
-    /// the request is repeated with each form of `etag` that some vendor requires.
+    /// Sends a request that changes something. The first attempt has no `If-Match`. If the BMC answers 412 or 428, the
+    /// request is repeated with each form of `etag` that some vendor requires, until the BMC answers with a different
+    /// status.
     pub async fn write(&self, method: Method, path: &str, body: &Value, etag: Option<&str>) -> Result<(), Error> {
         let head = || Request::builder().method(method.clone()).header(CONTENT_TYPE, JSON);
         let mut response = self.exchange(head(), path, body.to_string().into()).await?;

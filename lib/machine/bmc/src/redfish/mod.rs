@@ -34,10 +34,12 @@ impl Redfish {
             return Err(Error::Invalid { field: "username", reason: "must not be empty or contain a colon" });
         }
         // The fingerprint is optional, but must be valid if it is given.
-        let fingerprint = identity::hex_digits(&settings.fingerprint, 64).unwrap_or_default();
-        if fingerprint.is_empty() && !settings.fingerprint.is_empty() {
-            return Err(Error::Invalid { field: "fingerprint", reason: "must be a SHA-256: 64 hexadecimal digits" });
-        }
+        let fingerprint = if settings.fingerprint.is_empty() {
+            String::new()
+        } else {
+            identity::hex_digits(&settings.fingerprint, 64)
+                .ok_or(Error::Invalid { field: "fingerprint", reason: "must be a SHA-256: 64 hexadecimal digits" })?
+        };
         let authorization = format!("Basic {}", STANDARD.encode(format!("{username}:{password}")));
         Ok(Self { address, authorization, fingerprint })
     }

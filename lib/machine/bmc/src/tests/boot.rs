@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use serde_json::{Value, json};
 
-use super::fake::{Fake, Request, SYSTEM, SYSTEMS};
+use super::fake::{Fake, Request, SYSTEM};
 use super::*;
 
 /// The path of a settings resource to which the system links.
@@ -39,8 +39,8 @@ async fn set(writable_path: &'static str, before: &str, quirk: Quirk) -> Result<
     let (stored, mut numbers) = (Arc::clone(&state), 0..);
     let fake = Fake::start(Value::Null, move |request: &Request| {
         let mut stored = stored.lock().unwrap();
-        // `None` leaves the request to the fake's default responses.
-        if request.path == SYSTEMS || (request.path != SYSTEM && request.path != writable_path) {
+        // Only the system and the writable resource are handled here. `None` selects the fake's default response.
+        if request.path != SYSTEM && request.path != writable_path {
             return None;
         }
         // A request without a body is a GET.

@@ -73,14 +73,15 @@ impl Peer {
         }
     }
 
-    /// Runs every operation, and returns the MAC addresses. Powers on and off once for each action in `offs`.
-    async fn exercise(&mut self, settings: &Settings, offs: &[Action]) -> Vec<String> {
+    /// Runs every operation, and returns the MAC addresses. For each action in `off_actions`, the server is powered on,
+    /// and then powered off with that action.
+    async fn exercise(&mut self, settings: &Settings, off_actions: &[Action]) -> Vec<String> {
         let unauthorized = bmc(&Settings { password: "wrong".into(), ..settings.clone() });
         let bmc = bmc(settings);
         self.wait_for_power(&bmc, Power::Off).await;
         assert_eq!(unauthorized.set_power(Action::On).await, Err(Error::Unauthorized));
         bmc.boot_from_network().await.unwrap();
-        for (action, power) in offs.iter().flat_map(|off| [(Action::On, Power::On), (*off, Power::Off)]) {
+        for (action, power) in off_actions.iter().flat_map(|off| [(Action::On, Power::On), (*off, Power::Off)]) {
             bmc.set_power(action).await.unwrap();
             self.wait_for_power(&bmc, power).await;
         }
@@ -149,7 +150,7 @@ async fn pyghmi() {
     // No emulator reports the UEFI bit or expires the boot flags, so check the raw bytes of both boot options.
     // `03 08` keeps the boot flags from expiring, and `05 a0 04 ...` selects a UEFI network boot.
     assert_eq!(peer.commands(), ["03 08", "05 a0 04 00 00 00", "network"]);
-    // pyghmi supports suite 3 too. Drop the responses that accept it, to prove that suite 17 is used.
+    // pyghmi supports suite 3 too. Drop the responses that accept suite 3, to prove that suite 17 is used.
     let (settings, offers) = peer
         .relay(|answer| {
             answer[PAYLOAD_TYPE_AT] == OPEN_SESSION_RESPONSE && answer[CHOSEN_ALGORITHM_AT] == SUITE_3_ALGORITHM

@@ -47,7 +47,8 @@ fn xor(bytes: &mut [u8], other: &[u8]) {
 /// Fills `stripes` with random bytes that [`merge`] to `key`.
 pub(super) fn split(key: &VolumeKey, stripes: &mut [u8]) {
     rand::fill(stripes);
-    // The last stripe enters the result by plain XOR, so adjusting it makes the stripes merge to `key`.
+    // `merge` XORs the last stripe into its result without hashing afterwards. XORing that stripe with the difference
+    // between the result and `key` therefore makes the stripes merge to `key`.
     let mut difference = merge(stripes);
     xor(&mut difference, key);
     xor(&mut stripes[(STRIPES - 1) * KEY_BYTES..], &difference);

@@ -51,7 +51,8 @@ const SLOT_BYTES: usize = (STRIPES * KEY_BYTES).next_multiple_of(4096);
 const MIN_ITERATIONS: u32 = 1000;
 /// OWASP's advice for PBKDF2 with SHA-512.
 const PASSPHRASE_ITERATIONS: u32 = 210_000;
-/// Limits the time that a forged slot or digest can waste. It still allows the two seconds that cryptsetup aims for.
+/// Limits the time that a forged slot or digest can waste. The limit is high enough for slots that cryptsetup adds,
+/// whose iterations are tuned to take two seconds.
 const MAX_ITERATIONS: u32 = 30_000_000;
 
 /// The key that encrypts the data, of 64 bytes.
@@ -80,7 +81,7 @@ pub fn new_key() -> io::Result<VolumeKey> {
     Secret::random(KEY_BYTES)
 }
 
-/// Returns the size in units of 512 bytes and the parameters of the dm-crypt mapping of a device.
+/// Describes the dm-crypt mapping of a device. Returns the mapping's size in sectors of 512 bytes, and its parameters.
 pub fn mapping(device: &str, device_bytes: u64, key: &VolumeKey) -> (u64, Zeroizing<String>) {
     // Both strings are allocated at their final size. Growing one would leave a copy of the key in freed memory.
     let hex = Zeroizing::new(hex::encode(&**key));
@@ -151,7 +152,7 @@ fn metadata(key: &VolumeKey, slots: usize) -> Value {
 }
 
 impl Header {
-    /// Reads the newer of the copies that are intact.
+    /// Reads both copies of the metadata, and uses the newest copy that is intact.
     ///
     /// # Errors
     /// Neither copy is intact.

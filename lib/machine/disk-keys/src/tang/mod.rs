@@ -93,14 +93,16 @@ fn exchange_key(advertisement: &Value, thumbprint: &str) -> Option<PublicKey> {
         decode(&entry["signature"]).is_some_and(|signature| signer.verify(message.as_bytes(), &signature).is_ok())
     };
     // A JWS with a single signature may have it at the top level instead of in `signatures`.
-    let mut signatures = advertisement["signatures"].as_array().into_iter().flatten().chain([advertisement]);
-    if !signatures.any(is_valid) {
+    let mut signatures = advertisement["signatures"].as_array().into_iter().flatten();
+    let is_signed = signatures.any(is_valid) || is_valid(advertisement);
+    if !is_signed {
         return None;
     }
     keys.iter().filter(|key| key["alg"] == "ECMR").find_map(jwk::parse)
 }
 
-/// Generates a random private key. It fails if the number exceeds the group's order, with a chance below 1 in 2²⁵⁶.
+/// Generates a random private key. This fails if the random number exceeds the order of the curve's group, which has a
+/// chance below 1 in 2²⁵⁶.
 fn generate() -> Result<SecretKey, Error> {
     let mut bytes = Secret::random(jwk::COORDINATE_BYTES)?;
     // 66 bytes have 528 bits. Clear the top 7 to leave 521.

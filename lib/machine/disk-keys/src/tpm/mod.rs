@@ -3,8 +3,8 @@
 //! The TPM releases the secret only while two of its platform configuration registers (PCRs) have the values that they
 //! had at sealing. PCR 7 records the state of Secure Boot and the key that signed the image, so it survives upgrades.
 //! PCR 15 must still be zero, and [`Tpm::lock`] changes (extends) PCR 15 before a machine acts on any configuration.
-//! Otherwise a thief could boot the owner's image with the thief's own disk and configuration, and unseal the secret
-//! from a pod.
+//! Without this lock, a thief could boot the owner's image with the thief's own disk and configuration, and unseal the
+//! secret from a pod.
 
 mod session;
 #[cfg(test)]
@@ -109,14 +109,14 @@ struct StorageKey {
 pub struct Tpm<T>(pub T);
 
 impl<T: Read + Write> Tpm<T> {
-    /// Returns a blob from which only this TPM, with the present PCRs, recovers `secret`: a TPM2B_PRIVATE and a
-    /// TPM2B_PUBLIC.
+    /// Returns a blob from which only this TPM, with the present PCR values, can recover `secret`. The blob is a
+    /// TPM2B_PRIVATE followed by a TPM2B_PUBLIC.
     ///
     /// # Errors
     /// The TPM is locked, lacks a SHA-256 bank or has an owner password.
     pub fn seal(mut self, secret: &[u8]) -> Result<Vec<u8>, Error> {
-        // A policy would silently omit the PCRs of a missing bank, so check that the TPM echoes the selection, which
-        // follows a 4-byte counter.
+        // A policy would silently omit the PCRs of a missing bank, so check that the TPM's response repeats our
+        // selection of PCRs. In the response, the selection follows a 4-byte counter.
         let read = self.call(PCR_READ, &[], None, &[PCRS])?;
         if read.get(4..4 + PCRS.len()) != Some(PCRS) {
             return Err(Error::NoBank);
@@ -163,7 +163,7 @@ impl<T: Read + Write> Tpm<T> {
         // A list with one SHA-256 digest. Any value will do, since the PCR only has to change.
         let one_digest = [&1u32.to_be_bytes(), SHA256, &[0xFF; 32]];
         match self.call(PCR_EXTEND, &[LOCK_PCR], Some(PASSWORD), &one_digest) {
-            // A TPM without SHA-256 has sealed nothing.
+            // A TPM without SHA-256 cannot have sealed a secret, so it needs no lock.
             Err(Error::Refused(_, code)) if code & ERROR_MASK == UNKNOWN_HASH => Ok(()),
             outcome => outcome.map(drop),
         }

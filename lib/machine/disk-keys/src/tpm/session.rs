@@ -1,9 +1,9 @@
 //! A salted session, which authorizes one command and encrypts its secret (TPM 2.0 Library, part 1: "Authorizations
 //! and Acknowledgments", "Session-based encryption" and the annex on ECC).
 //!
-//! The salt comes from ECDH with the TPM's storage key (the parent of the sealed objects), so
-//! a listener on the bus cannot derive the session's key. The specification appends an object's password to that key,
-//! but no object here has a password.
+//! The salt comes from ECDH with the TPM's storage key (the parent of the sealed objects), so a listener on the bus
+//! cannot derive the session's key. The specification appends an object's password to the session's key. This code
+//! skips that step, because no object here has a password.
 //!
 //! [`sized`] encodes a TPM2B, which is a buffer that is preceded by its length.
 

@@ -97,8 +97,9 @@ fn the_secret_is_neither_on_the_bus_nor_left_in_memory() {
     assert!(blob.is_in(&tpm.traffic.concat()));
     assert!(!secret.is_in(&tpm.traffic.concat()));
     assert!(!secret.is_in_memory());
-    // Without a salt, a session's key could be derived from the nonces on the bus. Bytes 10 to 14 are the handle of the
-    // salting key, which all three sessions (two to seal, one to unseal) must have.
+    // Without a salt, a session's key could be derived from the nonces on the bus. Bytes 10 to 14 of StartAuthSession
+    // are the handle of the key that protects the salt. All three sessions (two to seal, one to unseal) must name such
+    // a key.
     let starts = tpm.traffic.iter().filter(|message| is_command(message, wire::START_AUTH_SESSION));
     assert_eq!(starts.map(|start| start[10..14] != wire::NO_HANDLE).collect::<Vec<_>>(), [true; 3]);
 }

@@ -96,7 +96,8 @@ impl<'de> Deserialize<'de> for Machine {
     }
 }
 
-/// Returns the spec of a Machine that cannot be decoded. This spec identifies the server, but allows no action.
+/// Builds the fallback spec for a Machine that cannot be decoded. The fallback identifies the server, but allows no
+/// action.
 fn paused_spec(spec: &Value) -> MachineSpec {
     MachineSpec {
         paused: true,

@@ -251,7 +251,8 @@ async fn a_backup_fails_if_the_server_corrupts_an_object() {
     volume.settings.s3.authority = server::serve().await;
     volume.repository = Repository::new(&volume.settings).unwrap();
     // The test server corrupts every object with `rotten` in its name. The second attempt must not reuse the corrupt
-    // pack of the first. The third backs up an empty volume, so that it has no packs.
+    // pack of the first. The third attempt backs up an empty volume. It uploads no packs, so the corruption is first
+    // noticed in an object below `manifests/`.
     let rotten = BackupId { claim: "rotten".to_owned(), ..id(1) };
     for tree in ["packs/", "packs/", "manifests/"] {
         if tree == "manifests/" {
@@ -321,7 +322,8 @@ async fn a_backup_outlasts_a_short_outage_and_is_resumed_after_a_long_one() {
     assert_eq!(volume.times().await, [1]);
     // The pack that was complete before the outage is not uploaded again.
     volume.round_trip(4, PART).await;
-    // Interrupt pruning later and later, in steps smaller than a request. Every listed backup must stay restorable.
+    // Interrupt pruning again and again. Each attempt may send 400 bytes more, which is less than one request. Every
+    // listed backup must stay restorable.
     volume.set_retries(0);
     for bytes in (0..20_000).step_by(400) {
         volume.relay.fail(bytes, i64::MAX);

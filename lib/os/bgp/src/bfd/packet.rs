@@ -67,7 +67,7 @@ impl Packet {
             && multiplier != 0
             && packet.flags & (AUTHENTICATION | MULTIPOINT) == 0
             && packet.my_discriminator != 0
-            // Only a sender whose session is down may not know the receiver's ID yet.
+            // The receiver's ID may be 0 (unknown) only while the sender's session is down.
             && (packet.your_discriminator != 0 || matches!(packet.state, AdminDown | Down));
         is_valid.then_some(packet)
     }

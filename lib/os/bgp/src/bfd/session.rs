@@ -63,10 +63,11 @@ impl Session {
     /// Processes a packet from the peer, and returns the reply if one is needed at once.
     pub fn receive(&mut self, packet: Packet, now: Instant) -> Option<Packet> {
         // A peer that does not know our discriminator yet sends 0.
-        if ![0, self.discriminator].contains(&packet.your_discriminator) {
+        if packet.your_discriminator != 0 && packet.your_discriminator != self.discriminator {
             // The packet belongs to the session of a previous process of ours that has crashed. BIRD ignores our new
             // session while the old session is up, so end the old session by answering with its discriminators.
-            if self.state != Down || !matches!(packet.state, Init | Up) {
+            let must_end_old_session = self.state == Down && matches!(packet.state, Init | Up);
+            if !must_end_old_session {
                 return None;
             }
             self.last_sent = now;
@@ -79,7 +80,8 @@ impl Session {
         if packet.flags & FINAL != 0 {
             self.is_polling = false;
         }
-        // Only a timeout on the peer's side is a failure. FRR also sends Down when it merely replaces its session.
+        // The peer's `Down` counts as a failure only if its diagnostic reports a timeout, because the FRR routing
+        // daemon also sends `Down` when it merely replaces its session.
         if self.state == Up && packet.state == Down && packet.diagnostic == TIME_EXPIRED {
             self.has_failed = true;
         }

@@ -109,8 +109,8 @@ fn intervals_are_negotiated() {
     // The interval is now the peer's 400 ms, of which 75 % are 300 ms.
     assert_eq!(session.advance(at(299), 0.0), None);
     assert_eq!(session.advance(at(301), 0.0).unwrap().flags, 0);
-    // Both packets ask us to stop sending, so the only deadline left is the peer's timeout at 1900 ms: the
-    // packets arrive at 400 ms, and 1500 ms of silence follow.
+    // Both packets ask us to stop sending, so the only deadline left is the peer's timeout. The packets arrive at 400
+    // ms and the detection time is 1500 ms, so the peer times out at 1900 ms.
     for silencer in [packet(Up, DEMAND), Packet { required_rx: Duration::ZERO, ..packet(Up, 0) }] {
         session.receive(silencer, at(400));
         assert_eq!(session.deadline(), Some(at(1900)));

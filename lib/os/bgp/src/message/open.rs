@@ -52,9 +52,9 @@ impl Open {
             offer(EXTENDED_NEXT_HOP, &IPV4_OVER_IPV6);
         }
         if let Some(time) = self.restart_time {
-            // Neither restart flag is set. With the Notification flag (N), FRR would keep the routes of a dead node.
-            // The Restart State flag (R) asks the peer not to wait for our End-of-RIB marker. R only serves to avoid a
-            // deadlock that cannot happen here, because we never wait for the peer's routes.
+            // Neither restart flag is set. With the Notification flag (N), an FRR router would keep the routes of a
+            // dead node. The Restart State flag (R) asks the peer not to wait for our End-of-RIB marker. R only serves
+            // to avoid a deadlock that cannot happen here, because we never wait for the peer's routes.
             let mut value = time.min(RESTART_TIME_MAX).to_be_bytes().to_vec();
             value.extend(self.families.iter().flat_map(|&family| [0, family as u8, UNICAST, FORWARDING_PRESERVED]));
             offer(GRACEFUL_RESTART, &value);

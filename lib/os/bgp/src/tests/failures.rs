@@ -48,7 +48,7 @@ async fn lab_with_bfd(router: Router, multiplier: u8) -> Lab {
     lab
 }
 
-/// `until_routes(n)` waits until the router has `n` routes, and `until_bfd(is_up)` until both sides report that state.
+/// `until_routes(n)` waits until the router has `n` routes. `until_bfd(true)` waits until both sides report BFD as up.
 #[tokio::test]
 #[ignore = "needs root and the BGP routers that cargo verify unpacks"]
 async fn bfd_ends_a_silent_session_on_both_sides() {

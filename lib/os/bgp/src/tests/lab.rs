@@ -71,7 +71,7 @@ impl Lab {
         let log = File::options().create(true).append(true).open(path("log")).unwrap();
         let mut lab =
             Lab { speaker: Speaker::default(), config, router, process: None, network: new_namespace(), root };
-        // The namespace above is the router's. This second namespace is the node's, and the thread stays in it.
+        // `lab.network` is the router's namespace. Create a second namespace for the node, in which this thread stays.
         new_namespace();
         let namespace = lab.namespace();
         on_node(&format!("ip link add up0 address 02:00:00:00:00:02 type veth peer down0 netns {namespace}")).await;

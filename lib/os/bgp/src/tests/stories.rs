@@ -48,7 +48,8 @@ async fn run_life_cycle(router: Router, asn: u32, remote: &str, next_hops: [&str
     lab.until_routes(2).await;
     lab.until_status("the count", |status| status.advertised == 2 && status.graceful_restart).await;
 
-    // A restart keeps the old routes until the new ones are complete: first 2 old and 1 new, then only the new.
+    // During a graceful restart, the router keeps the 2 old routes in addition to the 1 new route. Once the speaker
+    // declares its routes complete, only the new route remains.
     lab.speaker.stop(Stop::Restart).await;
     lab.until_bfd(DOWN).await;
     lab.start_speaker().await;
@@ -67,8 +68,8 @@ async fn run_life_cycle(router: Router, asn: u32, remote: &str, next_hops: [&str
         lab.until_routes(2).await;
     }
 
-    // Announce more than fits into one UPDATE message, and then withdraw most of it. The size comes from communities,
-    // because a busy kernel can take a minute to install thousands of routes.
+    // Announce more than fits into one UPDATE message, and then withdraw most of it. The routes are made large with
+    // communities instead of being numerous, because a busy kernel can take a minute to install thousands of routes.
     let communities: Vec<_> = (0..256).map(|n| Community::Large(1, 2, n)).collect();
     let many = (0..60).map(|n| format!("10.50.0.{n}/32 2001:db8:1::{n}/128"));
     let many: Vec<_> = many.flat_map(|pair| routes(&pair, &communities)).collect();

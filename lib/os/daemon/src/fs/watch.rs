@@ -18,7 +18,8 @@ pub enum Events {
     /// A file is closed after writing, removed or renamed. Use this for configuration files, which must not be read
     /// half written.
     Complete,
-    /// [`Self::Entries`], every write, and the removal or renaming of the watched path itself.
+    /// One of the changes in [`Self::Entries`] occurs, a file is written to, or the watched path itself is removed or
+    /// renamed.
     Any,
 }
 

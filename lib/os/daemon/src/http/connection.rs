@@ -1,8 +1,8 @@
 //! Serves HTTP on one accepted connection.
 //!
 //! hyper is generic over the stream, the handler and the body, and each combination compiles all of HTTP/1 and HTTP/2
-//! again. These functions box all three, so that all services share one copy. Only the gateway and the API server have
-//! their own copies, because they cannot afford the allocations.
+//! again. The functions in this module box the stream, the handler and the body, so that all services share one copy.
+//! Only the gateway and the API server have their own copies, because they cannot afford the allocations.
 
 use std::convert::Infallible;
 

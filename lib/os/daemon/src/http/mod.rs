@@ -148,8 +148,8 @@ async fn serve_connection(stream: Socket, handler: AsyncHandler) {
     let pre_auth_limits = stream.pre_auth_limits();
     let handler = connection::Handler::new(move |request| {
         let response = handler(request.uri().path(), request.headers());
-        // Clients of these ports never authenticate, so the connection's time and bytes stay limited. Ask the client to
-        // reconnect before a limit interrupts a request.
+        // Clients of these ports never authenticate, so the limits on the connection's lifetime and received bytes are
+        // never lifted. Ask the client to reconnect before a limit interrupts a request.
         let is_last = pre_auth_limits.is_half_used();
         async move {
             let mut response = response.await;

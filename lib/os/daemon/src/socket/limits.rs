@@ -35,7 +35,7 @@ struct State {
     /// The connection's ID in the pool.
     id: u64,
     accepted_at: Instant,
-    /// The pool aborts this handle to evict the connection.
+    /// The pool calls `abort` on this handle to evict the connection.
     evicted: AbortHandle,
     received: AtomicUsize,
     is_lifted: AtomicBool,
@@ -47,7 +47,8 @@ impl PreAuthLimits {
     pub fn lift(&self) {
         if !self.0.is_lifted.swap(true, Ordering::AcqRel) {
             self.0.pool.remove(self.0.id);
-            // The socket's reader may be paused at the read limit. It has registered its waker with this handle.
+            // The socket's reader may be paused at the read limit. The reader has registered its waker with `evicted`,
+            // so wake it through that handle, without aborting.
             self.0.evicted.0.waker.wake();
         }
     }
@@ -103,8 +104,8 @@ impl LimitEnforcer {
         Self { limits: PreAuthLimits(Arc::new(state)), timer: Box::pin(sleep(TIMEOUT)) }
     }
 
-    /// Fails if the connection has timed out or was evicted. Otherwise, arranges for the task to be woken when that
-    /// happens or when the limits are lifted.
+    /// Fails if the connection has timed out or was evicted. If neither has happened yet, registers the task to be
+    /// woken on the timeout, on eviction, or when the limits are lifted.
     pub(super) fn check(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         if !self.limits.is_active() {
             return Ok(());

@@ -159,7 +159,8 @@ impl AsyncRead for Socket {
     }
 }
 
-/// Writes are checked too. Otherwise, a server that is busy with queued requests and does not read could keep sending.
+/// Writes fail under the same conditions as reads. If only reads were checked, a server that is busy with queued
+/// requests could keep sending responses to a client whose credentials are no longer valid.
 impl AsyncWrite for Socket {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.check(cx)?;

@@ -15,7 +15,8 @@ use super::AbortHandle;
 
 /// The pool's byte limit is this value times its capacity. A TLS handshake and one request take about 8 KiB.
 const BYTES_PER_CONNECTION: usize = 16 << 10;
-/// An address with at most this many connections gets the [`GRACE_PERIOD`]. All services of a node together need fewer.
+/// The [`GRACE_PERIOD`] protects only the connections of an address that has at most this many in the pool. All
+/// services of a node together need fewer connections than this.
 const FAIR_SHARE: usize = 16;
 /// How long a new connection is safe from eviction. Without this, thousands of nodes that connect at once would abort
 /// each other's handshakes.

@@ -38,8 +38,9 @@ pub const EXIT_CODE: i32 = 70;
 
 /// The delay between the return of a lasting task and the exit of the process.
 ///
-/// A task usually returns because one of its channels was closed. Either its owner is about to abort it, which is no
-/// failure, or another task has failed, and that failure is the one to report.
+/// A task usually returns because one of its channels was closed. This has one of two causes. If the task's owner is
+/// about to abort the task, nothing has failed, and the delay leaves time for the abort. If another task has failed,
+/// the delay lets that task report the real cause first.
 const GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 static IS_SUPERVISING: AtomicBool = AtomicBool::new(false);
@@ -95,11 +96,13 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
     }
 }
 
-/// Like [`finite`], for the closure of a thread. If the thread must not return, its owner has to check that.
+/// Like [`finite`], for the closure of a thread. A normal return of the thread does not end the process, so the owner
+/// of a thread that must run forever has to detect its return.
 ///
 /// Tests inject faults into tasks to check their supervision, but a thread cannot be interrupted from outside. `work`
-/// is therefore given a function to call in each iteration of its loop, which panics if a test has injected a fault.
-/// A thread that runs its own async runtime wraps its main future instead.
+/// is therefore given a function to call in each iteration of its loop, which panics if a test has injected a fault. A
+/// thread that runs its own async runtime does not need this function, and wraps its main future in [`lasting`] or
+/// [`finite`] instead.
 pub fn thread<T, W: FnOnce(&dyn Fn()) -> T>(name: &str, work: W) -> impl FnOnce() -> T + use<T, W> {
     let (entry, fault) = Entry::new(name);
     let fault = fault.handle();

@@ -7,8 +7,8 @@ use tokio::sync::Mutex;
 
 /// Runs jobs on a blocking thread, one at a time and in the order in which they arrive.
 ///
-/// A job that has started always runs to its end, and the next one waits for that, even if the first job's caller has
-/// been cancelled. Steps that must not be separated therefore belong in one job.
+/// A job that has started always runs to its end, even if its caller is cancelled, and the next job waits until it has
+/// finished. Steps that must not be separated therefore belong in one job.
 #[derive(Default)]
 pub struct BlockingQueue(Mutex<()>);
 

@@ -16,7 +16,7 @@ pub const FAULT_FILE: &str = "/run/corten/task-fault";
 /// Precedes the names in the log, which are separated by a comma and a space.
 pub const LIST_PREFIX: &str = "supervised tasks: ";
 
-/// The name of each task and the handle that makes it panic, by the ID of the task's [`Entry`].
+/// Maps the ID of a task's [`Entry`] to the task's name and to the handle that makes the task panic.
 type Tasks = BTreeMap<u64, (Arc<str>, AbortHandle)>;
 
 fn tasks() -> MutexGuard<'static, Tasks> {

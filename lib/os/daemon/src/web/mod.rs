@@ -20,7 +20,8 @@ pub use content::fetch;
 pub use handshake::{handshake_http1, handshake_http2};
 pub use stream::{LenientEof, Stream};
 
-/// The limit on header fields in a response. It is far above hyper's default of 100, because Go limits only their size.
+/// The limit on header fields in a response. It is far above hyper's default of 100, because Go's client limits only
+/// the total size of the fields, not their number.
 const MAX_HEADERS: usize = 1000;
 
 /// A failed request. The messages never include the URL, because a URL may contain a password or a signature.

@@ -64,8 +64,8 @@ fn increase(before: f64, now: f64) -> f64 {
     if now < before { now } else { now - before }
 }
 
-/// The latest values of one target's series that have the query's name. They are copied while the database is locked,
-/// and their labels are parsed only after the lock is released.
+/// The latest values of the series in one target that have the queried metric name. They are copied while the database
+/// is locked, and their labels are parsed only after the lock is released.
 pub struct Latest {
     target: Labels,
     time: i64,

@@ -21,7 +21,8 @@ use crate::table::{Key, Symbols};
 
 pub struct Scan<'a> {
     matches: Matches<'a>,
-    /// A decoder for each target of the current block that can match, by the target's number in that block.
+    /// Maps a target's number in the current block to the target's decoder. Targets that cannot match the query have no
+    /// entry.
     targets: BTreeMap<u64, Decoder>,
 }
 
@@ -49,7 +50,7 @@ struct Decoder {
     columns: Vec<Column>,
 }
 
-/// One series of a target that has the query's name.
+/// One series of a target. Only the series with the queried metric name get a column.
 struct Column {
     /// The position of the series in each row.
     index: usize,

@@ -55,7 +55,8 @@ struct LastSample {
     stale_at: i64,
     /// The rate per second since the previous sample.
     rate: f64,
-    /// The time of the last sample of an earlier step. The rate of this sample's step is measured from there.
+    /// The time of the last sample before this sample's step. The rate for the step is the average from that time to
+    /// `time`.
     anchor: i64,
     /// The increase of the counter since `anchor`.
     increase: f64,
@@ -82,7 +83,8 @@ impl Steps {
             Some(last) if last.time == time => return,
             // The series has ended, so its last sample goes stale now.
             Some(last) if value.is_nan() => {
-                // If the clock has been set back, the sample still counts at its own time.
+                // If the clock has been set back, `time` is before the last sample. `max` keeps that sample current for
+                // at least one millisecond.
                 last.stale_at = last.stale_at.min(time.max(last.time + 1));
                 return;
             }
