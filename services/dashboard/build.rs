@@ -14,7 +14,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     let web = fs::canonicalize("web")?;
     let lock = fs::read(web.join("package-lock.json"))?;
-    // The file `installed` is a copy of the lock file from the last `npm ci`, which is skipped if nothing has changed.
+    // Skip `npm ci` if the lock file has not changed since the last run. The file `installed` is a copy of the lock
+    // file from that run.
     if fs::read(out.join("installed")).ok().as_ref() != Some(&lock) {
         for name in ["package.json", "package-lock.json"] {
             fs::copy(web.join(name), out.join(name))?;

@@ -55,8 +55,8 @@ pub(crate) fn install_provider() {
 #[derive(Debug, Clone)]
 pub(crate) struct Credentials {
     pub(crate) tls: ClientConfig,
-    /// The host name that a machine's certificate must have, by address. The map is shared, since each machine has a
-    /// copy of the credentials and `-n` may name thousands of machines.
+    /// Maps an address to the host name that the certificate of the machine at that address must have. The map is
+    /// shared, since each machine has a copy of the credentials and `-n` may name thousands of machines.
     pub(crate) server_names: Arc<BTreeMap<String, String>>,
 }
 
@@ -92,7 +92,7 @@ pub(crate) async fn control_plane(global: &Global) -> anyhow::Result<Client> {
     Ok(control_plane_at(global).await?.1)
 }
 
-/// Like [`control_plane`], with the address that has answered.
+/// Like [`control_plane`], but also returns the address of the machine that has answered.
 pub(crate) async fn control_plane_at(global: &Global) -> anyhow::Result<(String, Client)> {
     let context = context::load(global)?;
     let credentials = credentials(&context)?;
@@ -105,8 +105,9 @@ pub(crate) async fn control_plane_at(global: &Global) -> anyhow::Result<(String,
 }
 
 /// Returns the credentials for `--insecure` and `--fingerprint`, which do not verify the machine against a CA. The
-/// context's client certificate is still presented, because a worker that has failed to join still requires client
-/// authentication. An impostor gains nothing from that: the signature is valid for one handshake only.
+/// context's client certificate is still presented, because a worker requires client authentication even if it has
+/// failed to join. Presenting the certificate to an impostor is harmless, since the client's signature is valid for one
+/// handshake only.
 pub(crate) fn insecure(global: &Global) -> anyhow::Result<Credentials> {
     let mut tls = global.fingerprint.as_deref().map_or_else(pki::unverified_client, pki::pinned_client);
     if context::exists(global) {

@@ -106,7 +106,7 @@ fn read(global: &Global) -> anyhow::Result<(PathBuf, String)> {
     Ok((path, text))
 }
 
-/// Returns true if a flag asks for a context, or the default file is there.
+/// Returns true if `--config` or `--context` is given, or if the default configuration file exists.
 pub(crate) fn exists(global: &Global) -> bool {
     global.config.is_some() || global.context.is_some() || path(global).is_ok_and(|path| path.exists())
 }

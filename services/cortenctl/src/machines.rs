@@ -78,7 +78,8 @@ struct Machine {
     address: String,
     /// The Node name; empty if unknown.
     name: String,
-    /// The endpoint through which the cluster was discovered. It is set only on the machine that answered there.
+    /// The endpoint through which the cluster was discovered, if this machine is the one that answered at that
+    /// endpoint.
     endpoint: Option<String>,
     credentials: Credentials,
     /// The connection that discovery or a confirmation prompt has left open, or the error from opening it.
@@ -88,19 +89,19 @@ struct Machine {
 /// Where the list of target machines comes from.
 #[derive(Debug, PartialEq)]
 enum Source<'a> {
-    Named(&'a [String]),
-    Context(&'a [String]),
+    NodesFlag(&'a [String]),
+    ContextNodes(&'a [String]),
     /// Discover the machines through the first reachable one of these endpoints.
     Cluster(&'a [String]),
 }
 
 fn source<'a>(global: &'a Global, context: &'a Context) -> Source<'a> {
     if !global.nodes.is_empty() {
-        Source::Named(&global.nodes)
+        Source::NodesFlag(&global.nodes)
     } else if !global.endpoints.is_empty() {
         Source::Cluster(&global.endpoints)
     } else if !context.nodes.is_empty() {
-        Source::Context(&context.nodes)
+        Source::ContextNodes(&context.nodes)
     } else {
         Source::Cluster(&context.endpoints)
     }
@@ -117,8 +118,8 @@ impl Machines {
         let context = context::load(global)?;
         let credentials = connect::credentials(&context)?;
         match source(global, &context) {
-            Source::Named(nodes) => Ok(Self::known(nodes, &credentials, Selection::Explicit)),
-            Source::Context(nodes) => Ok(Self::known(nodes, &credentials, Selection::Implicit)),
+            Source::NodesFlag(nodes) => Ok(Self::known(nodes, &credentials, Selection::Explicit)),
+            Source::ContextNodes(nodes) => Ok(Self::known(nodes, &credentials, Selection::Implicit)),
             Source::Cluster(endpoints) => Self::of_cluster(endpoints, &credentials).await,
         }
     }
@@ -346,7 +347,8 @@ impl Machine {
         description
     }
 
-    /// Returns the open connection, or opens one. A discovered machine must have the host name of its Node.
+    /// Returns the open connection, or opens one. For a discovered machine, a new connection fails unless the host name
+    /// that the machine reports is the name of its Node.
     async fn connect(&mut self) -> anyhow::Result<Client> {
         if let Some(client) = self.client.take() {
             return client;
@@ -367,7 +369,8 @@ fn summarize_failures(failed: &[(String, String)], all: usize) -> anyhow::Result
         return Ok(());
     }
     let describe = |(name, reason): &(String, String)| {
-        // Do not repeat a name that the reason has already. `dev-10` does not count as a mention of `dev-1`.
+        // Prefix the reason with the machine's name, unless the reason already mentions that name. `dev-10` does not
+        // count as a mention of `dev-1`.
         let is_named = reason.split(name.as_str()).skip(1).any(|rest| !rest.starts_with(char::is_alphanumeric));
         if is_named { reason.clone() } else { format!("{name}: {reason}") }
     };
@@ -420,8 +423,8 @@ mod tests {
                 key: String::new(),
             };
             let (kind, found) = match source(&global, &context) {
-                Source::Named(found) => ("named", found),
-                Source::Context(found) => ("context", found),
+                Source::NodesFlag(found) => ("named", found),
+                Source::ContextNodes(found) => ("context", found),
                 Source::Cluster(found) => ("cluster", found),
             };
             assert_eq!((kind, found.join(" ").as_str()), expected);

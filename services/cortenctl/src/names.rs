@@ -17,8 +17,8 @@ use crate::connect::{self, Client, Credentials, is_forwarded};
 use crate::output::{abridged, one_line};
 use crate::{Global, context};
 
-/// The timeout of the check for the virtual IP. It is short, because the command itself will wait again for a machine
-/// that is down.
+/// The timeout for checking whether an address is the virtual IP. It is short, because a machine that is down delays
+/// first this check and then the command itself.
 const HOLDER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for the other endpoints to list the machines, if the first cannot.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -92,8 +92,8 @@ pub(crate) async fn discover(endpoints: &[String], credentials: &Credentials) ->
     Ok(Discovery { endpoint: first, client, machines })
 }
 
-/// Asks a control plane for the machines' addresses by host name. While the API server is down, only the control planes
-/// are known, from the members of the store.
+/// Asks a control plane for a map from each machine's host name to its address. While the API server is down, the map
+/// is built from the member list of the store (Corten's etcd), and so contains only the control planes.
 pub(crate) async fn addresses_by_name(global: &Global) -> anyhow::Result<BTreeMap<String, String>> {
     let context = context::load(global)?;
     let endpoints = if global.endpoints.is_empty() { &context.endpoints } else { &global.endpoints };
@@ -145,7 +145,7 @@ pub(crate) async fn refuse_virtual_ip(global: &Global) -> anyhow::Result<()> {
     if global.insecure {
         return Ok(());
     }
-    // The command itself reports a missing context and machines that do not answer.
+    // A missing context and unreachable machines are ignored here, because the command itself will report them.
     let Ok(context) = context::load(global) else { return Ok(()) };
     let credentials = connect::credentials(&context)?;
     let nodes = if global.nodes.is_empty() && global.endpoints.is_empty() { &context.nodes } else { &global.nodes };

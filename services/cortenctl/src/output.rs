@@ -105,10 +105,10 @@ pub(crate) fn print(output: Output, heading: &[&str], rows: &[Vec<String>]) -> a
     print_objects(output, &objects(heading, rows), || render(heading, rows))
 }
 
-/// Prints a list of objects as JSON or YAML, or else the text `for_people`.
-pub(crate) fn print_objects(output: Output, objects: &Value, for_people: impl Fn() -> String) -> anyhow::Result<()> {
+/// Prints a list of objects as JSON or YAML. For the table format, prints the text that `render_table` returns.
+pub(crate) fn print_objects(output: Output, objects: &Value, render_table: impl Fn() -> String) -> anyhow::Result<()> {
     text(&match output.format {
-        Format::Table => for_people(),
+        Format::Table => render_table(),
         Format::Json => format!("{objects}\n"),
         Format::Yaml => serde_saphyr::to_string(objects)?,
     })
@@ -168,7 +168,8 @@ pub(crate) fn render(heading: &[&str], rows: &[Vec<String>]) -> String {
     align(&cells(heading, rows), &mut Vec::new())
 }
 
-/// Prepares a table for people, heading first. A column such as `RSS BYTES` becomes `RSS`, with units in its cells.
+/// Returns the human-readable cells of a table, with the heading as the first row. A column such as `RSS BYTES` is
+/// renamed to `RSS`, and its numbers are formatted with units.
 fn cells(heading: &[&str], rows: &[Vec<String>]) -> Rows {
     let cell = |(name, cell): (&&str, &String)| match cell.parse() {
         Ok(bytes) if name.ends_with(" BYTES") => disk_layout::format_size(bytes),

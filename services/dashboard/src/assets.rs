@@ -11,8 +11,8 @@ const FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/assets.rs"))
 const PAGE: &str = include_str!(concat!(env!("OUT_DIR"), "/index.html"));
 
 /// The page's Content Security Policy. The nonce allows the style sheets that the editor and the terminal create. The
-/// terminal also needs style attributes for its colours. Those are safe, since the policy lets them load nothing from
-/// another host.
+/// terminal also needs inline `style` attributes for its colours. Allowing these attributes is safe, since the rest of
+/// the policy keeps them from loading anything from another host.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self' 'nonce-$nonce'; \
     style-src-attr 'unsafe-inline'; img-src 'self' data:; connect-src 'self'; base-uri 'none'; form-action 'none'; \
     frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";

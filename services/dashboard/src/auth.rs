@@ -131,7 +131,8 @@ async fn follow_revocations(
     check_not_revoked(&tls).await?;
     Ok(async move {
         loop {
-            // Check periodically too. Notifications come from a file, which machined cannot write if the disk is full.
+            // Check again after the interval even without a notification. Notifications come from changes to a file,
+            // which machined cannot write if the disk is full.
             let _ = tokio::time::timeout(RECHECK_INTERVAL, changes.changed()).await;
             if Box::pin(check_not_revoked(&tls)).await.is_err() {
                 return;
@@ -148,9 +149,9 @@ async fn check_not_revoked(tls: &ClientConfig) -> Result<(), HttpError> {
     client.revocations(RevocationsRequest {}).await.map(drop).map_err(|status| machines::from_status(&status))
 }
 
-/// Checks a token now. Returns a future that polls the API server, and completes when the server rejects the
-/// token. A token that comes with a refresh token is not polled, so the future never completes. Such a token expires
-/// every few minutes, and its expiry must not close the user's terminals.
+/// Checks a token now. Returns a future that polls the API server, and completes when the server rejects the token. If
+/// the session has a refresh token, the future does not poll and never completes. The reason is that a renewable token
+/// expires every few minutes, and its expiry must not close the user's terminals.
 async fn follow_token(
     api: Arc<Api>,
     session: &Session,

@@ -101,7 +101,7 @@ impl Provider {
         }
     }
 
-    /// Fetches the provider's metadata. Returns the URL in its field `endpoint`, and the whole metadata.
+    /// Fetches the provider's metadata. Returns the URL in the field that `endpoint` names, and the whole metadata.
     async fn discover(&self, endpoint: &str) -> Result<(url::Url, Value), HttpError> {
         let metadata = self.fetch_json(http::Request::get(&self.discovery_url), String::new()).await?;
         let url = metadata[endpoint].as_str().and_then(|url| url::Url::parse(url).ok());

@@ -1,9 +1,9 @@
 //! Messages between the dashboards that run on the control-plane machines.
 //!
-//! There are two messages: the list of signed-out sessions, and the lookup of a sign-in link (from `cortenctl ui`)
-//! that another machine has issued. The dashboards cannot verify each other's TLS certificates, which the
-//! cluster's owner may have replaced. Instead, the messages are encrypted and authenticated with the shared session
-//! key.
+//! There are two messages: the list of signed-out sessions, and the lookup of a sign-in link (from `cortenctl ui`) that
+//! another machine has issued. The dashboards cannot verify each other's TLS certificates, because the cluster's owner
+//! may have configured a certificate from a different CA. Instead, the messages are encrypted and authenticated with
+//! the shared session key.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -28,8 +28,8 @@ pub const ENDED: &str = "/api/peers/ended";
 pub const LINK: &str = "/api/peers/link";
 /// The timeout for [`ENDED`]. It is short, because the list is sent again after a failure.
 const ENDED_TIMEOUT: Duration = Duration::from_secs(3);
-/// The timeout for [`LINK`]. It is longer, because a peer deletes a link when it answers, so a late answer loses the
-/// link.
+/// The timeout for [`LINK`]. It is longer than [`ENDED_TIMEOUT`] because this request cannot be retried: a peer deletes
+/// the link when it answers, so the link is lost if the answer comes too late.
 const LINK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Bounds the disk writes and messages that a flood of sign-outs causes.
 const MIN_SYNC_INTERVAL: Duration = Duration::from_millis(250);

@@ -223,7 +223,7 @@ fn sealed_session<B>(request: &http::Request<B>) -> &str {
 fn check_origin<B>(request: &http::Request<B>) -> Result<(), HttpError> {
     let header = |name: &str| request.headers().get(name).map(|value| value.to_str().unwrap_or("?"));
     let host = request.uri().authority().map(http::uri::Authority::as_str).or(header(HOST.as_str()));
-    // Browsers set these headers themselves. A request that lacks one of them passes that check.
+    // Browsers set the `Origin` and `Sec-Fetch-Site` headers themselves. Each header is checked only if it is present.
     let is_own_origin = |origin: &str| host.is_some() && origin.strip_prefix("https://") == host;
     let origin_passes = header(ORIGIN.as_str()).is_none_or(is_own_origin);
     let fetch_site_passes = header("sec-fetch-site").is_none_or(|site| site == "same-origin");

@@ -16,7 +16,8 @@ use tokio::time::sleep;
 use crate::reply::{HttpError, Request, Response};
 use crate::routes::{BrowserConnection, Routes};
 
-/// Added to a response that does not set them itself. Only the HTML page has a policy that allows scripts.
+/// The default headers, each of which is added to a response that lacks it. The Content Security Policy here forbids
+/// scripts. Only the HTML page overrides it with a policy that allows them.
 const HEADERS: &[(&str, &str)] = &[
     ("cache-control", "no-store"),
     ("content-security-policy", "default-src 'none'; frame-ancestors 'none'; sandbox"),

@@ -17,13 +17,14 @@ use crate::reply::HttpError;
 
 #[derive(Clone, PartialEq, Message)]
 pub struct Session {
-    /// A hash of the tenant (a user, or a namespace for service accounts), a dash and a random number.
+    /// The ID has the form `TENANT-RANDOM`, where `TENANT` is a hash of the user or, for a service account, of its
+    /// namespace.
     #[prost(string, tag = "1")]
     pub id: String,
     /// When the session expires, in Unix seconds.
     #[prost(int64, tag = "2")]
     pub expires: i64,
-    /// The client certificates of a user who has signed in with a link. Other sessions have a token.
+    /// The client certificates of a user who has signed in with a link. A session without certificates uses `token`.
     #[prost(message, optional, tag = "3")]
     pub certificates: Option<SignIn>,
     #[prost(string, tag = "4")]

@@ -13,7 +13,8 @@ use tokio::sync::watch;
 
 use crate::session::tenant;
 
-/// Keeps the encoded list within the number of bytes that an unauthenticated client may send to a peer's port.
+/// The most sessions in the list. Peers receive the list in an unauthenticated HTTP request, so the encoded list must
+/// fit within the size limit for those requests.
 const MAX_SESSIONS: usize = 1024;
 
 #[derive(Clone, PartialEq, Message)]
@@ -24,9 +25,9 @@ pub struct SessionList {
 }
 
 impl SessionList {
-    /// Adds `other` and drops expired sessions. If the list is then too long, entries are dropped from the tenant (a
-    /// user or a namespace) that has the most, the earliest to expire first. So one tenant cannot push out the entries
-    /// of others.
+    /// Adds `other` and drops expired sessions. While the list is too long, this finds the tenant (a user or a
+    /// namespace) with the most entries, and drops its entry that expires first. This keeps one tenant from pushing out
+    /// the entries of other tenants.
     fn merge(&mut self, other: SessionList, now: i64) {
         self.sessions.extend(other.sessions);
         self.sessions.retain(|_, expires| *expires > now);

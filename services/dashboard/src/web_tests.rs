@@ -14,8 +14,8 @@ fn assert_succeeds(command: &mut Command) {
     assert!(output.status.success(), "{command:?}\n{stdout}{}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// Runs one file of tests. It is bundled first, since Node.js would look for the libraries beside the sources, whereas
-/// they are in `OUT_DIR`.
+/// Runs one file of tests. The file is bundled first, because the libraries are installed in `OUT_DIR`, and Node.js
+/// would look for them next to the sources.
 fn run_tests(file: &str) {
     let directory = tempfile::tempdir().unwrap();
     let bundle = directory.path().join("bundle.test.mjs");

@@ -13,7 +13,8 @@ use serde_json::Value;
 
 use crate::output::{self, Output, Rows};
 
-/// The names of ingress-nginx's ConfigMaps. Its Helm chart puts the name of the release before them.
+/// The names of ingress-nginx's ConfigMaps. They are matched as suffixes, because the Helm chart prefixes them with the
+/// name of the release.
 const CONFIG_MAPS: [&str; 6] = [
     "ingress-nginx-controller",
     "ingress-nginx-tcp",
@@ -23,8 +24,8 @@ const CONFIG_MAPS: [&str; 6] = [
     "udp-services",
 ];
 
-/// The keys of those ConfigMaps that restrict access. The gateway ignores these keys, which would expose a service, so
-/// the command fails if any is set.
+/// The keys of those ConfigMaps that restrict access. The gateway ignores these keys, so a migration would expose the
+/// services that they protect. The command therefore fails if any of them is set.
 const RESTRICTIONS: [&str; 7] = [
     "allowlist-source-range",
     "whitelist-source-range",
@@ -34,7 +35,7 @@ const RESTRICTIONS: [&str; 7] = [
     "block-user-agents",
     "global-auth-url",
 ];
-/// The reason of the finding for one of the [`RESTRICTIONS`].
+/// The [`Finding::reason`] that is reported for a key in [`RESTRICTIONS`].
 const LOST_RESTRICTION: &str = "LostRestriction";
 /// The route kinds of Traefik, Contour and NGINX's own controller, which the gateway does not read.
 const FOREIGN_ROUTES: [&str; 6] =
@@ -147,7 +148,7 @@ impl Manifests {
         // The gateway limits the size of each namespace's routing configuration. That limit is the namespace's budget.
         let budgets = Budgets::new(objects("Namespace"));
         let mut meter = Meter::new(&budgets);
-        // Compiling the regular expressions of paths is limited by the budgets too.
+        // The same budgets limit the compilation of the regular expressions in paths. `renew` sets those limits.
         let mut patterns = Patterns::default();
         patterns.renew(&budgets);
         let classed =

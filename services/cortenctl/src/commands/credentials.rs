@@ -131,7 +131,8 @@ async fn revoke(user: &str, global: &Global) -> anyhow::Result<()> {
         output::text(&format!("{node}: {user} revoked\n"))?;
     }
     // `is_shared` is true for a control plane, which passes the revocation on to the other machines.
-    if !informed.iter().any(|(_, is_shared)| *is_shared) {
+    let has_reached_control_plane = informed.iter().any(|(_, is_shared)| *is_shared);
+    if !has_reached_control_plane {
         outcome?;
         anyhow::bail!("no control-plane machine was told, so the other machines will not learn of the revocation");
     }

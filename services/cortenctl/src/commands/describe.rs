@@ -25,7 +25,8 @@ pub(crate) enum Describe {
 type Entry = (&'static str, Vec<String>);
 
 pub(crate) async fn run(Describe::Device { name, output }: Describe, global: &Global) -> anyhow::Result<()> {
-    // `is_managed` says whether a machine's device-manager is running. Without it, the devices' classes are unknown.
+    // `is_managed` is true if a machine's device-manager is running. Only that service knows the classes of devices, so
+    // `knows_classes` becomes false if the device is found on a machine where it is not running.
     let knows_classes = AtomicBool::new(true);
     let results = devices::of_machines(global, |all, is_managed| {
         let found = with_parts(all, &name);

@@ -61,7 +61,7 @@ impl Devices {
 }
 
 /// Fetches the devices of all target machines, and passes each list through `choose`. The second argument of `choose`
-/// is true if the list comes from the service device-manager. Otherwise the list has no classes or allocations.
+/// is true if the list comes from the service device-manager. If it is false, the list has no classes or allocations.
 pub(super) async fn of_machines(
     global: &Global,
     choose: impl Fn(Vec<DeviceStatus>, bool) -> anyhow::Result<Vec<DeviceStatus>>,
@@ -76,7 +76,8 @@ pub(super) async fn of_machines(
     Ok(Machines::find(global).await?.run_concurrently(ask).await)
 }
 
-/// Returns a machine's devices and the reason why device-manager did not provide them. The reason is empty if it did.
+/// Returns a machine's devices and a message. The message is empty if the list comes from device-manager. If the
+/// machine has had to answer without that service, the message says why.
 pub(super) async fn fetch(mut client: Client) -> anyhow::Result<(Vec<DeviceStatus>, String)> {
     let response = client.devices(DevicesRequest {}).await?.into_inner();
     Ok((serde_json::from_slice(&response.devices).context("cannot parse the list of devices")?, response.unmanaged))
@@ -87,7 +88,7 @@ pub(super) fn with_node_names(found: &[(String, Vec<DeviceStatus>)]) -> impl Ite
     found.iter().flat_map(|(node, devices)| devices.iter().map(move |status| (node.as_str(), status)))
 }
 
-/// Lists all that is known of each device, for scripts.
+/// Returns a JSON array with all fields of each device and the name of its machine, for machine-readable output.
 pub(super) fn objects(found: &[(String, Vec<DeviceStatus>)]) -> Value {
     let object = |(node, status): (&str, &DeviceStatus)| {
         let mut object = json!(status);

@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 
 use machine_api::v1::ConfigStatusResponse;
 
-/// Lists the settings in which the machine `own` is not in the majority, each with the name of a machine that
-/// disagrees. Workers are left out of the comparison of settings that only control planes use.
+/// Compares one machine's settings, `own`, with those of `all` machines, including itself. Reports each setting whose
+/// value in `own` is shared by at most half of the machines, with the name of a machine that disagrees. Workers are
+/// left out of the comparison of settings that only control planes use.
 pub(super) fn differences(own: &ConfigStatusResponse, all: &[(String, ConfigStatusResponse)]) -> Vec<String> {
     let paths: BTreeSet<&String> = all.iter().flat_map(|(_, status)| status.cluster_settings.keys()).collect();
     let mut found = Vec::new();

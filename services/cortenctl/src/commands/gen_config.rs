@@ -230,7 +230,8 @@ fn confirm_overwriting<'a>(
     secrets: &Secrets,
     global: &Global,
 ) -> anyhow::Result<()> {
-    // The files contain the CA certificate in base64, so a text search finds it in every kind of file.
+    // Every kind of generated file contains the CA certificate in base64, so a text search finds it without parsing the
+    // file.
     let ca = STANDARD.encode(&secrets.machine_ca.cert);
     let mut foreign = Vec::new();
     for file in files.into_iter().filter(|file| file.is_file()) {

@@ -15,7 +15,8 @@ use crate::{Global, listing};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const FAILED: &str = "Failed";
-/// Beyond this many machines, the table has a row for each check and status instead of rows for each machine.
+/// With more machines than this, the table is a summary: it counts the machines for each check and status instead of
+/// listing them.
 const MAX_DETAILED: usize = 20;
 
 #[derive(Debug, clap::Args)]
@@ -29,7 +30,7 @@ pub(crate) struct Health {
 
 pub(super) const HEADING: &[&str] = &["CHECK", "STATUS", "REASON"];
 
-/// Fails if a check fails or a machine does not answer. Warnings do not count.
+/// Fails if a check fails or a machine does not answer. A warning does not fail the command.
 pub(crate) async fn run(args: Health, global: &Global) -> anyhow::Result<()> {
     if !global.insecure {
         // Fail at once without credentials, since --wait would not help.
@@ -37,12 +38,12 @@ pub(crate) async fn run(args: Health, global: &Global) -> anyhow::Result<()> {
     }
     let deadline = Instant::now() + args.wait.unwrap_or_default();
     let (results, verdict) = loop {
-        let seen = check_all(global).await;
+        let attempt = check_all(global).await;
         let is_healthy = |(results, verdict): &(Results<Rows>, anyhow::Result<()>)| {
             verdict.is_ok() && results.0.iter().all(|(_, rows)| rows.is_ok())
         };
-        if seen.as_ref().is_ok_and(is_healthy) || Instant::now() >= deadline {
-            break seen?;
+        if attempt.as_ref().is_ok_and(is_healthy) || Instant::now() >= deadline {
+            break attempt?;
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     };
@@ -60,8 +61,11 @@ pub(crate) async fn run(args: Health, global: &Global) -> anyhow::Result<()> {
     } else {
         listing::show(args.output, HEADING, Results(answers.map(|(node, rows)| (node, Ok(rows))).collect()))?;
     }
-    let others = verdict.as_ref().err().map(|error| format!("; {error}")).unwrap_or_default();
-    ensure!(unreachable == 0, "no answer from {unreachable} of {all} machines (-o json has a row for each){others}");
+    let verdict_suffix = verdict.as_ref().err().map(|error| format!("; {error}")).unwrap_or_default();
+    ensure!(
+        unreachable == 0,
+        "no answer from {unreachable} of {all} machines (-o json has a row for each){verdict_suffix}"
+    );
     verdict
 }
 

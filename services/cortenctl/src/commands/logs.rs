@@ -93,14 +93,16 @@ impl Logs {
     /// without Kubernetes or telemetry.
     fn plain_service(&self) -> Option<&str> {
         let is_query = self.merge || self.since.is_some() || self.until.is_some() || self.grep.is_some();
-        match &self.services[..] {
-            // A request to a machine cannot express `--tail 0`, because 0 means the whole file. `kernel` and `*` (all
-            // services) have no log file of their own.
-            [service] if !is_query && self.tail != Some(0) && !["kernel", "*"].contains(&service.as_str()) => {
-                Some(service)
-            }
-            _ => None,
+        // A request to a machine cannot express `--tail 0`, because 0 means the whole file there.
+        if is_query || self.tail == Some(0) {
+            return None;
         }
+        let [service] = &self.services[..] else { return None };
+        // `kernel` and `*` (all services) have no log file of their own.
+        if service == "kernel" || service == "*" {
+            return None;
+        }
+        Some(service)
     }
 
     fn request(self, nodes: Vec<String>) -> ClusterLogsRequest {

@@ -87,7 +87,7 @@ pub(crate) async fn remove_worker(name: String, global: &Global) -> anyhow::Resu
     if client.store_members(StoreRequest {}).await?.get_ref().members.iter().any(|member| member.name == name) {
         bail!("{name} is no worker: see cortenctl store remove-member");
     }
-    // A worker whose Node was deleted still has its certificates, so an unknown name is not an error.
+    // An unknown name is not an error, because a worker whose Node was deleted still has certificates to revoke.
     let is_known =
         client.machines(MachinesRequest {}).await?.get_ref().machines.iter().any(|machine| machine.name == name);
     let detail = if is_known { " and delete its Node" } else { ", although no machine is known by that name" };
@@ -97,7 +97,8 @@ pub(crate) async fn remove_worker(name: String, global: &Global) -> anyhow::Resu
     Ok(())
 }
 
-/// Waits until machined, the last service to stop, has exited. That ends the stream of its log.
+/// Waits until the machine has stopped, by following the log of machined. That service is the last to stop, and the
+/// stream ends when it exits.
 async fn wait_until_stopped(mut client: Client) {
     let request = LogsRequest { service: "machined".to_owned(), follow: true, tail_lines: 1 };
     if let Ok(mut log) = client.logs(request).await {

@@ -2,7 +2,8 @@
 //! `rotate-ca`.
 //!
 //! The renewed CAs keep their names and keys, so all certificates that they have issued become valid again, and the
-//! machines can be updated in any order. A repeated run distributes the certificates that the first run has made.
+//! machines can be updated in any order. A second run reuses the renewed certificates that it finds on a control plane,
+//! instead of making new ones.
 
 use std::sync::Arc;
 
@@ -39,7 +40,8 @@ pub(crate) async fn run(global: &Global) -> anyhow::Result<()> {
     for address in &global.nodes {
         members.push(read(address, &credentials).await.with_context(|| address.clone())?);
     }
-    // Put the control planes first (`false` sorts before `true`), so that `members[0]` is one if there are any.
+    // Put the control planes first (`false` sorts before `true`), so that `members[0]` is a worker only if all members
+    // are workers.
     members.sort_by_key(|member| member.config.role == Role::Worker);
     ensure!(members[0].config.role != Role::Worker, "only a control plane has the keys: add one to -n");
     let valid = valid_certificates(&members)?;

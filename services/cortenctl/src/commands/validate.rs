@@ -1,5 +1,5 @@
-//! `cortenctl validate` checks a machine configuration file offline. The settings that are passed on to services are
-//! checked only by a machine, which has those services.
+//! `cortenctl validate` checks a machine configuration file offline. It does not check the settings that are passed on
+//! to services, because that requires the services themselves, which only a machine has.
 
 use std::path::PathBuf;
 
@@ -18,8 +18,9 @@ pub(crate) struct Validate {
 pub(crate) fn run(args: &Validate) -> anyhow::Result<()> {
     let config = documents::load(&args.file, &documents::patches(&args.config_patch)?)?.check()?;
     let arguments = &config.machine.settings.kernel.args;
-    // The signed addon is the file that carries the kernel arguments under Secure Boot, and must match them. This check
-    // is not part of loading, since `cortenctl gen addon` must accept a configuration whose addon is out of date.
+    // Under Secure Boot, the kernel arguments come from a signed addon file, which must contain the same arguments as
+    // the configuration. This check is not part of loading, since `cortenctl gen addon` must accept a configuration
+    // whose addon is out of date.
     if let Some(addon) = &arguments.signed_addon {
         pe::signed_addon(addon, &arguments.command_line())
             .map_err(|error| anyhow::anyhow!("{}: machine.kernel.signedAddon {error}", args.file.display()))?;

@@ -36,7 +36,8 @@ pub(super) async fn rows(mut client: Client) -> anyhow::Result<Rows> {
     // Errors are ignored: a machine serves this call only after it has joined, and not every user role may make it.
     let upgrade = client.upgrade_status(UpgradeStatusRequest::default()).await.map(tonic::Response::into_inner).ok();
     let mode = mode_name(version.mode()).to_owned();
-    // The REASON column normally explains the mode. If an upgrade is in progress or has failed, it shows that instead.
+    // The REASON column normally explains the mode. If an upgrade is in progress or has failed, the column shows the
+    // status of the upgrade instead.
     let reason = match upgrade {
         Some(status) if !matches!(status.state(), UpgradeState::Unspecified | UpgradeState::Passed) => status.message,
         _ => version.reason,

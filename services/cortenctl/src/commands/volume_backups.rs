@@ -94,7 +94,8 @@ fn choose(listed: &VolumeBackupsResponse, claim: &str, from_cluster: Option<&str
         others.dedup();
         bail!("{claim} has no backup from the cluster {cluster}: add --from-cluster {}", others.join(" or "));
     };
-    // A cluster that was restored from a snapshot of this one's store has the same ID, but makes volumes of its own.
+    // A cluster that was restored from a snapshot of this cluster's store has the same cluster ID, but creates its own
+    // volumes. If the newest backup is not of the claim's current volume, it may come from such a copy.
     if let Some(current) = newest_first.iter().find(|backup| backup.of_bound_volume)
         && !newest.of_bound_volume
     {
@@ -110,9 +111,9 @@ fn choose(listed: &VolumeBackupsResponse, claim: &str, from_cluster: Option<&str
     if newest_of_all.cluster != cluster {
         notes.push(format!("passing over a newer backup, whose cluster is {}", newest_of_all.cluster));
     }
-    // A StatefulSet replaces a deleted claim with an empty one, which is backed up too. The newest backup may therefore
-    // be empty, so point out the last backup of the previous volume. Backups of an unknown cluster count too, since
-    // this cluster may have made them with an earlier release.
+    // A StatefulSet replaces a deleted claim with an empty one, and the empty volume gets backed up. The newest backup
+    // may therefore be empty, so point out the last backup of the previous volume. The search includes backups whose
+    // cluster is unknown, since this cluster may have made them with an earlier release.
     let may_be_of_cluster = |other: &&VolumeBackup| other.cluster == cluster || other.cluster == UNKNOWN_CLUSTER;
     for other in listed.backups.iter().rev().filter(may_be_of_cluster) {
         if other.id.parse::<BackupId>()?.volume != backup.volume {

@@ -48,7 +48,8 @@ pub(super) async fn ask(
     confirm::ask_in_cluster(global, &format!("{} on {}", effects.join(" and "), machines.join(", ")))
 }
 
-/// Looks for `wipe: true` in a configuration or a patch. A text that mentions `wipe` but cannot be parsed counts too.
+/// Returns true if a configuration or a patch sets `wipe: true`. To be safe, it also returns true for a text that
+/// contains the word `wipe` but cannot be parsed.
 pub(crate) fn mentions_wipe(text: &str) -> bool {
     if !text.contains("wipe") {
         return false;

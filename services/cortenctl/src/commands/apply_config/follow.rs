@@ -20,7 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const LOOKUP_DELAY: Duration = Duration::from_secs(3);
 /// Bounds one attempt, whose connection may hang when the machine's network changes.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20);
-/// Extra time for a change that reboots, which includes a server's firmware.
+/// The extra time for a change that reboots the machine. It allows for the slow start of a server's firmware.
 const REBOOT_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// How many health checks in a row must pass. A crash-looping service can look healthy in a single check.
 const HEALTHY_ROUNDS: u32 = 3;
@@ -30,10 +30,11 @@ const HEALTHY_ROUNDS: u32 = 3;
 pub(super) enum Goal {
     /// The change is in effect, and the machine has seen that a client can reach it.
     Reached,
-    /// In addition, no health check fails that passed before the change, and the trial has been confirmed.
+    /// The change is in effect, every health check that passed before the change still passes, and the trial has been
+    /// confirmed.
     Confirmed,
-    /// No health check fails. Checks that failed before the change count too. Otherwise, repeating a command would
-    /// accept a machine that the first run has broken.
+    /// The change is in effect, and no health check fails, not even one that already failed before the change. If
+    /// earlier failures were ignored, a second run of the command would accept a machine that the first run has broken.
     Healthy,
 }
 
@@ -133,14 +134,15 @@ impl Follower<'_> {
         ensure!(status.revision != 0, "it has not answered with the new configuration in effect");
         let mode = self.transition.mode();
         if status.revision == self.transition.revision {
-            // For a change that reboots, the transition has the old configuration's revision.
+            // For a change that reboots, the transition has the revision from before the reboot. An equal revision
+            // therefore means that the machine has not rebooted yet.
             ensure!(mode != ApplyMode::Reboot, "it has not come back from its reboot");
         } else if mode == ApplyMode::Try {
             // In try mode, any other revision means that the tried configuration is no longer running.
             bail!(Reverted("its trial has ended".to_owned()));
         } else if !status.fallback.is_empty() {
-            // `fallback` says why the machine has undone the change. Without it, the new revision is just the result
-            // of a restart or of a later change.
+            // `fallback` says why the machine has undone the change. If `fallback` is empty, the revision differs only
+            // because of a restart or a later change, which is not an error.
             bail!(Reverted(status.fallback));
         }
         Ok(())

@@ -20,8 +20,9 @@ use crate::machines::Machines;
 use crate::{Global, documents, sleeping_machines};
 use rollout::Rollout;
 
-/// The timeout for `--confirm` and `--revert`, which end a trial: a change that the machine reverts unless it is
-/// confirmed in time. Their connection may hang because the machine's address has changed.
+/// The timeout for `--confirm` and `--revert`, which end a trial. A trial is a change that the machine reverts unless
+/// it is confirmed in time. The timeout is needed because the connection may hang if the trial has changed the
+/// machine's address.
 const END_TRIAL_TIMEOUT: Duration = Duration::from_secs(40);
 const DEFAULT_TRIAL_SECONDS: u32 = 120;
 
@@ -156,7 +157,8 @@ async fn end_trial(confirm: bool, global: &Global) -> anyhow::Result<()> {
     let request = EndTrialRequest { confirm, revision: None };
     let call = async {
         match connect_to_one(global).await?.end_trial(request).await {
-            // The change took effect during the call. Only a new connection shows that the machine is still reachable.
+            // `Aborted` means that the change took effect during the call. Retry on a new connection, because the old
+            // connection does not prove that the machine is reachable with its new configuration.
             Err(status) if status.code() == Code::Aborted => connect_to_one(global).await?.end_trial(request).await?,
             result => result?,
         };

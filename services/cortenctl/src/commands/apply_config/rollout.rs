@@ -27,7 +27,7 @@ impl Rollout<'_> {
         if self.targets.len() > 1 {
             self.dry_run_on_all().await?;
         }
-        let mut concerns_cluster = false;
+        let mut changes_cluster_settings = false;
         let names: Vec<String> =
             self.targets.iter().map(|(address, credentials)| credentials.display_name(address).to_owned()).collect();
         for (index, (address, credentials)) in self.targets.iter().enumerate() {
@@ -35,9 +35,9 @@ impl Rollout<'_> {
             let prefix = if remaining.is_empty() { String::new() } else { format!("stopped before {remaining}: ") };
             let changes =
                 self.change(address, credentials).await.with_context(|| format!("{prefix}{}", names[index]))?;
-            concerns_cluster |= changes.iter().any(|change| change.starts_with("cluster."));
+            changes_cluster_settings |= changes.iter().any(|change| change.starts_with("cluster."));
         }
-        if concerns_cluster {
+        if changes_cluster_settings {
             eprintln!(
                 "cortenctl: each machine has its own copy of the `cluster` settings; `cortenctl health` compares them"
             );

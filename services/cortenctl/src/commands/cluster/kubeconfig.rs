@@ -85,8 +85,9 @@ impl Kubeconfig {
         Some(context)
     }
 
-    /// Returns true if the cluster called `name` has the same CA as `cluster`. If there is no cluster of that name,
-    /// returns true if no user and no context is called `context`.
+    /// Returns true if `cluster` can be stored under these names without overwriting the entries of a different
+    /// cluster. An existing cluster called `name` counts as the same cluster if it has the same CA. If there is no
+    /// cluster of that name, `context` must not be in use as the name of a user or a context.
     fn can_use_names(&self, name: &str, context: &str, cluster: &Value) -> bool {
         const CA: &str = "certificate-authority-data";
         match self.clusters.iter().find(|existing| existing["name"] == name) {

@@ -133,7 +133,8 @@ async fn check_and_plan<'a>(session: &Session<'_>, targets: &'a [Target], goal: 
         let is_new = |state: &State| matches!(state, State::Uninstalled(_) | State::Unconfigured { .. });
         let new: Vec<&Target> = machines.iter().filter(|(_, state)| is_new(state)).map(|(target, _)| *target).collect();
         if !new.is_empty() {
-            // A run that resumes just after the bootstrap finds no API server yet.
+            // A failure to list the machines is only a warning, because a run that resumes just after the bootstrap
+            // finds no API server yet.
             if let Ok(known) = client.machines(MachinesRequest {}).await {
                 for target in new {
                     plan::check_unique(target, &known.get_ref().machines)?;

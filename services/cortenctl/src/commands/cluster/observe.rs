@@ -29,7 +29,8 @@ pub(super) async fn state(session: &Session<'_>, target: &Target) -> anyhow::Res
         Mode::Worker => State::Member { role: Role::Worker, has_store, ignored },
         Mode::Locked => State::Locked,
         Mode::Joining => {
-            // The connection is not needed. This call only fails if the machine cannot be trusted.
+            // Connect only to check that the user trusts this machine (`--fingerprint` or `--insecure`). The connection
+            // itself is discarded.
             session.trusted(&answer.address).await?;
             State::Joining { reason: answer.version.reason }
         }
@@ -50,7 +51,7 @@ async fn in_maintenance(session: &Session<'_>, target: &Target) -> anyhow::Resul
     Ok(State::Unconfigured { dry_run: client.apply_config(request).await.context(hint)?.into_inner().message })
 }
 
-/// Lists the disks. A machine that is being installed answers only after the installation has finished.
+/// Lists the disks. If an installation is running, the machine answers only after it has finished.
 pub(super) async fn disks(client: &mut Client) -> anyhow::Result<Vec<Disk>> {
     Ok(client.disks(DisksRequest {}).await?.into_inner().disks)
 }

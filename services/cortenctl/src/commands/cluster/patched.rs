@@ -35,7 +35,7 @@ fn leaves(pointer: &str, tree: &Value) -> Vec<String> {
 
 /// Returns the dotted names of those `fields` in which the `running` configuration differs from `patched`.
 pub(super) fn ignored(fields: &[String], patched: &Value, running: &Value) -> Vec<String> {
-    // Each worker gets a token of its own, so that field and its parents always differ.
+    // Skip `machine.token` and its parents. They always differ, because each worker gets a token of its own.
     let comparable = fields.iter().filter(|field| !"/machine/token".starts_with(field.as_str()));
     let different = comparable.filter(|field| patched.pointer(field) != running.pointer(field));
     let name = |field: &String| field.trim_start_matches('/').replace('/', ".").replace("~1", "/").replace("~0", "~");

@@ -107,7 +107,7 @@ fn configure(target: &Target, state: &State) -> Option<Step> {
         State::Member { .. } | State::Locked => return None,
         State::Uninstalled(_) => Vec::new(),
         State::Unconfigured { dry_run } => vec![dry_run.clone()],
-        // The note continues the step "configure as a worker".
+        // The note is printed below "configure as a worker", and continues that sentence.
         State::Joining { reason } => vec![format!("again and with a new token, since it has not joined: {reason}")],
     };
     if target.final_address != target.address {
@@ -124,8 +124,9 @@ fn await_ready(state: &State) -> Step {
     Step::AwaitReady { ignored }
 }
 
-/// Returns the machine to bootstrap, if no machine has a store yet. Fails unless all known control planes were
-/// observed, because a second bootstrap would create two clusters with the same keys.
+/// Returns the machine to bootstrap, if no machine has a store yet. Fails if cortenctl.yaml lists a control plane that
+/// is not among `machines`. That control plane may have been bootstrapped already, and a second bootstrap would create
+/// two clusters with the same keys.
 fn machine_to_bootstrap<'a>(goal: Goal<'_>, machines: &[(&'a Target, State)]) -> anyhow::Result<Option<&'a Target>> {
     let Goal::Create { endpoints } = goal else { return Ok(None) };
     if machines.iter().any(|(_, state)| matches!(state, State::Member { has_store: true, .. })) {
@@ -167,7 +168,8 @@ pub(super) fn check_unique(target: &Target, known: &[ClusterMachine]) -> anyhow:
     let (current_address, _port) = machine_client::split(&target.address)?;
     let with_same_name = known.iter().filter(|machine| target.hostname.as_ref() == Some(&machine.name));
     for ClusterMachine { name, address, .. } in with_same_name {
-        // A Node with one of the machine's addresses is the machine's own, left over from before a reset.
+        // If the Node also has one of this machine's addresses, there is no conflict: it is this machine's own Node,
+        // left over from before a reset.
         ensure!(
             *address == current_address || target.static_addresses.contains(address),
             "{} would take the name of {name} at {address}: change its patch or, if that machine is gone, \

@@ -47,7 +47,8 @@ pub(super) struct Session<'a> {
 pub(super) struct Answer {
     pub(super) address: String,
     pub(super) version: VersionResponse,
-    /// The connection, if the machine has a certificate of this cluster. Otherwise the answer is unverified.
+    /// A verified connection, if the machine has a certificate of this cluster. `None` means that the answer came over
+    /// an unverified connection.
     pub(super) member: Option<Client>,
 }
 
@@ -103,8 +104,9 @@ impl<'a> Session<'a> {
     /// Finds a machine at the address from the command line, or else at a static address from its configuration.
     pub(super) async fn find(&self, target: &Target) -> anyhow::Result<Answer> {
         let ask_static_address = async |address: &String| {
-            // The given address gets a head start. Trying the addresses one after the other would be slow, because
-            // an address that the machine has left only fails after a timeout.
+            // All addresses are tried concurrently, and this sleep gives the address from the command line a head
+            // start. Trying them one after the other would be slow, because an address that the machine has left only
+            // fails after a timeout.
             tokio::time::sleep(POLL_INTERVAL).await;
             let answer = self.ask(address).await?;
             let has_name = target.hostname.as_ref().is_none_or(|name| *name == answer.version.hostname);

@@ -48,7 +48,7 @@ impl Role {
 pub(super) struct Target {
     /// The address from the command line, which the machine has before it is configured.
     pub(super) address: String,
-    /// The other addresses that its configuration gives the machine.
+    /// The static addresses in the machine's configuration, except `address`. Empty behind a port forward.
     pub(super) static_addresses: Vec<String>,
     /// The address at which the machine is expected once it is configured.
     pub(super) final_address: String,
@@ -93,7 +93,7 @@ impl MachineFlags {
         let mut owners = BTreeMap::new();
         for target in &targets {
             for claim in target.addresses().chain(&target.hostname) {
-                // An address is the same with and without the default port.
+                // The key is the host and the port, so that an address is recognized with or without the default port.
                 match owners.insert(machine_client::split(claim)?, &target.address) {
                     Some(owner) if *owner == target.address => bail!("{claim} is named twice"),
                     Some(owner) => bail!("{owner} and {} would both have {claim}", target.address),

@@ -45,7 +45,7 @@ fn decode(parameters: Option<&[u8]>, byte: u8) -> Option<Input> {
         (Some(position), b'R') => {
             let (rows, columns) = str::from_utf8(position).ok()?.split_once(';')?;
             let size = Size { columns: columns.parse::<u16>().ok()?.into(), rows: rows.parse::<u16>().ok()?.into() };
-            // F3 with a modifier looks like a position in the first row.
+            // Ignore positions in row 1, because F3 with a modifier sends the same bytes, such as `ESC [ 1 ; 2 R`.
             if size.rows > 1 { Some(Input::Size(size)) } else { None }
         }
         _ => None,

@@ -25,7 +25,7 @@ pub(crate) async fn run(global: &Global) -> anyhow::Result<()> {
     let sources: Vec<Source> =
         targets.map(|(address, credentials)| Source { address, credentials, client: None }).collect();
     #[cfg(unix)]
-    if terminal::is_present() {
+    if terminal::is_interactive() {
         return terminal::run(sources).await;
     }
     let calls = sources.into_iter().map(|mut source| tokio::spawn(async move { source.fetch().await }));

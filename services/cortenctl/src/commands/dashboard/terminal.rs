@@ -25,7 +25,7 @@ const CLEAR: &str = "\x1b[2J";
 const ASK_SIZE: &str = "\x1b[9999;9999H\x1b[6n";
 const HELP: &str = "up/down: select a machine   q: quit";
 
-pub(super) fn is_present() -> bool {
+pub(super) fn is_interactive() -> bool {
     io::stdin().is_terminal() && io::stdout().is_terminal()
 }
 

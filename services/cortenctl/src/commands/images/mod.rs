@@ -58,7 +58,8 @@ pub(crate) async fn run(args: Images, global: &Global) -> anyhow::Result<()> {
     }
 }
 
-/// Selects the machines for a change. Fails if discovery may have missed a machine, which would be skipped silently.
+/// Selects the machines for a change. Fails if discovery may have missed a machine, because the change would silently
+/// skip that machine.
 async fn targets(global: &Global) -> anyhow::Result<Machines> {
     let machines = Machines::find(global).await?;
     machines.require_complete()?;

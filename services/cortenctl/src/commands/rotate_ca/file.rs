@@ -18,7 +18,7 @@ pub(super) enum SecretsFileError {
     #[error("the cluster is in another rotation; name the file of that rotation with --secrets")]
     OtherRotation,
     #[error("it was not made for a rotation of this cluster; name a new file with --secrets, or use it with --force")]
-    Unknown,
+    NotFromRotateCa,
     #[error(
         "its rotation has already finished, so nothing was changed; to rotate again, name a new file with --secrets"
     )]
@@ -37,7 +37,8 @@ pub(super) fn check(
     let is_foreign = label.is_some_and(|label| !label.cluster.name.is_empty() && !is_this_cluster(&label.cluster.name));
     // A machine trusts the new secrets if the phase `Trust` would change nothing on it.
     let trusts_new = |machine: &Document| machine.rotation_patch(new, RotationPhase::Trust).is_none();
-    // `replaced` is `None` unless `rotate-ca` wrote the file.
+    // `replaced` has the digests of the signers (CAs and keys) from before the rotation. It is `None` unless
+    // `rotate-ca` wrote the file.
     let replaced = match label {
         Some(label) if label.purpose == Purpose::Rotation => Some(&label.replaces),
         _ => None,
@@ -46,14 +47,15 @@ pub(super) fn check(
 
     let rotating: Vec<&Document> = machines.iter().copied().filter(|machine| machine.is_rotating()).collect();
     if !rotating.is_empty() {
-        // A worker holds only some of the cluster's CAs and keys, so it alone cannot show that the whole file matches.
+        // The file must match every machine that is rotating. One match is not enough, because a worker holds only some
+        // of the cluster's CAs and keys.
         if !rotating.iter().all(|machine| trusts_new(machine) && trusts_replaced(machine)) {
             return Err(if is_foreign { SecretsFileError::OtherCluster } else { SecretsFileError::OtherRotation });
         }
         // A file that is labelled for another purpose needs `force`. A file without a label is accepted, because
         // earlier versions of cortenctl wrote none.
         if label.is_some() && replaced.is_none() && !force {
-            return Err(SecretsFileError::Unknown);
+            return Err(SecretsFileError::NotFromRotateCa);
         }
         return Ok(());
     }
@@ -68,7 +70,7 @@ pub(super) fn check(
         return Err(SecretsFileError::OtherAuthorities);
     }
     if replaced.is_none() && !force {
-        return Err(SecretsFileError::Unknown);
+        return Err(SecretsFileError::NotFromRotateCa);
     }
     Ok(())
 }
@@ -99,7 +101,7 @@ mod tests {
         // Before the rotation, `--force` makes up for a missing label, but not for a wrong one.
         assert_eq!(rejection(&machines, &new, from(&other, "demo"), true), Some(SecretsFileError::OtherAuthorities));
         assert_eq!(rejection(&machines, &new, from(&old, "other"), true), Some(SecretsFileError::OtherCluster));
-        assert_eq!(rejection(&machines, &new, None, false), Some(SecretsFileError::Unknown));
+        assert_eq!(rejection(&machines, &new, None, false), Some(SecretsFileError::NotFromRotateCa));
         assert_eq!(rejection(&machines, &new, None, true), None);
         // Go through the rotation one machine at a time. Index 0 is the control plane, and 1 is the worker.
         for (phase, index) in [Trust, Issue, Drop].into_iter().flat_map(|phase| [(phase, 0), (phase, 1)]) {

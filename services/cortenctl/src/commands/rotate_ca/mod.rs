@@ -80,7 +80,7 @@ impl Phase {
         }
     }
 
-    fn in_config(self) -> RotationPhase {
+    fn to_rotation_phase(self) -> RotationPhase {
         match self {
             Phase::Trust => RotationPhase::Trust,
             Phase::Issue => RotationPhase::Issue,
@@ -134,7 +134,7 @@ pub(crate) async fn run(args: RotateCa, global: &Global) -> anyhow::Result<()> {
     for phase in [Phase::Trust, Phase::Issue, Phase::Drop].into_iter().filter(|phase| *phase <= args.until) {
         println!("phase {}{}", phase.name(), if args.dry_run { " (dry run)" } else { "" });
         for member in &mut members {
-            let patch = member.document.rotation_patch(&new, phase.in_config()).map(|patch| patch.to_string());
+            let patch = member.document.rotation_patch(&new, phase.to_rotation_phase()).map(|patch| patch.to_string());
             let next = member.document.clone().patch("rotate-ca", patch.as_deref().unwrap_or("{}"))?;
             let changes = machine_config::changes(&member.document, &next);
             let changes: Vec<String> = changes.iter().map(ToString::to_string).collect();
@@ -190,7 +190,7 @@ async fn members(global: &Global) -> anyhow::Result<Vec<Member>> {
     Ok(members)
 }
 
-/// Reads the file of a rotation that is being continued, and rejects any other file.
+/// Reads an existing file of new secrets, and fails unless it fits this cluster's rotation and the flag `--only`.
 fn read_secrets(args: &RotateCa, members: &[Member], global: &Global) -> anyhow::Result<(Secrets, Option<Label>)> {
     let name = args.secrets.display().to_string();
     let text = documents::read(&args.secrets)?;
@@ -220,7 +220,8 @@ fn read_secrets(args: &RotateCa, members: &[Member], global: &Global) -> anyhow:
     Ok((new, label))
 }
 
-/// Lists the signers that a rotation replaces; `None` if its file does not say.
+/// Lists the signers that a rotation replaces. Returns `None` if `rotate-ca` did not write the file, because only its
+/// labels record the previous signers.
 fn replaced(new: &Secrets, label: Option<&Label>) -> Option<Vec<Signer>> {
     let label = label?;
     if label.purpose != Purpose::Rotation {
@@ -331,14 +332,15 @@ fn require_all_up(store: &[StoreMember]) -> anyhow::Result<()> {
 fn blocks_rotation(check: &HealthCheck, phase: Phase) -> bool {
     match check.status() {
         HealthStatus::Ok => false,
-        // This check warns while a machine still has certificates from the previous CA.
+        // The check `certificates` warns while a machine still has certificates from the previous CA. From the phase
+        // `Issue` on, the rotation waits until they have been replaced.
         HealthStatus::Warning => check.name == "certificates" && phase >= Phase::Issue,
         HealthStatus::Failed | HealthStatus::Unspecified => CHECKS.contains(&check.name.as_str()),
     }
 }
 
-/// Updates the CAs and the certificate in the user's cortenctl.yaml for the phase after `completed`. All machines trust
-/// the new CA by now.
+/// Updates the trusted CAs and the client certificate in the user's cortenctl.yaml after the phase `completed`. Even
+/// after the first phase all machines trust the new CA, so the client certificate can be reissued from it.
 fn update_context(global: &Global, new: &Authority, completed: Phase) -> anyhow::Result<()> {
     let old = context::load(global)?;
     // Trust both the old and the new CA until the last phase is complete.

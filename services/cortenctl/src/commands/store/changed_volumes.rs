@@ -1,8 +1,8 @@
 //! Shows, before a restore of the store (Corten's etcd), which volumes will disagree with the restored objects.
 //!
-//! The records on the machines' disks say when each volume was created, deleted, or got its present owner. The preview
-//! compares these times with that of the snapshot, so it relies on the machines' clocks. The checks that protect the
-//! volumes after a restore do not rely on the clocks.
+//! The records on the machines' disks say when each volume was created, deleted, or got its present owner. This module
+//! compares these times with the time of the snapshot, so it relies on the machines' clocks. The checks that protect
+//! the volumes after a restore do not rely on the clocks.
 
 use std::time::Duration;
 
@@ -48,10 +48,12 @@ fn describe(volume: &Volume, since: Timestamp) -> Option<String> {
     let record: Record = serde_json::from_str(&volume.record).ok()?;
     let is_later = |time: &str| time.parse::<Timestamp>().is_ok_and(|time| time >= since);
     let is_new = is_later(&record.created);
+    // A volume's generation is raised when it is given to a claim, is replaced, or stays after an aborted replacement.
     let has_new_owner = is_later(&record.generation_time);
     let is_deleted = !volume.deletion_time.is_empty();
     let change = match &record.replaced_by {
-        // The snapshot knows nothing of this volume, and nobody needs it.
+        // The volume is newer than the snapshot, but it is already deleted or has no claim, so the restore does not
+        // affect it.
         _ if is_new && (is_deleted || record.released) => return None,
         _ if is_new => "was created since, and will have to be bound to its claim".to_owned(),
         Some(successor) if has_new_owner => format!("was replaced since by {successor}, and no pod will get it"),

@@ -103,8 +103,8 @@ fn mismatch(snapshot: &ClusterIdentity, cluster: &ClusterIdentity) -> Option<Str
 
 /// Chooses the data to bring back: the data with this `name`, or by default the data from before the last restore.
 ///
-/// An undo also sets the current data aside, under a name that starts with `undone-`. A second undo without a name
-/// fails, because it would otherwise redo the restore.
+/// An undo also sets the current data aside, under a name that starts with `undone-`. A second undo without a name is
+/// rejected, because bringing that data back would redo the restore.
 fn choose<'a>(set_aside: &'a [StoreBackup], name: Option<&str>) -> anyhow::Result<&'a StoreBackup> {
     const HINT: &str = "`cortenctl store backups` lists the data that can be named";
     match (name, set_aside.last()) {

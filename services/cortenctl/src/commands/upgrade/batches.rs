@@ -43,8 +43,8 @@ impl Amount {
 pub(super) struct Position {
     /// Orders downgraded workers first, then the control planes with the store's leader last, then upgraded workers.
     pub(super) rank: Rank,
-    /// False if the machine has the image already. Such machines come first, since an interrupted run may have left
-    /// them cordoned.
+    /// False if the machine has the image already. Machines that have the image come first, since an interrupted run
+    /// may have left them cordoned.
     pub(super) reboots: bool,
     /// True if the machine is downgraded.
     pub(super) is_downgrade: bool,
@@ -115,7 +115,8 @@ pub(super) async fn run<T>(
     for group in steps.chunk_by(|(first, _), (next, _)| first == next) {
         let (position, _) = &group[0];
         if position.is_downgrade && !position.is_worker() {
-            // A downgrade takes the workers first. A worker that was set aside still has the newer version.
+            // Workers are downgraded before control planes. Stop if any worker was set aside, because it still has the
+            // newer version.
             failures.finish().map_err(|error| error.context("a worker would be newer than the control plane"))?;
         }
         for batch in group.chunks(if position.is_worker() { size } else { 1 }) {

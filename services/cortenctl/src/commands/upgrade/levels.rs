@@ -1,6 +1,6 @@
-//! Kubernetes's version skew rules, for an upgrade that changes the "level", which is the minor version of Kubernetes.
-//! A cluster goes up one level at a time, apart from the skips that [`Level::reaches`] allows, and no worker may be
-//! ahead of a control plane. This module does no I/O.
+//! Kubernetes's version skew rules, for an upgrade that changes the minor version of Kubernetes (a [`Level`]). A
+//! cluster goes up one minor version at a time, apart from the skips that [`Level::reaches`] allows, and no worker may
+//! be ahead of a control plane. This module does no I/O.
 
 use release::Level;
 
@@ -9,9 +9,9 @@ use release::Level;
 pub(super) struct Member {
     pub(super) name: String,
     pub(super) is_control_plane: bool,
-    /// The machine's current level.
+    /// The machine's current minor version of Kubernetes.
     pub(super) now: Level,
-    /// Its level at the end of this run.
+    /// The machine's minor version at the end of this run.
     pub(super) next: Level,
 }
 
@@ -39,14 +39,14 @@ pub(super) enum VersionSkewError {
     WorkerAhead { worker: String, control_plane: String },
 }
 
-/// Checks an upgrade. `own` is the level of this `cortenctl`. It knows only the rules of that level, so it rejects an
-/// upgrade to any other level.
+/// Checks an upgrade. `own` is the minor version that this `cortenctl` was built for. An upgrade to any other minor
+/// version is rejected, because `cortenctl` does not know that version's rules.
 pub(super) fn check(members: &[Member], own: Level) -> Result<(), VersionSkewError> {
     for &Member { ref name, now, next, .. } in members.iter().filter(|member| member.next != member.now) {
         if next < now {
             return Err(VersionSkewError::Down { name: name.clone(), now, next });
         }
-        // Every machine must be close enough to the new level, even a machine that this run does not upgrade.
+        // Every machine must be close enough to the new minor version, even a machine that this run does not upgrade.
         if let Some(behind) = members.iter().find(|member| !member.now.reaches(next)) {
             return Err(VersionSkewError::TooFar { name: behind.name.clone(), now: behind.now, next });
         }
@@ -94,9 +94,9 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_goes_up_by_one_level_with_its_control_planes_first() {
-        // Each row has the cluster, the level of cortenctl, and a part of the expected result. The step from 1.35 to
-        // 1.37 is an allowed skip.
+    fn a_cluster_goes_up_by_one_minor_version_with_its_control_planes_first() {
+        // Each row has the cluster, the minor version of cortenctl, and a part of the expected result. The step from
+        // 1.35 to 1.37 is an allowed skip.
         for (cluster, own, want) in [
             ("c37>38 w37>38", "38", "Ok"),
             ("c35>37 c35>37 w35>37", "37", "Ok"),

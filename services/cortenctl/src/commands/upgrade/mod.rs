@@ -6,7 +6,7 @@
 //! This file checks all machines and orders them, [`step`] handles one machine, and [`batches`] runs the steps. All
 //! state is on the machines and their Nodes, so an interrupted run is resumed by running it again.
 //!
-//! A *level* is a minor version of Kubernetes.
+//! A [`Level`] is a minor version of Kubernetes, such as 1.37.
 
 mod batches;
 mod levels;
@@ -142,8 +142,9 @@ impl Image {
     }
 }
 
-/// Returns true if the manifest is for another image. A machine would notice that only after overwriting its spare
-/// slot, and never in a dry run. The signature is left to the machine, which has the keys.
+/// Returns true if the manifest is for another image. A machine would notice the mismatch only after overwriting its
+/// spare slot, and never in a dry run. The signature is not checked here, because only the machine has the trusted
+/// keys.
 fn contradicts(manifest: &str, image: &[u8]) -> bool {
     // The first line of the file holds the manifest's JSON.
     let unverified = serde_json::from_str::<release::Manifest>(manifest.lines().next().unwrap_or_default());
@@ -189,14 +190,14 @@ async fn run(upgrade: Option<&Upgrade>, options: &Options, global: &Global) -> a
     } else if machines.are_several() {
         sleeping_machines::warn(global).await;
     }
-    // Decide whether the Kubernetes API may be down while a control-plane machine reboots. Without either flag, it may
-    // be down only if that machine is the cluster's only control plane.
+    // Decide whether the Kubernetes API may be down while a control-plane machine reboots. Without `--allow-outage` or
+    // `--cluster`, the API may be down only if that machine is the cluster's only control plane.
     let outage = if options.allow_outage {
         Outage::Accepted
     } else if options.cluster {
         Outage::Refused
     } else {
-        Outage::OfOnlyMember
+        Outage::AcceptedIfOnlyMember
     };
     let step = |(address, credentials)| Step { address, credentials, image, options, outage, global };
     let Checked { steps, batch_size, mut failures } =
@@ -207,7 +208,7 @@ async fn run(upgrade: Option<&Upgrade>, options: &Options, global: &Global) -> a
     }
     let changes: Vec<&Plan> = plans().filter(|plan| plan.next_level != plan.level).collect();
     if !changes.is_empty() {
-        check_levels(&changes, upgrade, global).await?;
+        check_minor_version_change(&changes, upgrade, global).await?;
     }
     if image.is_some_and(|image| image.options.no_way_back) && !options.dry_run {
         let names: Vec<String> = plans().map(|plan| plan.status.hostname.clone()).collect();
@@ -239,8 +240,8 @@ async fn check_all<'a>(
     global: &Global,
 ) -> anyhow::Result<Checked<'a>> {
     let checked = connect::bounded(steps.map(|step| async { (step.check().await, step) })).await;
-    // Roles and zones are needed only for batches and tolerated failures. Otherwise the control plane is not asked,
-    // since this run may be meant to repair it.
+    // The machines' roles and zones are needed only to form batches and to tolerate failed workers. A run that does
+    // neither avoids asking the control plane, since the run may be meant to repair the control plane.
     let is_one_by_one = options.max_unavailable.of(checked.len()) <= 1 && options.max_failures.of(checked.len()) == 0;
     let topology = if is_one_by_one { Topology::default() } else { Topology::fetch(global).await };
     let is_worker = |plan: &anyhow::Result<Plan>, step: &Step<'_>| match plan {
@@ -275,12 +276,16 @@ async fn check_all<'a>(
     Ok(Checked { steps, batch_size, failures })
 }
 
-/// Checks the whole cluster for a run in which the machines in `changes` get another level. `upgrade` is `None` for a
-/// rollback.
-async fn check_levels(changes: &[&Plan], upgrade: Option<&Upgrade>, global: &Global) -> anyhow::Result<()> {
+/// Checks the whole cluster for a run in which the machines in `changes` get another minor version of Kubernetes.
+/// `upgrade` is `None` for a rollback.
+async fn check_minor_version_change(
+    changes: &[&Plan],
+    upgrade: Option<&Upgrade>,
+    global: &Global,
+) -> anyhow::Result<()> {
     let survey = Survey::take(global).await;
     let mut members = survey.as_ref().map(|survey| survey.members.clone()).unwrap_or_default();
-    // Replace the surveyed entries of the changing machines with entries that have their next level.
+    // Replace the surveyed entries of the changing machines with entries that include their planned version.
     members.retain(|member| changes.iter().all(|plan| plan.status.hostname != member.name));
     members.extend(changes.iter().map(|plan| levels::Member {
         name: plan.status.hostname.clone(),

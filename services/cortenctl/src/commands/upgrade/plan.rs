@@ -9,7 +9,7 @@ use machine_api::v1::UpgradeStatusResponse;
 pub(super) enum Outage {
     Refused,
     /// Accepted only if the machine is the only control plane, in which case an outage is unavoidable.
-    OfOnlyMember,
+    AcceptedIfOnlyMember,
     Accepted,
 }
 
@@ -58,7 +58,7 @@ pub(super) fn check_quorum(machine: &UpgradeStatusResponse, outage: Outage) -> a
     // The voters that stay up are all except this machine and the members that are down already.
     let remaining = voters.saturating_sub(1 + quorum.down.len());
     let keeps_quorum = remaining > voters / 2;
-    let is_outage_accepted = outage == Outage::Accepted || (outage == Outage::OfOnlyMember && voters == 1);
+    let is_outage_accepted = outage == Outage::Accepted || (outage == Outage::AcceptedIfOnlyMember && voters == 1);
     if keeps_quorum || is_outage_accepted {
         return Ok(());
     }
@@ -75,20 +75,18 @@ mod tests {
 
     use super::*;
 
-    const LEADER: bool = true;
-    const FOLLOWER: bool = false;
-
-    /// Returns the status of a control plane whose store has `voters` voting members, of which `down` are down.
-    fn voter(voters: u32, down: usize, is_leader: bool) -> UpgradeStatusResponse {
-        let quorum = Some(Quorum { voters, down: vec!["x".to_owned(); down], is_leader });
+    /// Returns the status of a follower in a store with `voters` voting members, of which `down` are down.
+    fn voter(voters: u32, down: usize) -> UpgradeStatusResponse {
+        let quorum = Some(Quorum { voters, down: vec!["x".to_owned(); down], is_leader: false });
         UpgradeStatusResponse { is_control_plane: true, quorum, ..UpgradeStatusResponse::default() }
     }
 
     #[test]
     fn followers_come_before_the_leader_and_no_worker_is_ever_newer() {
         let worker = UpgradeStatusResponse { version: "0.9.0+b".to_owned(), ..UpgradeStatusResponse::default() };
-        let follower = voter(3, 0, FOLLOWER);
-        let leader = voter(3, 0, LEADER);
+        let follower = voter(3, 0);
+        let mut leader = voter(3, 0);
+        leader.quorum.as_mut().unwrap().is_leader = true;
         // Each row has the target version and the expected order. The last two rows downgrade the worker.
         for (next, order) in [
             ("0.10.0", [&follower, &leader, &worker]),
@@ -106,16 +104,16 @@ mod tests {
         // The other voters that are up must be more than half of all `voters`. `down` is the number that are down.
         for (voters, down, outage, is_allowed) in [
             (1, 0, Outage::Refused, false),
-            (1, 0, Outage::OfOnlyMember, true),
-            (2, 0, Outage::OfOnlyMember, false),
+            (1, 0, Outage::AcceptedIfOnlyMember, true),
+            (2, 0, Outage::AcceptedIfOnlyMember, false),
             (2, 0, Outage::Accepted, true),
             (3, 0, Outage::Refused, true),
-            (3, 1, Outage::OfOnlyMember, false),
+            (3, 1, Outage::AcceptedIfOnlyMember, false),
             (4, 1, Outage::Refused, false),
             (5, 1, Outage::Refused, true),
             (5, 2, Outage::Refused, false),
         ] {
-            assert_eq!(check_quorum(&voter(voters, down, FOLLOWER), outage).is_ok(), is_allowed, "{voters} {down}");
+            assert_eq!(check_quorum(&voter(voters, down), outage).is_ok(), is_allowed, "{voters} {down}");
         }
         // A worker is no member of the store, so it may always reboot.
         assert!(check_quorum(&UpgradeStatusResponse::default(), Outage::Refused).is_ok());

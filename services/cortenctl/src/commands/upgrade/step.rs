@@ -40,12 +40,14 @@ pub(super) struct Step<'a> {
     pub(super) global: &'a Global,
 }
 
-/// What a step will do. The levels are the Kubernetes minor versions before and after.
+/// What a step will do.
 pub(super) struct Plan {
     pub(super) status: UpgradeStatusResponse,
     /// The version to go to; `None` if the machine runs the image already.
     pub(super) version: Option<String>,
+    /// The Kubernetes minor version that the machine runs now.
     pub(super) level: Level,
+    /// The Kubernetes minor version that the machine will run after the step.
     pub(super) next_level: Level,
 }
 
@@ -102,7 +104,7 @@ impl Step<'_> {
             None => {
                 let request = UpgradeStartRequest { dry_run: true, ..self.start_request(None) };
                 let previous = client.upgrade_start(request).await?.into_inner();
-                // An old system does not report its Kubernetes version, which is then taken to stay the same.
+                // Older releases do not report the Kubernetes version. Assume that it stays the same in that case.
                 (Some(previous.version), previous.kubernetes.parse().unwrap_or(level))
             }
         };
@@ -140,7 +142,8 @@ impl Step<'_> {
         if !self.options.no_drain {
             let timeout_seconds = self.options.drain_timeout.as_secs().try_into().unwrap_or(u32::MAX);
             let request = DrainRequest { node: plan.status.hostname.clone(), timeout_seconds };
-            // Check the quorum before the drain too, so that no pods are evicted for a reboot that is then refused.
+            // The quorum is checked right before the reboot. Check it before the drain as well, so that no pods are
+            // evicted for a reboot that would be refused.
             self.require_quorum().await?;
             plan.say("draining");
             let drained = async { anyhow::Ok(self.control_plane().await?.drain(request).await?) }.await;
@@ -156,7 +159,8 @@ impl Step<'_> {
         retry(async || plan::check_quorum(&self.status_with_quorum().await?, self.outage)).await
     }
 
-    /// Uncordons the Node and returns `outcome`. If both have failed, the error from uncordoning is only printed.
+    /// Uncordons the Node, and returns the error in `outcome` or else the result of uncordoning. If both are errors,
+    /// the error from uncordoning is printed instead of returned.
     async fn finish(&self, plan: &Plan, outcome: anyhow::Result<()>) -> anyhow::Result<()> {
         let uncordoned = self.uncordon(plan).await;
         if let (Err(_), Err(error)) = (&outcome, &uncordoned) {

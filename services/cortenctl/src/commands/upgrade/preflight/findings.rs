@@ -53,7 +53,7 @@ pub(super) fn of_object(resource: &Resource, listed: &Value) -> Vec<Finding> {
 
     let recreated = as_new(resource, object);
     // An invalid pod template blocks the upgrade only if the object will still create pods.
-    let makes_pods = match resource.kind() {
+    let will_create_pods = match resource.kind() {
         // A ReplicaSet without replicas is an old revision of a Deployment, which the user cannot correct.
         "ReplicaSet" => recreated["spec"]["replicas"] != 0,
         "Job" => !["Complete", "Failed"].iter().any(|end| meta::is_condition_true(listed, end)),
@@ -62,7 +62,7 @@ pub(super) fn of_object(resource: &Resource, listed: &Value) -> Vec<Finding> {
     // Skip the fields that the validation of the update has already reported.
     let is_unreported = |error: &FieldError| on_update.iter().all(|known| known.field != error.field);
     for error in resource.strategy.validate_create(&recreated).into_iter().filter(is_unreported) {
-        if makes_pods && error.field.contains("template.spec.") {
+        if will_create_pods && error.field.contains("template.spec.") {
             found.push(Effect::Blocks.of(&subject, format!("its pods would be refused: {error}")));
         } else {
             found.push(Effect::Warns.of(&subject, format!("stays, but could not be created again: {error}")));
@@ -75,7 +75,8 @@ pub(super) fn of_object(resource: &Resource, listed: &Value) -> Vec<Finding> {
     for text in warnings::on_write(resource, None, &recreated, None) {
         found.push(Effect::Warns.of(&subject, text));
     }
-    // Leave out warnings about an object with a controller, since the user has to correct its owner instead.
+    // If a controller owns the object, keep only the blocking findings. The user has to correct the owner rather than
+    // this object, so its warnings are of no use.
     found.retain(|finding| finding.effect == Effect::Blocks || meta::controller_of(listed).is_none());
     found
 }

@@ -1,8 +1,8 @@
-//! `cortenctl check-upgrade` lists what in a cluster would break at the next "level", which is the minor version of
-//! Kubernetes. `cortenctl upgrade` runs the same checks before it changes the level.
+//! `cortenctl check-upgrade` lists what in a cluster would break at the next minor version of Kubernetes. `cortenctl
+//! upgrade` runs the same checks before it changes the minor version.
 //!
-//! The machines still run the older level and do not know the new rules. The checks therefore use the validation code
-//! that is linked into this `cortenctl`, which must be built for the new level.
+//! The machines still run the older version and do not know the new rules. The checks therefore use the validation code
+//! that is linked into this `cortenctl`, which must be built for the new version.
 
 mod api;
 mod findings;
@@ -34,7 +34,7 @@ pub(crate) struct Preflight {
     api_server: Vec<String>,
 }
 
-/// The levels, API servers and configuration findings of all machines in the cluster, regardless of `-n`.
+/// The Kubernetes versions, API servers and configuration findings of all machines in the cluster, regardless of `-n`.
 pub(super) struct Survey {
     pub(super) members: Vec<Member>,
     api_servers: Vec<String>,
@@ -63,7 +63,7 @@ impl Survey {
             let config = client.get_config(GetConfigRequest {}).await?.into_inner().stored;
             let now: Level = version.kubernetes.parse()?;
             let is_control_plane = version.mode() == Mode::ControlPlane;
-            // `next` is the machine's level after the upgrade. No upgrade is planned yet, so it equals `now`.
+            // `next` is the machine's minor version after the upgrade. No upgrade is planned yet, so it equals `now`.
             anyhow::Ok((Member { name: version.hostname, is_control_plane, now, next: now }, config))
         };
         let addresses = machines.addresses();
@@ -96,11 +96,11 @@ impl Survey {
             progress::println(&format!("{effect}: {subject}: {}", text.lines().next().unwrap_or_default()));
         }
         let blocking = found.iter().filter(|finding| finding.effect == Effect::Blocks).count();
-        let level = Level::OWN;
-        progress::println(&format!("Kubernetes {level}: blocking: {blocking}; warnings: {}", found.len() - blocking));
+        let version = Level::OWN;
+        progress::println(&format!("Kubernetes {version}: blocking: {blocking}; warnings: {}", found.len() - blocking));
         ensure!(
             blocking == 0,
-            "the cluster is not ready for Kubernetes {level}: correct the blocking findings, or upgrade with \
+            "the cluster is not ready for Kubernetes {version}: correct the blocking findings, or upgrade with \
              --ignore-findings"
         );
         Ok(())
@@ -138,9 +138,9 @@ async fn check_api(addresses: &[String], global: &Global, found: &mut BTreeSet<F
 }
 
 /// Checks the objects of the built-in groups. Returns the API version and plural of each resource that the server
-/// serves and the new level no longer does.
+/// serves but that the new Kubernetes version has removed.
 async fn check_objects(api: &Api, found: &mut BTreeSet<Finding>) -> anyhow::Result<Vec<(String, String)>> {
-    // The registry lists the resources of the new level, here including all beta resources.
+    // The registry lists the resources of the new Kubernetes version, including all beta resources.
     let registry = Registry::with_beta(|_| true);
     let is_builtin = |group: &str| registry.resources().iter().any(|resource| resource.group() == group);
     let groups = api.json("/apis").await?;
