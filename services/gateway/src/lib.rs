@@ -39,7 +39,8 @@ const DRAIN: Duration = Duration::from_secs(10);
 /// How long a new routing table waits for the Secrets that it refers to. Without a limit, an object that keeps naming
 /// new Secrets would block all changes.
 const SECRET_LOAD_TIMEOUT: Duration = Duration::from_secs(1);
-/// The same timeout for the first table. It can be longer, since this node gets no clients until then.
+/// Replaces [`SECRET_LOAD_TIMEOUT`] for the first routing table. It can be longer, since this node gets no clients
+/// until it serves a table.
 const FIRST_SECRET_LOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Serves Ingresses and Gateway API on this node.
@@ -114,8 +115,8 @@ async fn follow(client: Client, config: Config, proxy: &Proxy, publish: watch::S
         let now = jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
         let compiled = Arc::new(compile::compile(&caches, config.host_ownership, &now, &mut memos));
         let spent = started.elapsed();
-        // If the table refers to new Secrets, load them and compile again before serving it. A listener that switches
-        // to another Secret is then never without a certificate.
+        // If the table refers to new Secrets, load them and compile again before serving the table. This way, a
+        // listener that switches to another Secret is never without a certificate.
         let deadline = *secrets_deadline.get_or_insert(Instant::now() + SECRET_LOAD_TIMEOUT);
         let watches_changed = caches.watch_referents(&compiled.references, &compiled.budgets, deadline.into()).await;
         // Once a compilation has started after the deadline, its table is served even if Secrets are missing.

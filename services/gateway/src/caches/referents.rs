@@ -1,7 +1,7 @@
 //! Watches the Secrets and ConfigMaps that Ingresses and Gateways refer to (the *referents*), each by its name.
 //!
-//! Each namespace has a memory budget for them. An object's size is known only after it has been read, so they are
-//! fetched in small batches until the budget is used up.
+//! Each namespace has a memory budget for its referents. An object's size is known only after it has been read, so the
+//! objects are fetched in small batches until the budget is used up.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -92,8 +92,8 @@ impl Referents {
     }
 
     /// Stops watching the largest objects of each namespace that is over budget, and returns the remaining usage.
-    /// Objects are kept from the smallest up, including the object that crosses the limit. Without that object the
-    /// namespace would be under budget, and the object would be fetched again.
+    /// Objects are kept from the smallest up, including the object that crosses the limit. If that object were dropped,
+    /// the namespace would be under budget again, and the object would be fetched and dropped over and over.
     fn shed(&mut self, budgets: &Budgets) -> BTreeMap<String, Usage> {
         let mut all = Vec::from_iter(std::mem::take(&mut self.watched));
         all.sort_by_cached_key(|(_, referent)| referent.size());

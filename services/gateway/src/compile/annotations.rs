@@ -36,8 +36,8 @@ fn secret_text(secret: &Value, key: &str) -> Option<String> {
     Some(String::from_utf8_lossy(&STANDARD.decode(secret["data"][key].as_str()?).ok()?).into_owned())
 }
 
-/// Returns the cache key of a parsed Secret. `option` is the parser's flag, `is_map` or `verifies`, which changes the
-/// result and must therefore be part of the key.
+/// Returns the cache key of a parsed Secret. `option` is the flag with which the Secret is parsed: `is_map` for
+/// [`parse_users`], or `verifies` for [`parse_credentials`]. The flag changes the result, so it is part of the key.
 fn secret_cache_key(secret: &Value, option: bool) -> SecretCacheKey {
     (key(secret), meta::resource_version(secret).to_owned(), option)
 }
@@ -190,7 +190,7 @@ impl Compiler<'_> {
         let unusable = || invalid(&format!("auth-url must not lead to {host}"));
         let service = match host.split('.').collect::<Vec<_>>()[..] {
             [name, namespace, "svc"] | [name, namespace, "svc", "cluster", "local"] => Some((namespace, name)),
-            // These forms could also be external names, so they count as a Service only if that Service exists.
+            // These two forms could be external DNS names, so they count as a Service only if that Service exists.
             [name, namespace] | [name, namespace, "svc", ..] => {
                 let exists = self.backend_service(ingress, namespace, name)?.is_some();
                 if exists { Some((namespace, name)) } else { None }

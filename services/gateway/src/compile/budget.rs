@@ -102,8 +102,8 @@ pub(super) fn over_budget_problem(object: &Value) -> Option<Problem> {
     if is_set_aside { Some(exceeded(&format!("{} objects", meta::kind(object)))) } else { None }
 }
 
-/// The hosts of the Ingresses that are set aside, by namespace. For `a.example.com`, the set also holds `.example.com`,
-/// to find the wildcard that would match that host.
+/// Maps each namespace to the hosts of its Ingresses that are set aside. For a host such as `a.example.com`, the set
+/// also holds the suffix `.example.com`, so that the matching wildcard `*.example.com` can be looked up.
 #[derive(Default)]
 pub(super) struct UnservedHosts<'a>(BTreeMap<&'a str, BTreeSet<&'a str>>);
 

@@ -53,10 +53,12 @@ impl Compiler<'_> {
                 let message = format!("the certificate in Secret {name} is not valid for {host}");
                 self.warn(ingress, problem("InvalidCertificateRef", message));
             }
-            // Without a matching certificate, all of the Ingress's certificates are searched. The search is charged to
-            // the namespace's budget, which limits the CPU and memory that one tenant can use in the gateway.
+            // If no valid certificate is listed for the host, all of the Ingress's certificates are searched below. The
+            // search is charged to the namespace's budget, which limits the CPU and memory that one tenant can use in
+            // the gateway.
             if !is_listed_valid && let Err(problem) = self.charge(ingress, all.len() * COMPARISON_COST) {
-                return self.warn(ingress, problem);
+                self.warn(ingress, problem);
+                return;
             }
             let mut candidates = listed_for_host.map(|(_, certificate)| certificate).into_iter().chain(&all);
             if let Some(certificate) = candidates.find(|certificate| certificate.is_for(host)) {

@@ -39,7 +39,8 @@ impl Compiler<'_> {
         };
         self.out.dormant = gateways.iter().filter(lacks_class).map(|gateway| frontend::name_for(gateway)).collect();
         gateways.retain(|gateway| class_of(gateway).is_some());
-        // The Gateways with their listeners, to which the routes attach as their `parentRefs` say.
+        // Collect the Gateways with their listeners. Each route then attaches to the listeners that its `parentRefs`
+        // name.
         let mut parents: Parents<'_> =
             gateways.iter().map(|gateway| (key(gateway), (&**gateway, self.listeners(gateway)))).collect();
         let routes = ["HTTPRoute", "GRPCRoute", "TLSRoute"].map(|kind| self.within_budget(kind));
@@ -95,8 +96,8 @@ impl Compiler<'_> {
         // Look the Service up even for a rejected Gateway, since the lookup also subscribes to the Service's changes.
         let found = self.service(frontend::NAMESPACE, &wanted.name);
         let service = if rejection.is_none() { found } else { None };
-        // `waiting` is the reason why the Gateway is not Programmed, if any.
-        let waiting = match rejection {
+        // The reason why the Gateway's `Programmed` condition is false, if it is.
+        let not_programmed = match rejection {
             Some(rejection) => Some(problem("Invalid", rejection.message.as_str())),
             None => self.address_problem(&wanted, service.as_deref()),
         };
@@ -107,15 +108,19 @@ impl Compiler<'_> {
             condition_unless("Accepted", rejection)
         };
         let addresses = service.as_deref().map(frontend::addresses).unwrap_or_default();
-        let conditions = vec![accepted, condition_unless("Programmed", waiting.as_ref())];
+        let conditions = vec![accepted, condition_unless("Programmed", not_programmed.as_ref())];
         let status = json!({
             "addresses": addresses.iter().map(|ip| json!({"type": "IPAddress", "value": ip})).collect::<Value>(),
             "conditions": self.complete_conditions(gateway, gateway.get("status"), conditions),
-            "listeners": listeners.iter().map(|l| self.listener_status(gateway, l, waiting.as_ref())).collect::<Value>(),
+            "listeners": listeners
+                .iter()
+                .map(|draft| self.listener_status(gateway, draft, not_programmed.as_ref()))
+                .collect::<Value>(),
         });
         self.report(gateway, status);
         let mut ports: BTreeMap<u16, Port> = BTreeMap::new();
-        // A listener that lacks its certificate is still added. Otherwise its clients would reach a wildcard listener.
+        // A listener is added even if it lacks its certificate. If it were left out, its clients would reach a wildcard
+        // listener instead.
         for mut draft in listeners.into_iter().filter(|draft| draft.rejection.is_none()) {
             let frontend = wanted.name.clone();
             let number = draft.port;

@@ -12,7 +12,8 @@ use super::budget::{COMPARISON_COST, over_budget_problem};
 use super::{Compiler, Problem, problem};
 use crate::cluster::GROUP;
 
-/// The grants by `[their own namespace, the referring kind, the referring namespace]`.
+/// An index of the ReferenceGrants. The key consists of the namespace of the grant, and the kind and the namespace of
+/// the objects from which the grant permits references.
 pub(super) type Grants = BTreeMap<[String; 3], Vec<Arc<Value>>>;
 
 impl Compiler<'_> {

@@ -25,7 +25,8 @@ struct Ingress<'a> {
     annotations: Arc<Annotations>,
     /// The content of the Secrets and ConfigMaps that its annotations name. `None` if the Ingress is closed.
     referents: Option<Arc<Referents>>,
-    /// The rule for its closed paths. Its `source` identifies the Ingress, and is shared by the Ingress's other rules.
+    /// The rule that answers the Ingress's closed paths with status 500. The rule's `source` identifies the Ingress,
+    /// and is reused for all other rules of the Ingress.
     closed: Arc<Rule>,
 }
 
@@ -165,15 +166,15 @@ impl Compiler<'_> {
         locations: &[Location<'_>],
     ) -> Vec<Arc<Route>> {
         let mut routes = Vec::new();
-        // A closed Ingress may have any number of paths, so consecutive ones are merged into a few routes. Each
-        // location of any other Ingress is a run of its own.
+        // A closed Ingress may have any number of paths, so its consecutive locations are grouped and merged into a few
+        // routes. For an Ingress that is not closed, each group has exactly one location.
         let is_closed = |index: usize| ingresses[index].referents.is_none();
-        for run in locations.chunk_by(|a, b| a.ingress == b.ingress && is_closed(a.ingress)) {
-            let rule = match self.ingress_rule(ingresses, host, &run[0]) {
+        for group in locations.chunk_by(|a, b| a.ingress == b.ingress && is_closed(a.ingress)) {
+            let rule = match self.ingress_rule(ingresses, host, &group[0]) {
                 Some(rule) => Arc::new(rule),
-                None => Arc::clone(&ingresses[run[0].ingress].closed),
+                None => Arc::clone(&ingresses[group[0].ingress].closed),
             };
-            let paths = PathMatch::merge(run.iter().map(|location| PathMatch::from(&location.matcher)).collect());
+            let paths = PathMatch::merge(group.iter().map(|location| PathMatch::from(&location.matcher)).collect());
             routes.extend(paths.into_iter().map(|path| Arc::new(Route::new(path, Arc::clone(&rule)))));
         }
         routes

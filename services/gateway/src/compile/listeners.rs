@@ -22,7 +22,7 @@ pub(super) struct ListenerDraft<'a> {
     pub(super) is_tls: bool,
     /// The kinds of routes that it admits.
     kinds: Vec<&'static str>,
-    /// Cached results of its namespace selector, by namespace.
+    /// Caches, for each namespace, whether the listener's namespace selector matches that namespace.
     selected: RefCell<BTreeMap<String, bool>>,
     /// The reason why the listener is not accepted, if any.
     pub(super) rejection: Option<Problem>,
@@ -149,17 +149,17 @@ impl Compiler<'_> {
         }
     }
 
-    /// Builds a listener's status. `waiting` is the reason for which the whole Gateway is not programmed.
+    /// Builds a listener's status. `gateway_problem` is the reason why the whole Gateway is not programmed, if any.
     pub(super) fn listener_status(
         &self,
         gateway: &Value,
         listener: &ListenerDraft<'_>,
-        waiting: Option<&Problem>,
+        gateway_problem: Option<&Problem>,
     ) -> Value {
         let name = &listener.spec["name"];
         let old = tree::items(gateway, &["status", "listeners"]).iter().find(|old| old["name"] == *name);
         let unprogrammed = if listener.is_valid() {
-            waiting.map(|cause| problem("Pending", cause.message.as_str()))
+            gateway_problem.map(|cause| problem("Pending", cause.message.as_str()))
         } else {
             let cause = listener.rejection.as_ref().or(listener.unresolved.as_ref());
             cause.map(|cause| problem("Invalid", cause.message.as_str()))

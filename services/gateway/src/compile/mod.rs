@@ -117,14 +117,14 @@ struct Compiler<'a> {
     table: Table,
     /// The backend Services that have been looked up, so that each is decoded and charged only once.
     services: BTreeMap<Key, Arc<Value>>,
-    /// The EndpointSlices of the namespaces seen so far, by the name of their Service.
+    /// Maps a namespace and the name of a Service to that Service's EndpointSlices. A namespace is added on first use.
     slices: BTreeMap<String, BTreeMap<String, Vec<backends::Slice>>>,
     /// The resolved backends, by Service, port name and use of HTTP/2. They are shared, since thousands of paths may
     /// have the same long list of endpoints.
     upstreams: BTreeMap<(Key, String, bool), Arc<Upstream>>,
     grants: grants::Grants,
-    /// The objects that have warnings, by kind and key. Each value is a copy of the object with only the fields that
-    /// identify it, and the messages recorded so far, which are kept to drop repeated warnings.
+    /// The objects that have warnings, by kind and key. Each value has two parts: a copy of the object with only the
+    /// fields that identify it, and the messages recorded so far. The messages are kept to detect repeated warnings.
     warned: BTreeMap<(String, Key), (Arc<Value>, Vec<String>)>,
     out: Compiled,
 }
@@ -161,7 +161,8 @@ impl Compiler<'_> {
         source
     }
 
-    /// Adds a port to the table, if it has a node port in the frontend `service`, which the elected leader maintains.
+    /// Adds a port to the routing table under the node port to which the frontend `service` forwards it. Does nothing
+    /// if the elected leader has not yet created that Service or assigned the node port.
     fn open(&mut self, service: Option<&Value>, port: Port) {
         if let Some(node_port) = service.and_then(|service| frontend::node_port(service, port.number)) {
             self.table.ports.entry(node_port).or_insert_with(|| Arc::new(port));

@@ -81,8 +81,8 @@ impl Compiler<'_> {
             let conditions = self.complete_conditions(route, before, conditions);
             entries.push(json!({"parentRef": reference, "controllerName": CONTROLLER, "conditions": conditions}));
         }
-        // Write the status only if our own entries have changed. Comparing the whole list would make two controllers
-        // keep moving their entries to the end.
+        // Write the status only if our own entries have changed. A write moves our entries to the end of the list. If
+        // the whole list were compared, two controllers would take turns moving their entries to the end forever.
         if !old.iter().filter(|entry| is_ours(entry)).eq(&entries) {
             let foreign = old.iter().filter(|entry| !is_ours(entry)).cloned();
             self.report(route, json!({"parents": foreign.chain(entries).collect::<Value>()}));

@@ -28,7 +28,7 @@ pub(super) struct Rules {
     pub(super) routes: Vec<Arc<Route>>,
     /// True if at least one rule is fully supported.
     pub(super) has_valid: bool,
-    /// The first rule that is not supported.
+    /// The problem of the first rule that is not supported.
     pub(super) invalid: Option<Problem>,
     /// The first reference that cannot be resolved.
     pub(super) unresolved: Option<Problem>,
@@ -41,8 +41,9 @@ impl Compiler<'_> {
         let mut patterns = 0;
         for (index, spec) in tree::items(route, &["spec", "rules"]).iter().enumerate() {
             let mut fault = None;
-            // An unsupported rule still matches its requests, and fails them. The requests might otherwise reach a
-            // backend without passing the filter that was meant to guard the backend.
+            // An unsupported rule is kept without a backend, so that the requests that match it fail. If the rule were
+            // dropped, these requests could match another rule, and bypass a filter that was meant to guard the
+            // backend.
             let rule = self.rule(route, &source, spec, &mut rules.unresolved).unwrap_or_else(|problem| {
                 fault = Some(problem);
                 Rule::to(Arc::clone(&source), None)
@@ -109,8 +110,8 @@ impl Compiler<'_> {
     }
 }
 
-/// Returns the shorter of the timeouts `request` and `backendRequest`, where zero means none. They are equivalent here,
-/// since a request gets one response from one backend.
+/// Returns the shorter of the timeouts `request` and `backendRequest`. A value of zero means no timeout. The two fields
+/// are equivalent here, since a request gets one response from one backend.
 fn timeout(timeouts: &Value) -> Result<Option<Duration>, Problem> {
     let mut given: Vec<Duration> = Vec::new();
     for text in ["request", "backendRequest"].into_iter().filter_map(|field| timeouts[field].as_str()) {
@@ -158,7 +159,7 @@ fn http(entry: &Value, rule: Arc<Rule>, pattern: Compile<'_>) -> Result<Route, P
     Ok(Route { method: entry["method"].as_str().map(method).transpose()?, ..Route::new(path, rule) })
 }
 
-/// Turns a match of service and method into one of the path, which is `/SERVICE/METHOD`.
+/// Converts a match on a gRPC service and method into a match on the HTTP path, which is `/SERVICE/METHOD`.
 fn grpc(wanted: &Value, rule: Arc<Rule>, pattern: Compile<'_>) -> Result<Route, Problem> {
     let is_pattern = wanted["type"] == "RegularExpression";
     let part = |name: Option<&str>| match name {

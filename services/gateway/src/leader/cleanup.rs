@@ -1,9 +1,9 @@
 //! Cleans up when the gateway is disabled: deletes the LoadBalancer Services that it has created, and removes their
 //! addresses from the statuses of Ingresses and Gateways.
 //!
-//! The gateway is disabled on one control plane machine after another, and only the last machine may clean up.
-//! Otherwise a leader elsewhere would create the Services again, with other addresses and without the source ranges
-//! that an administrator has added.
+//! The gateway is disabled on one control plane machine after another, and only the last machine may clean up. If an
+//! earlier machine cleaned up, the leader on a remaining machine would create the Services again. The new Services
+//! would have different addresses, and would lack the source ranges that an administrator has added.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -59,8 +59,8 @@ async fn attempt(client: &Client) -> Result<(), Error> {
     Ok(())
 }
 
-/// Watches the leader election's Lease for a while, and returns true if another gateway writes it. That includes a
-/// gateway that releases the Lease because it is being disabled too, since that gateway then runs its own cleanup.
+/// Watches the leader election's Lease for a while, and returns true if another gateway writes it. Releasing the Lease
+/// counts as a write. A gateway that releases it because it is being disabled will run its own cleanup afterwards.
 async fn has_leader(client: &Client) -> Result<bool, Error> {
     let Some(first) = ignore_not_found(client.get(resource::LEASES, Some(NAMESPACE), NAME).await)? else {
         return Ok(false);

@@ -39,7 +39,7 @@ const REPORT_TIME_SLICE: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub struct Work {
     pub compiled: Arc<Compiled>,
-    /// The version in which to create our GatewayClass, if it is missing and its kind is installed.
+    /// The API version in which to create our GatewayClass. `None` if the class exists, or if its CRD is not installed.
     pub missing_class: Option<&'static str>,
 }
 
@@ -180,7 +180,8 @@ impl Leader<'_> {
 
     async fn write_status(&self, object: &Value, status: &Value) -> Result<(), client::Error> {
         let Some(resource) = resource_of(object) else { return Ok(()) };
-        // The precondition keeps the patch from overwriting entries that other controllers have added to the status.
+        // The `resourceVersion` is a precondition, which keeps the patch from overwriting entries that other
+        // controllers have added to the status in the meantime.
         let patch =
             Patch::Merge(json!({"metadata": {"resourceVersion": meta::resource_version(object)}, "status": status}));
         let namespace = Some(meta::namespace(object));

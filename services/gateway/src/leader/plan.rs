@@ -136,8 +136,8 @@ fn allocate_ports<'a>(wanted: &'a [Frontend], services: &[Arc<Value>]) -> BTreeM
         let current_target = service.and_then(|service| frontend::node_port(service, port));
         // The current node port is kept only if this port of this Service is its holder.
         let current_target = current_target.filter(|target| holders.get(&u64::from(*target)) == Some(&holder));
-        // Search for a free port from a position given by a hash, and wrap around. A port that was just released then
-        // rarely goes straight to another Gateway.
+        // Search for a free port from a position given by a hash, and wrap around. The hash makes it unlikely that a
+        // port that was just released goes straight to another Gateway.
         let start = usize::try_from(frontend::hash(&format!("{name}:{port}")) % NODE_PORTS.len() as u64).unwrap_or(0);
         let mut candidates = NODE_PORTS.skip(start).chain(NODE_PORTS);
         let target = current_target.or_else(|| candidates.find(|free| !holders.contains_key(&u64::from(*free))));
@@ -186,8 +186,9 @@ fn service_write(frontend: &Frontend, ports: &PortMap, existing: Option<&Value>)
     create_or_patch(resource::SERVICES, &frontend.name, service, existing)
 }
 
-/// Adds the annotations that a Gateway asks for to the patch for its Service. Their names are recorded in a further
-/// annotation, so that a later patch can remove them without touching those of an administrator.
+/// Adds the annotations that a Gateway asks for to the patch for its Service. The names of the copied annotations are
+/// listed in the annotation `COPIED`, so that a later patch can remove them without touching an administrator's
+/// annotations.
 fn copy_annotations(frontend: &Frontend, existing: Option<&Value>, patch: &mut Value) {
     const COPIED: &str = "corten.dev/copied-annotations";
     let before = existing.and_then(|service| meta::annotation(service, COPIED)).unwrap_or_default();
@@ -206,7 +207,8 @@ fn slice_fields(family: &str, ports: &PortMap, existing: Option<&Value>, nodes: 
     let listed = existing.map_or(&[][..], |slice| tree::items(slice, &["endpoints"]));
     let endpoint = |node: &Node| {
         let address = node.addresses.iter().find(|ip| ip.is_ipv4() == (family == "IPv4"))?;
-        // Until the leader has heard from a node, as after an election, the node stays listed or unlisted as it is.
+        // Right after an election, the leader does not know yet whether a node is serving. Until it does, the node is
+        // listed only if the existing EndpointSlice lists it.
         let serves = node.serves.unwrap_or_else(|| listed.iter().any(|entry| entry["nodeName"] == node.name));
         if !serves {
             return None;

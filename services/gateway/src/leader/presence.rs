@@ -1,9 +1,9 @@
 //! Finds the nodes whose gateway is serving, without workers having to write to the API.
 //!
-//! The leader keeps a TCP connection to the gateway on each node. A gateway sends one byte once its routes are
-//! loaded, and closes the connection just before stopping. If the gateway crashes, the kernel closes the connection. A
-//! healthy gateway also closes the connection every few minutes, so after a normal close the leader
-//! reconnects at once, and marks the node as not serving only if that fails.
+//! The leader keeps a TCP connection to the gateway on each node. A gateway sends one byte once its routes are loaded,
+//! and closes the connection just before stopping. If the gateway crashes, the kernel closes the connection. However, a
+//! healthy gateway also closes the connection every few minutes. After a normal close, the leader therefore reconnects
+//! at once, and marks the node as not serving only if it cannot reconnect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};

@@ -38,12 +38,12 @@ impl Reports {
         self.next_due = self.without_address_since.map(|since| since + ADDRESS_GRACE).filter(|due| now < *due);
         let mut due: Vec<_> = compiled.statuses.iter().map(|(object, new)| (&**object, Report::Status(new))).collect();
         // Rebuild `warned`, so that a problem that was solved is reported again if it returns.
-        let before = std::mem::take(&mut self.warned);
+        let already_sent = std::mem::take(&mut self.warned);
         for (object, problem) in &compiled.warnings {
-            // A warning is due unless it was sent before, or is about a missing address during the grace period.
-            if before.contains(&self.hash(object, problem)) {
+            let is_in_grace_period = problem.reason == NO_ADDRESS && self.next_due.is_some();
+            if already_sent.contains(&self.hash(object, problem)) {
                 self.mark_sent(object, problem);
-            } else if problem.reason != NO_ADDRESS || self.next_due.is_none() {
+            } else if !is_in_grace_period {
                 due.push((&**object, Report::Warning(problem)));
             }
         }

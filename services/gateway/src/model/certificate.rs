@@ -11,7 +11,8 @@ use serde_json::Value;
 
 use super::Listener;
 
-/// A self-signed certificate like ingress-nginx's "fake certificate", for proxies in front that skip verification.
+/// A self-signed certificate like ingress-nginx's "fake certificate". It is useful when a proxy in front of the gateway
+/// connects with TLS but does not verify the certificate.
 static DEFAULT: LazyLock<Option<Arc<Certificate>>> = LazyLock::new(|| {
     let request = pki::IssueRequest {
         common_name: "Corten default certificate".to_owned(),

@@ -36,7 +36,7 @@ pub use transport::{BackendTls, Credentials, Transport};
 /// Everything that a node serves.
 #[derive(Debug, Default)]
 pub struct Table {
-    /// By the port that the node opens.
+    /// The ports of the frontend Services, keyed by the node port on which the gateway listens for each.
     pub ports: BTreeMap<u16, Arc<Port>>,
     /// The [`Rule::source`] of all rules.
     pub sources: BTreeSet<Arc<str>>,
@@ -95,9 +95,10 @@ impl Listener {
         let decoded = path::decode(request.uri.path());
         let decoded = String::from_utf8_lossy(&decoded);
         let Some(route) = self.first_match(host, &decoded, request)? else { return Ok(None) };
-        // Some backends drop `;parameters` from a path or treat `\` as `/`, which could bypass access control. So match
-        // that form of the path too. If it leads to a restricted route of another Ingress, that route handles the
-        // request. If both routes are restricted, neither does.
+        // Some backends drop `;parameters` from a path or treat `\` as `/`, which could bypass access control. So look
+        // up a second route for the path as those backends would see it. If the second route is restricted and belongs
+        // to another Ingress, it handles the request instead of the first route. If the first route is restricted as
+        // well, the request gets no route.
         let Some(path) = path::alternate_interpretation(&decoded) else { return Ok(Some(route)) };
         Ok(match self.first_match(host, &path, request)? {
             Some(other) if other.rule.is_restricted() && other.rule.source != route.rule.source => {
@@ -113,7 +114,8 @@ impl Listener {
             let is_admitted = || self.owners.admits(host, route.rule.namespace());
             match route.matches(path, request, &query) {
                 Ok(true) if is_admitted() => return Ok(Some(route)),
-                // A route whose regular expression was skipped might have matched, so it ends the search too.
+                // A route whose regular expression was skipped because of overload might have matched. Fail, so that a
+                // later route does not get the request by mistake.
                 Err(overloaded) if is_admitted() => return Err(overloaded),
                 _ => {}
             }

@@ -131,8 +131,8 @@ mod tests {
 
     #[test]
     fn fuzz_path_normalization() {
-        // The target runs on two seeds and 5000 mutations of them. Its result tells whether the input was accepted,
-        // which only the seeds must be.
+        // The closure runs on two seeds and 5000 mutations of them. It returns whether the input was accepted. The
+        // seeds must be accepted, but their mutations need not be.
         fuzzing::check_text(5000, &["a/./b/../%7ec//d%2Fe;v=1/", "a/%2e%2E/b%5Cc"], |rest| {
             let path = format!("/{rest}");
             let normal = super::normalize(&path);

@@ -14,9 +14,9 @@ pub enum PathMatch {
     Whole(Text),
     /// A prefix of whole segments, stored without a final slash.
     Prefix(String),
-    /// A plain string prefix (a *start*), which may end within a segment.
+    /// A plain string prefix, which may end within a segment.
     Start(String),
-    /// A start that is compared without regard to case.
+    /// Like [`PathMatch::Start`], but case-insensitive.
     CaselessStart(String),
     /// A pattern that need not match the whole path.
     Search(Arc<Pattern>),
@@ -24,7 +24,7 @@ pub enum PathMatch {
     AnyExact(BTreeSet<String>),
     /// Any of these prefixes, which all have the given length, so that a single lookup tests them all.
     AnyPrefix(usize, BTreeSet<String>),
-    /// Any of these case-insensitive starts, which are in lower case and all have the given length.
+    /// Any of these case-insensitive string prefixes, which are in lower case and all have the given length.
     AnyCaselessStart(usize, BTreeSet<String>),
 }
 
@@ -37,8 +37,9 @@ impl PathMatch {
         PathMatch::Prefix(path::normalize(text).trim_end_matches('/').to_owned())
     }
 
-    /// Merges exact paths, and prefixes or starts of equal length, into sets, so that a request need not be compared
-    /// with each. The result matches the same paths, except that all starts become case-insensitive.
+    /// Merges matches into sets, so that a request need not be compared with each match. All exact paths form one set,
+    /// and each kind of prefix forms one set per length. The result matches the same paths, except that
+    /// [`PathMatch::Start`] becomes case-insensitive.
     pub fn merge(matches: Vec<PathMatch>) -> Vec<PathMatch> {
         if matches.len() < 2 {
             return matches;

@@ -42,8 +42,8 @@ pub async fn serve(stream: TcpStream, client: Client) {
 }
 
 /// Serves the presence port, by which the elected leader of the gateways learns that this node can take traffic. Sends
-/// one byte and holds the connection until the port is drained. Anybody can connect, so the connection also times out,
-/// after which the leader reconnects.
+/// one byte and holds the connection until the port is drained. Because anybody can connect to this port, the
+/// connection is subject to a timeout. The leader reconnects after that timeout.
 async fn serve_presence(mut stream: TcpStream, client: &Client) {
     client.watchdog.enter(Phase::Busy);
     // The read only waits for the peer to close the connection or to send a byte.

@@ -68,8 +68,8 @@ pub enum WaitState {
     Read,
 }
 
-/// The timeout for each [`WaitState`]. The [`Watchdog`] is the timer that ends a request which makes no progress. Its
-/// current [`Phase`] determines how long it waits.
+/// The timeout for each [`WaitState`], expressed as a [`Phase`] of the request's [`Watchdog`]. The watchdog is the
+/// timer that ends a request which makes no progress, and its phase determines how long it waits.
 #[derive(Clone, Copy)]
 struct Timeouts {
     client: Phase,
@@ -89,7 +89,8 @@ struct MirrorCopy {
 pub struct RequestBody {
     source: Source,
     pub watchdog: Rc<Watchdog>,
-    /// The memory of the request and its response, which counts against the client connection until it is dropped.
+    /// The memory that the request and its response use. It counts against the client connection until this body is
+    /// dropped.
     pub charge: Charge,
     /// True once part of the body has been read, so that the request cannot be retried.
     pub is_consumed: bool,
@@ -126,12 +127,12 @@ impl RequestBody {
     pub fn limit(&mut self, transport: &Transport) {
         self.allowance = transport.max_body_size.unwrap_or(u64::MAX);
         if transport.send_timeout.is_some() || transport.read_timeout.is_some() {
-            let usual = self.watchdog.phase();
-            let send = transport.send_timeout.map_or(usual, Phase::for_idle_timeout);
-            let read = transport.read_timeout.map_or(usual, Phase::for_idle_timeout);
-            // A stream that is open in both directions counts as waiting for the client, so that timeout must not be
-            // shorter than the read timeout.
-            let client = Phase::Timeout(usual.timeout_ticks().max(read.timeout_ticks()));
+            let current = self.watchdog.phase();
+            let send = transport.send_timeout.map_or(current, Phase::for_idle_timeout);
+            let read = transport.read_timeout.map_or(current, Phase::for_idle_timeout);
+            // While the client may still send more of its body, as in a bidirectional stream, the request counts as
+            // waiting for the client. The client timeout must therefore be at least as long as the read timeout.
+            let client = Phase::Timeout(current.timeout_ticks().max(read.timeout_ticks()));
             self.timeouts = Some(Timeouts { client, send, read });
         }
     }
@@ -201,8 +202,8 @@ impl RequestBody {
             let data = frame.as_ref().and_then(Frame::data_ref);
             self.copy.bytes.extend_from_slice(data.map_or(&[][..], |data| data));
             self.charge.add(length);
-            // A body that is too large is not mirrored: dropping the senders cancels the mirrors. Otherwise the copy is
-            // complete with the last data, or when trailers or the end of the body arrive instead of data.
+            // A body that is too large is not mirrored: dropping the senders cancels the mirrors. The copy of a smaller
+            // body is complete with the last data frame, or when trailers or the end of the body arrive.
             if self.copy.bytes.len() > MIRRORED_SIZE {
                 self.copy = MirrorCopy::default();
             } else if data.is_none() || self.is_end_stream() {

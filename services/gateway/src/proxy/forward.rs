@@ -49,7 +49,8 @@ pub async fn handle(
         return metrics(client, &head).map(|answer| ResponseBody::new(answer, upload, None));
     }
     let started = Instant::now();
-    // Keep only the route, not the port's routing table. Otherwise each slow request could keep an old table alive.
+    // Keep only the route, and release the port's routing table. If requests held the table, each slow request could
+    // keep an outdated table in memory.
     let found = match_route(client, &client.bound.port(), &mut head);
     let is_grpc = head.headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
     let route_metrics = client.shared.metrics.count_request(found.as_ref().map_or("", |route| &route.rule.source));

@@ -121,7 +121,7 @@ pub fn remove_hidden(headers: &mut HeaderMap) {
     remove_where(headers, |name| matches!(name.as_str(), "server" | "x-pad") || name.as_str().starts_with("x-accel-"));
 }
 
-/// Removes the trailers of a request that would do harm at a backend that merges them into the headers.
+/// Removes those trailers of a request that would be harmful if the backend merged them into the headers.
 pub fn clean_trailers(trailers: &mut HeaderMap) {
     remove_where(trailers, |name| {
         is_hop_by_hop(name) || origin::is_forwarding_header(name) || matches!(name.as_str(), "content-length" | "host")

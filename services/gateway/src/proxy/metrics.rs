@@ -19,7 +19,7 @@ const KINDS: [&str; 3] = ["Ingress", "HTTPRoute", "GRPCRoute"];
 pub struct RouteMetrics {
     /// Counted on arrival, so that an autoscaler also sees the requests that an overloaded backend never answers.
     arrived: AtomicU64,
-    /// The counts for each of [`CLASSES`], and the durations.
+    /// The number of responses in each of the status [`CLASSES`], and a histogram of the response times.
     answered: Mutex<([u64; 5], Histogram)>,
 }
 
@@ -45,6 +45,7 @@ impl Metrics {
     pub fn retain(&self, sources: &BTreeSet<Arc<str>>) {
         let mut routes = self.routes.write();
         routes.retain(|source, _| source.is_empty() || sources.contains(source));
+        // The empty source, which counts the requests that match no rule, always exists.
         for source in sources.iter().cloned().chain(["".into()]) {
             routes.entry(source).or_insert_with(|| {
                 // There are 8 buckets, from 1 ms up to about 16 s.

@@ -8,12 +8,12 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
-/// The headers whose original value from the client is forwarded under another name.
+/// Pairs of a header that the gateway overwrites, and the header in which the client's original value is forwarded.
 static ORIGINALS: [(HeaderName, HeaderName); 2] = [
     (FORWARDED_FOR, HeaderName::from_static("x-original-forwarded-for")),
     (FORWARDED_HOST, HeaderName::from_static("x-original-forwarded-host")),
 ];
-/// The headers that [`set_forwarded`] fills. It lists their values in the same order.
+/// The headers that [`set_forwarded`] sets. The array `values` in that function has the same order.
 static FORWARDED: [HeaderName; 7] = [
     FORWARDED_FOR,
     HeaderName::from_static("x-real-ip"),

@@ -46,9 +46,9 @@ impl Ports {
         Ports { shared, workers: Rc::new(workers), wanted: BTreeMap::new(), bound: BTreeMap::new() }
     }
 
-    /// Binds and updates the ports of a table, and drains all others. `is_present` opens the presence port, by which
-    /// the leader learns that this node can take traffic.
-    pub async fn reconcile(&mut self, table: Option<&Table>, is_present: bool) {
+    /// Binds and updates the ports of a table, and drains all others. The leader connects to the presence port to learn
+    /// that this node can take traffic.
+    pub async fn reconcile(&mut self, table: Option<&Table>, is_presence_port_open: bool) {
         self.wanted.clear();
         if let Some(table) = table {
             self.shared.metrics.retain(&table.sources);
@@ -56,7 +56,7 @@ impl Ports {
                 self.wanted.insert(*number, (Purpose::Traffic, Arc::clone(port)));
             }
             self.wanted.entry(METRICS_PORT).or_insert((Purpose::Metrics, Arc::default()));
-            if is_present {
+            if is_presence_port_open {
                 self.wanted.entry(PRESENCE_PORT).or_insert((Purpose::Presence, Arc::default()));
             }
         }
@@ -105,7 +105,8 @@ impl Ports {
     }
 }
 
-/// Opens a port. The unspecified IPv6 address stands for all addresses of the families that the kernel has.
+/// Opens a port. The unspecified IPv6 address (`::`) listens on both IPv4 and IPv6, or only on IPv4 if the kernel has
+/// no IPv6.
 fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = match socket2::Socket::new(Domain::for_address(address), Type::STREAM, None) {
         Err(_) if address.is_ipv6() && address.ip().is_unspecified() => {

@@ -108,13 +108,14 @@ async fn handle(client: &Client, watchdog: &Rc<Watchdog>, request: Request<RecvS
     let Ok(stream) = respond.borrow_mut().send_response(Response::from_parts(head, ()), is_empty) else { return };
     if !is_empty {
         let mut sender = BodySender::new(stream);
-        let buffered = reply.size_hint().upper().map_or(SEND_BUFFER, |length| SEND_BUFFER.min(length as usize));
+        let buffered_bytes = reply.size_hint().upper().map_or(SEND_BUFFER, |length| SEND_BUFFER.min(length as usize));
         let mut charge = client.account.charge(0);
         let sending = poll_fn(|cx| {
             let polled = sender.poll(cx, &mut reply);
             // If the client does not read a large response, the kernel's buffers fill up too. `BACKLOG` is the estimate
             // that includes them.
-            charge.set(if sender.is_blocked() && buffered == SEND_BUFFER { BACKLOG } else { buffered });
+            let is_large = buffered_bytes == SEND_BUFFER;
+            charge.set(if sender.is_blocked() && is_large { BACKLOG } else { buffered_bytes });
             polled
         });
         // If the body fails, the stream has been reset already.

@@ -147,7 +147,7 @@ impl Shared {
         Some([client.streams.take(self.settings.streams_per_client)?, self.streams.take(self.settings.streams)?])
     }
 
-    /// Returns the counts of a client, which are kept for as long as somebody holds them.
+    /// Returns the connection and stream counts of a client. [`Shared::tick`] removes them once no caller holds them.
     pub fn usage(&self, client: IpAddr) -> Arc<Usage> {
         Arc::clone(self.clients.lock().entry(network(client)).or_default())
     }

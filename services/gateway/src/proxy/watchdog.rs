@@ -30,9 +30,9 @@ pub enum Phase {
 }
 
 impl Phase {
-    /// Returns the phase of a request with an overall timeout, where zero means no timeout. The request has a separate
-    /// timer for this, but that timer is polled only while the client reads the response. The watchdog therefore
-    /// expires somewhat later, as a fallback.
+    /// Returns the phase of a request with an overall timeout, where zero means no timeout. A separate timer enforces
+    /// the timeout, but that timer is polled only while the client reads the response. The watchdog is the fallback for
+    /// a client that stops reading, and so expires somewhat later.
     pub fn for_request_timeout(timeout: Duration) -> Phase {
         let backstop_ticks =
             u32::try_from(timeout.as_secs()).unwrap_or(u32::MAX).saturating_add(Phase::Busy.timeout_ticks());

@@ -83,7 +83,7 @@ impl Workers {
             shared.metrics.refused.fetch_add(1, Ordering::Relaxed);
             return;
         };
-        // Choose a worker with a full queue last, since waiting for its queue would block the accept loop.
+        // Avoid workers whose queue is full, since waiting for room in a queue would block the accept loop.
         let load = |worker: &&Handle| Load {
             is_queue_full: worker.queue.capacity() == 0,
             connections: worker.connections.used(),

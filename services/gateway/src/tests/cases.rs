@@ -3,8 +3,8 @@
 //! ```text
 //! == NAME…                     begins a case
 //! + KIND KEY YAML              creates or updates an object; indented lines continue it
-//! * NAME CLASS HOST PATH…      the same for an Ingress with one path; see `World::put_ingress`
-//! - KIND KEY                   deletes it
+//! * NAME CLASS HOST PATH…      creates or updates an Ingress with one path; see `World::put_ingress`
+//! - KIND KEY                   deletes an object
 //! ? KIND KEY => WORD…          expects words in its status
 //! > GATEWAY REQUEST => WORD…   expects words in the outcome of a request; see `Rig::ask`
 //! % GATEWAY REQUEST => WORD=PERCENT…
@@ -167,9 +167,9 @@ async fn run_on(mut rig: Rig, text: &str) {
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
-/// Repeats a request 500 times, and returns `WORD=PERCENT` for each expected word. PERCENT is the expected value if the
-/// measured one is within 13 percentage points, and otherwise the measured one. A correct gateway misses that margin
-/// once in 10^8 runs.
+/// Repeats a request 500 times, and returns `WORD=PERCENT` for each expected word. If the measured percentage is within
+/// 13 points of the expected percentage, the expected value is returned, so that the case passes. If not, the measured
+/// value is returned. A correct gateway misses that margin once in 10^8 runs.
 async fn shares(rig: &Rig, request: &str, expected: &str) -> Vec<String> {
     const REQUESTS_PER_PERCENT: usize = 5;
     let mut all = Vec::new();

@@ -53,7 +53,7 @@ async fn heads_are_checked_and_may_be_large() {
         // A large header and a query that is not ASCII are both accepted.
         ("GET /", format!("Host: a.test\n{}", cookie(20_000)), "200"),
         ("GET /?q=é", "Host: a.test\n".to_owned(), "200"),
-        // A known difference from other proxies: hyper refuses what a URI must not contain.
+        // A known difference from other proxies: hyper rejects characters that are not allowed in a URI.
         ("GET /?q=\"<", "Host: a.test\n".to_owned(), "400"),
         // The gateway supports neither CONNECT nor the transfer coding gzip.
         ("CONNECT a.test:22", "Host: a.test\n".to_owned(), "405"),
@@ -160,20 +160,20 @@ async fn only_an_idempotent_request_is_retried_when_a_pooled_connection_closes()
     let rig = rig("raw").await;
     let mut client = rig.send(GET).await;
     // The first request leaves a connection in the pool.
-    let (mut kept, _) = rig.accept().await;
-    write(&mut kept, OK).await;
+    let (mut pooled, _) = rig.accept().await;
+    write(&mut pooled, OK).await;
     read_head(&mut client).await;
     // The backend closes the pooled connection without answering. The GET is retried on a new connection.
     write(&mut client, GET).await;
-    assert_has(&read_head(&mut kept).await, &["GET /"]);
-    drop(kept);
-    let (mut kept, _) = rig.accept().await;
-    write(&mut kept, OK).await;
+    assert_has(&read_head(&mut pooled).await, &["GET /"]);
+    drop(pooled);
+    let (mut pooled, _) = rig.accept().await;
+    write(&mut pooled, OK).await;
     assert_has(&read_head(&mut client).await, &["200 OK"]);
-    // The same happens to a POST, which must not be retried.
+    // The backend closes the pooled connection again, this time on a POST, which must not be retried.
     write(&mut client, "POST / HTTP/1.1\nHost: a.test\nContent-Length: 0\n\n").await;
-    assert_has(&read_head(&mut kept).await, &["POST /"]);
-    drop(kept);
+    assert_has(&read_head(&mut pooled).await, &["POST /"]);
+    drop(pooled);
     assert_has(&read_head(&mut client).await, &["502"]);
 }
 

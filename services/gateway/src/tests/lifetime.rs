@@ -139,18 +139,18 @@ async fn one_client_cannot_take_all_connections() {
     let _held = [rig.send("").await, rig.send("").await];
     assert_eq!(read_rest(&mut rig.send("").await).await, "");
     // Sends a request from another source address than the connections above.
-    let other = async |address, path| {
+    let get_as_other_client = async |address, path| {
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind((rig.ip, 0).into()).unwrap();
         let mut stream = socket.connect(address).await.unwrap();
         write(&mut stream, &format!("GET {path} HTTP/1.1\nHost: a.test\nConnection: close\n\n")).await;
         read_rest(&mut stream).await
     };
-    assert_has(&other(rig.address("edge/web", 80).unwrap(), "/").await, &["200 OK"]);
+    assert_has(&get_as_other_client(rig.address("edge/web", 80).unwrap(), "/").await, &["200 OK"]);
     let counted = r#"gateway_requests_total{route="HTTPRoute/edge/only",code="2xx"} 1"#;
     let arrived = r#"gateway_route_requests_total{kind="HTTPRoute",name="only",namespace="edge"} 1"#;
     assert_has(
-        &other((rig.ip, METRICS_PORT).into(), "/metrics").await,
+        &get_as_other_client((rig.ip, METRICS_PORT).into(), "/metrics").await,
         &[counted, arrived, "gateway_connections_refused_total 1"],
     );
 }
@@ -167,8 +167,8 @@ fn world_with_gateway() -> World {
 fn the_load_balancer_leads_to_the_nodes_that_serve() {
     let mut world = world_with_gateway();
     let both = json!([["192.0.2.1"], ["2001:db8::1"]]);
-    // Each step says whether the only node serves traffic, and has the addresses expected in the EndpointSlices. `None`
-    // means that the node's state is unknown, which keeps the result of the previous step.
+    // Each step has whether the only node serves traffic, and the addresses expected in the EndpointSlices. `None`
+    // means that the node's state is unknown, in which case the EndpointSlices must stay unchanged.
     for (serves, expected) in [(None, &both), (Some(false), &json!([])), (None, &json!([])), (Some(true), &both)] {
         world.nodes[0].serves = serves;
         world.settle();

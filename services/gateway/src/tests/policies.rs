@@ -78,8 +78,8 @@ async fn limits_hold_for_all_threads_together() {
     for limit in ["limit-connections: '2'", "limit-rpm: '1', limit-burst-multiplier: '1'"] {
         let mut rig = Rig::with(|settings| settings.threads = 3).await;
         serve(&mut rig, "raw", limit).await;
-        // Either limit admits two requests; the rate limit admits one request and a burst of one more. Each request
-        // goes to another thread, and the third is rejected.
+        // Each of the two limits admits two requests. For the rate limit, that is one request and a burst of one more.
+        // The three requests go to three different threads, and the third request is rejected.
         let _held = [(send(&rig, GET).await, rig.accept().await), (send(&rig, GET).await, rig.accept().await)];
         assert_has(&read_head(&mut send(&rig, GET).await).await, &["503"]);
     }
@@ -104,8 +104,8 @@ fn gather(rig: &mut Rig, services: &[&str]) {
     rig.world.serve("edge/many", None, &endpoints);
 }
 
-/// Sends a request with a cookie, whose attributes are stripped. Returns the name of the echo Service that has
-/// answered, and the cookie that the response sets.
+/// Sends a request with `cookie`, which may be a whole `Set-Cookie` value: only its `NAME=VALUE` part is sent. Returns
+/// the name of the echo Service that has answered, and the cookie that the response sets.
 async fn visit(rig: &Rig, cookie: &str) -> (String, Option<String>) {
     let words = rig.ask(&format!("ingress GET http://a.test/ cookie:{}", cookie.split(';').next().unwrap())).await;
     // `words` has each response header as `<name=value`, and each line of the body. In the body, the echo Service names

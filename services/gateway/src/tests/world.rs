@@ -163,7 +163,7 @@ impl World {
     /// Plays the leader, the API server and the load balancer until nothing changes any more.
     pub fn settle(&mut self) -> Compiled {
         let mut memos = Memos::default();
-        // A few rounds are enough, so a leader that needs more is in a loop.
+        // The leader converges within a few rounds. If it needs more, it is stuck in a loop of writes.
         for _ in 0..6 {
             self.clock += 1;
             let compiled = compile(self, self.host_ownership, &self.clock.to_string(), &mut memos);

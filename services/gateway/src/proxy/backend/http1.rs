@@ -45,7 +45,8 @@ enum Encoder {
     Broken,
 }
 
-/// One request and its response. It returns the connection to the pool if both went through completely.
+/// One request and its response. When the exchange is dropped, its connection returns to the pool if both messages were
+/// transferred completely.
 pub struct Exchange {
     pool: Rc<Pool>,
     connection: Option<Connection>,
@@ -146,7 +147,7 @@ impl Exchange {
         if let Decoder::Length(length) = self.decoder { Some(length) } else { None }
     }
 
-    /// Sends as much of the request as the client has and the backend takes.
+    /// Sends as much of the request as has arrived from the client and as the backend accepts without blocking.
     fn send(&mut self, cx: &mut Context<'_>, upload: &mut RequestBody) -> Result<(), ProxyError> {
         let Some(Connection(connection)) = &mut self.connection else { return Ok(()) };
         let Buffered { stream, output, .. } = &mut **connection;
@@ -250,7 +251,8 @@ impl Exchange {
                 let (decoder, is_reusable) = parse::head(&header_block, &line, is_head, &mut call.head.headers)?;
                 self.decoder = decoder;
                 self.is_reusable = is_reusable;
-                // A status other than 2xx in place of `100 Continue` declines the body, so the body is not sent.
+                // If the backend sends a final status other than 2xx instead of `100 Continue`, it has declined the
+                // body, so the body is not sent.
                 if self.continue_deadline.take().is_some() && !line.status.is_success() {
                     self.encoder = Encoder::Broken;
                 }

@@ -27,7 +27,7 @@ const SEND_BUFFER_BYTES: usize = 64 << 10;
 /// A request whose response headers have arrived. The request's body may still be uploading.
 pub struct Exchange {
     response: RecvStream,
-    /// The part of the body that came with the head.
+    /// The first frame of the response's body, if it arrived together with the response's headers.
     first: Option<Frame<Bytes>>,
     /// Uploads the request's body. `None` if there is nothing left to send.
     request: Option<BodySender>,
@@ -77,7 +77,8 @@ pub async fn send(
         }
     });
     let first = first.await?;
-    // This version suits every client: an HTTP/1.1 connection needs it, and an HTTP/2 connection ignores it.
+    // Report the response as HTTP/1.1. The server for HTTP/1.1 clients needs that version, and the server for HTTP/2
+    // clients ignores the field.
     head.version = Version::HTTP_11;
     Ok(Response::from_parts(
         head,

@@ -118,13 +118,15 @@ pub async fn send(
 ) -> Result<Response<BodySource>, ProxyError> {
     // A protocol upgrade, as for a WebSocket, exists only in HTTP/1.1.
     let is_http2 = (upstream.is_http2 || call.transport.is_http2) && !call.head.headers.contains_key(UPGRADE);
-    // Count the encoded copy of the head against the connection's memory, twice since buffers grow by doubling.
+    // Count the encoded copy of the head against the client connection's memory. The size is doubled, because a buffer
+    // that grows by doubling may be twice as large as its content.
     call.upload.charge.add(2 * headers::head_size(call.head));
     call.prepare(pool, is_http2).await?;
     let mut last_error = ProxyError::Unreachable;
     for address in candidates(upstream, first) {
         let peer = Peer { address, is_http2, tls: call.transport.tls.clone() };
-        // The backend may close a pooled connection just as the request arrives, so a new connection is tried next.
+        // Try a pooled connection first, and then a new connection to the same endpoint. The pool may be empty, or the
+        // backend may close the pooled connection just as the request arrives.
         for is_pooled in [true, false] {
             let outcome = if is_http2 {
                 Box::pin(http2::send(pool, &peer, is_pooled, &mut call)).await
@@ -219,8 +221,8 @@ impl Body for ResponseBody {
             BodySource::Broken(failure) => return Poll::Ready(Some(Err(*failure))),
         };
         if let Some(Err(failure)) = next {
-            // Yield once, so that the HTTP server flushes what it has. On an error it would discard its buffer, perhaps
-            // including the response's headers.
+            // Store the error and yield once, so that the HTTP server flushes its buffer. Returning the error now would
+            // make the server discard that buffer, which may still hold the response's headers.
             *answer = BodySource::Broken(failure);
             cx.waker().wake_by_ref();
             return Poll::Pending;

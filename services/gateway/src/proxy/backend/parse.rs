@@ -56,7 +56,7 @@ fn fields(header_block: &Bytes, lines: &[u8], headers: &mut HeaderMap) -> Result
 /// The first line of a response.
 pub struct StatusLine {
     pub status: StatusCode,
-    /// The text after the status, unless it is the usual one. Some APIs put their error messages there.
+    /// The reason phrase, or `None` if it is the standard phrase for the status. Some APIs put error messages in it.
     pub reason: Option<ReasonPhrase>,
     is_http11: bool,
 }
@@ -64,7 +64,7 @@ pub struct StatusLine {
 /// Parses the first line of a header block.
 ///
 /// # Errors
-/// It is no status line of HTTP/1.0 or 1.1.
+/// The line is not a valid HTTP/1.0 or HTTP/1.1 status line.
 pub fn status_line(header_block: &[u8]) -> Result<StatusLine, ProxyError> {
     let line = header_block.get(..=line_length(header_block)).ok_or(MALFORMED)?;
     let mut response = httparse::Response::new(&mut []);
@@ -143,7 +143,7 @@ pub enum Decoder {
 }
 
 impl Decoder {
-    /// True if the body would be complete if nothing followed this input.
+    /// Returns whether the body would be complete if the backend closed the connection right after `input`.
     pub fn may_end_within(mut self, input: &[u8]) -> Result<bool, ProxyError> {
         match self {
             Decoder::Length(rest) => Ok(rest <= input.len() as u64),

@@ -23,7 +23,7 @@ const KEEPALIVE: TcpKeepalive =
 const USER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of ticks for which an idle connection is kept. A tick is a call of [`Pool::tick`], normally one a second.
 const IDLE_TICKS: u32 = 30;
-/// The unused HTTP/1.1 connections that one thread keeps for one endpoint.
+/// The maximum number of idle HTTP/1.1 connections that one thread keeps for one endpoint.
 const MAX_IDLE_PER_ENDPOINT: usize = 256;
 /// The maximum number of idle HTTP/1.1 connections for all threads and endpoints together.
 const MAX_IDLE: usize = 4096;
@@ -82,8 +82,8 @@ impl Connection {
         self.0.idle_timeout
     }
 
-    /// Disables [`USER_TIMEOUT`] if `may_pause`, and enables it otherwise. That timeout would also disconnect a healthy
-    /// backend that merely stops reading.
+    /// Disables [`USER_TIMEOUT`] if `may_pause` is true, and enables it if not. The timeout is meant for dead backends,
+    /// but the kernel also applies it to a healthy backend that merely stops reading.
     pub fn allow_pauses(&mut self, may_pause: bool) {
         if self.0.may_pause != may_pause {
             self.0.may_pause = may_pause;
@@ -113,7 +113,7 @@ pub struct Pool {
     max_idle: usize,
     http1: RefCell<BTreeMap<Peer, Vec<Connection>>>,
     /// The number of connections in `http1`.
-    kept: Cell<usize>,
+    idle_count: Cell<usize>,
     http2: RefCell<BTreeMap<Peer, Vec<Rc<Multiplexed>>>>,
 }
 
@@ -124,7 +124,7 @@ impl Pool {
             buffered,
             max_idle: MAX_IDLE / threads,
             http1: RefCell::default(),
-            kept: Cell::new(0),
+            idle_count: Cell::new(0),
             http2: RefCell::default(),
         }
     }
@@ -135,7 +135,7 @@ impl Pool {
         let mut all = self.http1.borrow_mut();
         let of_peer = all.get_mut(peer)?;
         while let Some(connection) = of_peer.pop() {
-            self.kept.update(|count| count - 1);
+            self.idle_count.update(|count| count - 1);
             if connection.0.stream.is_idle() {
                 return Some(connection);
             }
@@ -146,11 +146,11 @@ impl Pool {
     pub(super) fn keep(&self, mut connection: Connection) {
         let mut all = self.http1.borrow_mut();
         let of_peer = all.entry(connection.0.peer.clone()).or_default();
-        if of_peer.len() < MAX_IDLE_PER_ENDPOINT && self.kept.get() < self.max_idle {
+        if of_peer.len() < MAX_IDLE_PER_ENDPOINT && self.idle_count.get() < self.max_idle {
             connection.0.idle = 0;
             connection.0.output.shrink_to(IDLE_BUFFER_BYTES);
             of_peer.push(connection);
-            self.kept.update(|count| count + 1);
+            self.idle_count.update(|count| count + 1);
         }
     }
 
@@ -158,8 +158,8 @@ impl Pool {
     pub(super) fn share(&self, peer: &Peer) -> Option<Rc<Multiplexed>> {
         let has_capacity = |shared: &&Rc<Multiplexed>| {
             let limit = shared.sender.current_max_send_streams().min(STREAMS as usize);
-            // The pool holds one reference, and each request holds another. The count is therefore the number of
-            // requests that there would be with one more.
+            // The pool holds one reference, and each request in flight holds another. The reference count is therefore
+            // the number of requests including the new request.
             shared.is_usable.get() && Rc::strong_count(shared) <= limit
         };
         let connections = self.http2.borrow();
@@ -182,7 +182,7 @@ impl Pool {
             of_peer.retain(|connection| connection.0.idle <= IDLE_TICKS && connection.0.stream.is_idle());
             !of_peer.is_empty()
         });
-        self.kept.set(http1.values().map(Vec::len).sum());
+        self.idle_count.set(http1.values().map(Vec::len).sum());
         self.http2.borrow_mut().retain(|_, of_peer| {
             for shared in of_peer.iter() {
                 let is_in_use = Rc::strong_count(shared) > 1;
@@ -238,7 +238,7 @@ mod tests {
         for _ in 0..=IDLE_TICKS {
             pool.tick();
         }
-        assert!(pool.take(&peer).is_none() && pool.kept.get() == 0);
+        assert!(pool.take(&peer).is_none() && pool.idle_count.get() == 0);
     }
 
     #[tokio::test(flavor = "local")]
@@ -250,6 +250,6 @@ mod tests {
         // Wait until the backend's close has arrived.
         soon(connection.0.stream.read_u8()).await.unwrap_err();
         pool.keep(connection);
-        assert!(pool.take(&peer).is_none() && pool.kept.get() == 0);
+        assert!(pool.take(&peer).is_none() && pool.idle_count.get() == 0);
     }
 }

@@ -48,7 +48,7 @@ pub async fn check(
 ) -> Result<HeaderMap, Rejection> {
     let access = &policy.annotations.access;
     let mut results = CheckResults { satisfy_any: access.satisfy_any, ..CheckResults::default() };
-    let mut identity = HeaderMap::new();
+    let mut auth_headers = HeaderMap::new();
     if let Some(is_admitted) = access.admits(request.client) {
         results.record(is_admitted, StatusCode::FORBIDDEN);
     }
@@ -77,14 +77,14 @@ pub async fn check(
                 added.append(SET_COOKIE, cookie.clone());
             }
         }
-        identity = answer;
+        auth_headers = answer;
     }
     if results.satisfy_any && results.has_passed {
-        return Ok(identity);
+        return Ok(auth_headers);
     }
     let signin = access.external.as_ref().and_then(|auth| auth.signin.as_ref());
     match (results.denial, signin) {
-        (None, _) => Ok(identity),
+        (None, _) => Ok(auth_headers),
         (Some(StatusCode::UNAUTHORIZED), Some(signin)) => {
             added.insert(LOCATION, header_value(request.render(signin))?);
             Err((StatusCode::FOUND, "authentication is required".into()))
@@ -100,8 +100,8 @@ pub async fn check(
 }
 
 /// Prepares the request's headers for the backend. Removes the password, and replaces the headers that
-/// `auth-response-headers` lists with the values in `identity`, the response of the `auth-url` server.
-pub fn identify(request: &mut HeaderMap, policy: &Policy, identity: HeaderMap) {
+/// `auth-response-headers` lists with the values in `auth_headers`, which the `auth-url` server has returned.
+pub fn set_backend_headers(request: &mut HeaderMap, policy: &Policy, auth_headers: HeaderMap) {
     let access = &policy.annotations.access;
     if access.basic.is_some() {
         request.remove(AUTHORIZATION);
@@ -117,7 +117,7 @@ pub fn identify(request: &mut HeaderMap, policy: &Policy, identity: HeaderMap) {
     for name in forged {
         request.remove(name);
     }
-    for (name, value) in identity.iter().filter(|(name, _)| trusted().any(|trusted| trusted == *name)) {
+    for (name, value) in auth_headers.iter().filter(|(name, _)| trusted().any(|trusted| trusted == *name)) {
         request.append(name, value.clone());
     }
 }

@@ -28,8 +28,8 @@ pub struct Verifier {
     /// The passwords that were verified recently. A browser repeats the password with every request. The last
     /// parameter of an `LruMap` is its capacity.
     accepted: Mutex<LruMap<Attempt, (), 4096>>,
-    /// A lock per namespace, so that each namespace has only one request waiting for `hashing`. A flood of guesses then
-    /// delays other namespaces by only one check.
+    /// A lock per namespace, so that each namespace has only one request waiting for `hashing`. A flood of password
+    /// guesses in one namespace therefore delays the other namespaces by only one hash computation.
     namespaces: Mutex<LruMap<String, Queue, 1024>>,
     /// Held while a hash is being computed.
     hashing: Queue,

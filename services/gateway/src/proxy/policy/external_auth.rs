@@ -134,14 +134,14 @@ impl Resolver {
         {
             return Some(Arc::clone(upstream));
         }
-        // A lookup cannot be cancelled, so it keeps the lock even if the client leaves.
+        // A DNS lookup cannot be cancelled, so it runs in a task that holds the lock even if the client disconnects.
         let lookup = tokio::spawn(task::isolated(async move {
             let found = tokio::net::lookup_host(name).await.into_iter().flatten();
             // An Ingress must not reach the node itself or a link-local address, such as a cloud's metadata service.
             let mut endpoints: Vec<_> = found.filter(|address| is_remote(address.ip())).collect();
-            // Keep only one IP family. The system's resolver sorts the family that this node can reach first.
-            let family = endpoints.first().map(|address| address.is_ipv4());
-            endpoints.retain(|address| Some(address.is_ipv4()) == family);
+            // Keep only the IP family of the first address. The system's resolver puts reachable addresses first.
+            let first_is_ipv4 = endpoints.first().map(|address| address.is_ipv4());
+            endpoints.retain(|address| Some(address.is_ipv4()) == first_is_ipv4);
             let until = Instant::now() + if endpoints.is_empty() { FAILURE_LIFETIME } else { ADDRESS_LIFETIME };
             let upstream = Arc::new(Upstream { endpoints, is_http2: false });
             *known = Some((until, Arc::clone(&upstream)));

@@ -26,11 +26,11 @@ impl<K: Eq + Hash, V: Default, const SIZE: usize> LruMap<K, V, SIZE> {
 
     /// Returns an entry, inserting the default value if it is missing, and marks it as recently used.
     pub fn entry(&mut self, key: K) -> &mut V {
-        let kept = self.old.remove(&key);
+        let old_value = self.old.remove(&key);
         if self.young.len() >= SIZE && !self.young.contains_key(&key) {
             self.old = std::mem::take(&mut self.young);
         }
-        self.young.entry(key).or_insert_with(|| kept.unwrap_or_default())
+        self.young.entry(key).or_insert_with(|| old_value.unwrap_or_default())
     }
 }
 

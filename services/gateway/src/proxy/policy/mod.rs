@@ -89,8 +89,8 @@ pub async fn proxy(
         let permit = client.shared.policies.limiter.admit(&route.rule.source, client.address, limits, Instant::now());
         call.upload.permit = Some(permit.ok_or((StatusCode::SERVICE_UNAVAILABLE, "too many requests".into()))?);
     }
-    // `identity` holds the response headers of the `auth-url` server, some of which are passed to the backend.
-    let identity = access::check(client, &request, policy, added).await?;
+    // `auth_headers` holds the response headers of the `auth-url` server, some of which are passed to the backend.
+    let auth_headers = access::check(client, &request, policy, added).await?;
     let upstream = route.rule.backends.first().and_then(|backend| backend.upstream.as_deref());
     // Choose between the main backend and a canary. The choice may also name the endpoint to try first.
     let choice = upstream.map(|main| balance::choose(&request, policy, main, added));
@@ -102,7 +102,7 @@ pub async fn proxy(
     let rewrite_bytes = location_rewrite.as_ref().map_or(0, |[from, to]| from.len() + to.len());
     call.upload.charge.add(rewrite_bytes + super::headers::size(added));
     rewrite::Changes::of(&request, policy)?.apply(call.head);
-    access::identify(&mut call.head.headers, policy, identity);
+    access::set_backend_headers(&mut call.head.headers, policy, auth_headers);
     let (upstream, first_endpoint) = choice.ok_or(forward::NO_BACKEND)?;
     let mut response = forward::send(client, upstream, first_endpoint, call).await?;
     if let Some([from, to]) = location_rewrite
