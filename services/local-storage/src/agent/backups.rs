@@ -108,10 +108,11 @@ impl Backups {
         }
         if !plan::is_backup_due(spec, &record, agent.driver.is_in_use(name), self.period_start()) {
             self.failures.lock().remove(name);
-            // If a backup is requested but not due, the volume is being erased, or it is being sealed or unsealed, or
-            // it is sealed and a pod still uses it. All cases except the first will pass, so they are polled.
-            let waits_for_pods = request.is_some() && !spec.erase;
-            return if waits_for_pods { Action::Requeue(SEALED_POLL_INTERVAL) } else { Action::AwaitChange };
+            // A requested backup is not due if the volume is being erased, if it is being sealed or unsealed, or if it
+            // is sealed and a pod still uses it. All of these states except erasure are temporary, so poll until they
+            // end.
+            let should_poll = request.is_some() && !spec.erase;
+            return if should_poll { Action::Requeue(SEALED_POLL_INTERVAL) } else { Action::AwaitChange };
         }
         match self.failed_attempts(name, request) {
             Some(attempts) if Instant::now() < attempts.retry_at => Action::Requeue(attempts.retry_at - Instant::now()),
@@ -155,8 +156,8 @@ impl Backups {
 
 /// Deletes the expired backups of the volume whose last backup is `newest`.
 ///
-/// The backups in use are read from the API server, not from the cache. A node that is cut off from the cluster keeps
-/// backing up, and that is just when its volumes are restored elsewhere.
+/// The list of backups in use is read from the API server, not from the cache. A node that is cut off from the cluster
+/// has a stale cache but keeps backing up, while other nodes may be restoring its volumes from those backups.
 async fn prune(agent: &Agent, newest: &BackupId) -> daemon::Outcome {
     // A node may list only its own volumes.
     let field_selector = format!("spec.nodeName={},metadata.name={}", agent.node, newest.volume);

@@ -1,5 +1,5 @@
-//! Reports the size and the free space of this node's disks in the status of its StorageNode, together with the data on
-//! them that has no object.
+//! Reports the size and the free space of this node's disks in the status of its StorageNode. The status also lists the
+//! *orphans*: data on the disks that has no LocalVolume or LocalSnapshot.
 //!
 //! A change that the driver has made, such as a new volume, is always published. Logs and container images change the
 //! free space all the time, so other changes are published only once they are large enough to matter to the scheduler.
@@ -57,7 +57,8 @@ fn if_added_or_removed<T>(change: &Change<T>) -> Option<All> {
     if matches!(change, Change::Applied { old: Some(_), .. }) { None } else { Some(All) }
 }
 
-/// Lists some of the volumes and snapshots that are on the disks, but have no object on this node.
+/// Lists the volumes and snapshots that are on the disks but have no object on this node, up to
+/// [`NodeStatus::MAX_ORPHANS`].
 fn orphans(agent: &Agent) -> Vec<Orphan> {
     let mut orphans = orphans_of(agent, &agent.volumes);
     orphans.extend(orphans_of(agent, &agent.snapshots));
@@ -96,9 +97,10 @@ impl Reporter<'_> {
             self.enqueue_matching(|status| status.has_problem(Reason::NoRoom));
         }
         let is_outdated = if must_be_exact { published != disks } else { plan::has_drifted(&published, &disks) };
-        let has_other_orphans = published_orphans != orphans(agent);
-        // A status without `supports_recovery` was not written by this release, so it is replaced too.
-        if (is_outdated || has_other_orphans || !supports_recovery)
+        let have_orphans_changed = published_orphans != orphans(agent);
+        // This release always sets `supports_recovery`. A status without that flag is therefore rewritten even if the
+        // disks and the orphans are unchanged.
+        if (is_outdated || have_orphans_changed || !supports_recovery)
             && let Err(error) = publish(agent, disks).await
         {
             self.must_be_exact.store(true, Ordering::Relaxed);

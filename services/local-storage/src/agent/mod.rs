@@ -154,7 +154,8 @@ impl Agent {
             self.failing.lock().remove(key);
         }
         status.observed_generation = object.metadata().generation;
-        // Publish the free space before the status reports the problem, or the scheduler would choose this node again.
+        // Publish the free space before the status reports the problem. With stale numbers, the scheduler would choose
+        // this node again.
         if status.has_problem(Reason::NoRoom)
             && let Err(error) = disks::publish(self, self.driver.disks().await).await
         {

@@ -54,7 +54,8 @@ pub fn has_existed(spec: &Spec, status: &Status) -> bool {
 /// Returns the record with the owner and the settings of the spec, unless the spec is outdated.
 pub fn updated_record(spec: &Spec, record: &Record) -> Record {
     if record.ownership().outranks(spec) {
-        // The pods of a former owner must not get the volume.
+        // The spec is outdated. If it names a former owner, seal the volume so that the pods of that owner cannot use
+        // it.
         let is_for_former_owner = spec.claim_ref.uid != record.claim_ref.uid;
         return Record { sealed: record.sealed || is_for_former_owner, ..record.clone() };
     }
@@ -75,8 +76,8 @@ pub fn step_for_deleted_volume(spec: &Spec, status: &Status, deleted: &Deleted) 
     if record.generation == 0 && !has_existed(spec, status) {
         return Step::Purge;
     }
-    // If a new volume is reported as `Lost`, the controller creates it again. That would not help here, so a new volume
-    // is reported as `Failed`.
+    // The controller responds to a new volume that is `Lost` by creating it again. That cannot succeed while the old
+    // data is in the trash, so a new volume is reported as `Failed`.
     let reason = if has_existed(spec, status) { Reason::Lost } else { Reason::Failed };
     let time = Timestamp::try_from(deleted.time).unwrap_or_default().strftime("%FT%TZ");
     let command = format!("cortenctl volumes undelete {} --volume {}", spec.claim_ref, record.id);

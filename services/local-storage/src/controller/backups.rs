@@ -1,5 +1,5 @@
-//! Tells the node of a volume what it needs to know for backups: whether to make them, where they are from, and which
-//! of them a restore still needs. All functions are pure.
+//! Tells the node of a volume what it needs to know for backups: whether to make them, which cluster and claim they
+//! belong to, and which backups a restore still needs. All functions are pure.
 
 use std::collections::BTreeMap;
 
@@ -55,8 +55,8 @@ fn backups_in_use(plan: &mut Plan<'_>, local: &LocalVolume) -> Vec<BackupId> {
     let namespace = &local.spec.claim_ref.namespace;
     let key = indexes::restores_from(namespace, local.name());
     let mut backups = Vec::new();
-    // `by_index` discards the plan if any object of the kind is unreadable. Counting first keeps such an object from
-    // holding up the volumes that nobody restores.
+    // `by_index` discards the plan if any object of the kind cannot be deserialized. Count first, so that one
+    // unreadable object does not block the reconciliation of volumes from which nothing is being restored.
     if plan.count_by_index::<Claim>(&key) > 0 {
         for claim in plan.by_index::<Claim>(namespace, &key) {
             backups.extend(indexes::backup_awaited_by_claim(&claim));

@@ -1,10 +1,10 @@
 //! Keeps the claims of a pod on one node if one of them is a *copy*: a claim whose data source is a VolumeSnapshot or
 //! another claim. All functions are pure.
 //!
-//! A copy can be made only on the node of its source, which no scheduler knows. If the pod's other new claims were
-//! provisioned where the scheduler has put them, the pod could run nowhere. So the controller sets their
-//! `selected-node` annotation to the copy's node. Every scheduler that follows upstream's protocol then tries again on
-//! that node.
+//! A copy can be made only on the node of its source, but the scheduler does not know this. If the pod's other new
+//! claims were provisioned on the node that the scheduler has chosen, the pod could run nowhere. The controller
+//! therefore sets their `selected-node` annotation to the copy's node. Every scheduler that follows upstream's protocol
+//! reacts by trying that node.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use super::request::{self, ProvisionError};
 /// The reason of the Event about a pod whose claims are tied to different nodes.
 pub const NODE_CONFLICT: &str = "VolumeNodeConflict";
 
-/// A claim that has no choice of node, because it has its volume already or is a copy.
+/// A claim that is tied to one node, because it already has its volume or is a copy.
 struct TiedClaim {
     name: String,
     node: String,
@@ -28,7 +28,7 @@ struct TiedClaim {
 /// Returns the node that the pods of an unbound claim need for their other claims, or `None` if any node will do.
 ///
 /// # Errors
-/// The node is not known yet, or there is none that suits. The claim must not be provisioned meanwhile.
+/// The node is not known yet, or no node is suitable. The claim must not be provisioned until the error is gone.
 pub fn required_node(plan: &mut Plan<'_>, claim: &Claim) -> Result<Option<String>, ProvisionError> {
     // A copy has only one possible node, so it never waits for other claims.
     if claim.copy_source().is_some() || !has_copies(plan, claim.namespace()) {
@@ -43,7 +43,8 @@ pub fn required_node(plan: &mut Plan<'_>, claim: &Claim) -> Result<Option<String
             Err(error) => obstacle = Some(error),
         }
     }
-    // A pod that could start is not held up by another one, which may be waiting for a snapshot of this very claim.
+    // Several pods may use the claim. Return an error only if none of them can proceed, because a blocked pod may be
+    // waiting for a snapshot of this very claim.
     match obstacle {
         Some(error) if !can_proceed => Err(error),
         _ => Ok(None),
@@ -55,7 +56,7 @@ pub fn reconcile_pod(plan: &mut Plan<'_>, pod: &UnscheduledPod) {
     if pod.claim_names().len() < 2 || !has_copies(plan, pod.namespace()) {
         return;
     }
-    // A claim whose node is not known has an Event of its own.
+    // An error is ignored here, because a claim whose node is not known gets an Event of its own.
     if let Ok(tied) = tied_claims(plan, pod)
         && let Some(message) = describe_conflict(pod, &tied)
     {

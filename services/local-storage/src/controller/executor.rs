@@ -32,11 +32,11 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_
 /// The delay before a patch that had no effect is tried again.
 const PRUNED_RETRY: Duration = Duration::from_secs(10);
 
-/// What the API server has made of a write.
+/// The outcome of a write that the API server has accepted.
 enum Effect {
     Complete,
-    /// A patch has changed nothing, so no event will follow. This happens during an upgrade, while a
-    /// CustomResourceDefinition still lacks the fields of the patch.
+    /// The API server has pruned the fields of a patch, so the object is unchanged and no watch event will follow. This
+    /// happens during an upgrade, while the CustomResourceDefinition still lacks those fields.
     Pruned,
 }
 

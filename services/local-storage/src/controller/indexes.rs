@@ -48,12 +48,12 @@ pub fn restores_from(namespace: &str, local_volume: &str) -> String {
 
 /// Finds the claims whose volumes are being provisioned from this VolumeSnapshot.
 pub fn claims_restoring_from(snapshot: &VolumeSnapshot) -> String {
-    restores(snapshot.namespace(), snapshot.name())
+    restoring_claims_key(snapshot.namespace(), snapshot.name())
 }
 
 /// Finds the VolumeSnapshots that are still being taken of this claim.
 pub fn unfinished_snapshots_of(claim: &Claim) -> String {
-    snapshots(claim.namespace(), claim.name())
+    unfinished_snapshots_key(claim.namespace(), claim.name())
 }
 
 /// Finds the claims of a namespace, bound or not, whose data source is a claim or a VolumeSnapshot.
@@ -66,16 +66,16 @@ pub fn pods_using(namespace: &str, claim: &str) -> String {
     format!("pods/{namespace}/{claim}")
 }
 
-fn restores(namespace: &str, snapshot: &str) -> String {
+fn restoring_claims_key(namespace: &str, snapshot: &str) -> String {
     format!("restores/{namespace}/{snapshot}")
 }
 
-fn snapshots(namespace: &str, claim: &str) -> String {
+fn unfinished_snapshots_key(namespace: &str, claim: &str) -> String {
     format!("snapshots/{namespace}/{claim}")
 }
 
-/// Returns the backup from which an unbound claim is to be filled. A tenant can name any backup, but restores only
-/// those of the claim's namespace.
+/// Returns the backup from which an unbound claim is to be filled. A tenant can write any backup into the annotation,
+/// so a backup from another namespace is ignored.
 pub fn backup_awaited_by_claim(claim: &Claim) -> Option<BackupId> {
     if !claim.spec.volume_name.is_empty() || claim.metadata.is_terminating() {
         return None;
@@ -131,7 +131,7 @@ pub fn keys_of_claim(claim: &Claim) -> Vec<String> {
     let Some(source) = claim.copy_source() else { return Vec::new() };
     let mut keys = vec![copies_in(claim.namespace())];
     if is_being_provisioned && source.kind == VolumeSnapshot::RESOURCE.kind {
-        keys.push(restores(claim.namespace(), &source.name));
+        keys.push(restoring_claims_key(claim.namespace(), &source.name));
     }
     keys
 }
@@ -144,5 +144,5 @@ pub fn keys_of_snapshot(snapshot: &VolumeSnapshot) -> Vec<String> {
     if snapshot.metadata.is_terminating() || snapshot.status.ready_to_use || snapshot.status.error.is_some() {
         return Vec::new();
     }
-    vec![snapshots(snapshot.namespace(), &snapshot.spec.source.persistent_volume_claim_name)]
+    vec![unfinished_snapshots_key(snapshot.namespace(), &snapshot.spec.source.persistent_volume_claim_name)]
 }

@@ -64,14 +64,15 @@ fn reconcile_provisioned_volume(plan: &mut Plan<'_>, local: &LocalVolume) {
         }
     } else {
         changes["released"] = json!(!is_claimed);
-        // A volume is sealed against new pods while it is being replaced, and for good once it has been replaced. It is
-        // also sealed while its claim has a rival, which is another volume that may hold newer data. Any other seal is
-        // left from an aborted replacement, and is removed. Raising the generation keeps an old copy of the
-        // replacement request from taking effect again.
+        // A seal keeps new pods from using the volume. A volume is sealed in three cases: while it is being replaced,
+        // for good once it has been replaced, and while its claim has a rival (another volume that may hold newer
+        // data).
         let is_replaced = spec.replaced_by.is_some() && volume.is_none();
         if !is_being_replaced && bound_claim.is_some_and(|claim| recovery::has_rival(plan, claim)) {
             changes["sealed"] = true.into();
         } else if spec.sealed && !is_being_replaced && !is_replaced {
+            // None of the three cases applies, so the seal is left over, for example from an aborted replacement.
+            // Raising the generation keeps an old copy of the replacement request from taking effect again.
             changes["sealed"] = false.into();
             changes["replacedBy"] = Value::Null;
             changes["generation"] = spec.generation.saturating_add(1).into();
@@ -84,7 +85,7 @@ fn reconcile_provisioned_volume(plan: &mut Plan<'_>, local: &LocalVolume) {
 }
 
 fn is_being_replaced(plan: &mut Plan<'_>, local: &LocalVolume) -> bool {
-    // The lookup is skipped where it cannot matter, because one unreadable LocalVolume would make it fail.
+    // The lookup of successors fails if any LocalVolume is unreadable, so skip it where the answer cannot matter.
     if !local.spec.sealed && local.newer_ownership().is_none() {
         return false;
     }

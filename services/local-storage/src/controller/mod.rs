@@ -97,7 +97,8 @@ fn named<T: Object>(client: &Client, name: &str) -> InformerBuilder<T> {
 }
 
 fn reconcile_storage_node(plan: &mut Plan<'_>, storage_node: &StorageNode) {
-    // The capacities come first, because writes stop at the first failure, and a node can report an invalid orphan.
+    // Plan the capacities first. Writes stop at the first failure, and creating the object for an orphan (data without
+    // an object) can fail, because the node may have reported invalid values.
     capacity::reconcile_storage_node(plan, storage_node);
     recovery::recover_orphans(plan, storage_node);
 }

@@ -132,12 +132,14 @@ fn record_binding(plan: &mut Plan<'_>, volume: &PersistentVolume, local: &LocalV
         }
         let claim = volume.spec.claim_ref.clone().unwrap_or_default();
         let is_new_owner = claim.uid != local.spec.claim_ref.uid;
-        // A replaced volume does not return to its claim, and a recovered one must first be confirmed by its node.
-        let is_set_aside = !is_new_owner && local.spec.replaced_by.is_some();
+        // A volume that has been replaced must not return to the same claim. A recovered volume may be bound only once
+        // its node has confirmed that the data is available.
+        let was_replaced = !is_new_owner && local.spec.replaced_by.is_some();
         let is_unconfirmed = recovered && (!local.is_available() || local.spec.replaces.is_some());
-        // A PersistentVolume from an older state of the store must not hand the data of a later claim to another one.
-        let belongs_to_another = is_new_owner && local.awaits_claim() && generation > 0;
-        if is_set_aside || belongs_to_another || is_unconfirmed || local.newer_ownership().is_some() {
+        // A PersistentVolume from a restored snapshot of the store may name an earlier claim. That claim must not get
+        // the data of the later claim for which the LocalVolume is waiting.
+        let awaits_other_claim = is_new_owner && local.awaits_claim() && generation > 0;
+        if was_replaced || awaits_other_claim || is_unconfirmed || local.newer_ownership().is_some() {
             return false;
         }
         spec["generation"] = generation.into();

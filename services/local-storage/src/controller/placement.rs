@@ -23,7 +23,7 @@ const BUDGET: usize = 500;
 /// The interval at which a claim that fits on no node is tried again.
 const NO_SPACE_RETRY: Duration = Duration::from_secs(30);
 
-/// A schedulable node, with its disk of the name that the StorageClass asks for.
+/// A schedulable node, and its disk that the StorageClass names.
 struct Candidate {
     node: String,
     disk: Disk,
@@ -35,8 +35,8 @@ impl Candidate {
     }
 }
 
-/// Iterates over the candidates lazily. The reads are untracked, which means that a change does not trigger a new
-/// reconciliation, because free space changes all the time.
+/// Iterates over the candidates lazily. Free space changes all the time, so the reads are untracked: a change does not
+/// trigger a new reconciliation.
 fn candidates<'a, 'c: 'a>(
     plan: &mut Plan<'c>,
     spec: &'a Spec,

@@ -69,10 +69,10 @@ pub struct Event {
     pub message: String,
 }
 
-/// The reason that a plan rests on incomplete knowledge, and must be discarded.
+/// Why a plan is based on incomplete caches and must be discarded.
 #[derive(Debug)]
 pub enum Incomplete {
-    /// A cache does not hold its first list yet.
+    /// A cache has not received its initial list yet.
     NotSynced,
     /// An object that may matter exists, but could not be deserialized. The text names it and the error.
     Unreadable(String),

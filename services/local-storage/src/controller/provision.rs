@@ -87,7 +87,8 @@ fn provision_local_volume(plan: &mut Plan<'_>, claim: &Claim, class: &StorageCla
         spec.node_name = node;
     }
     if spec.node_name != selected {
-        // The scheduler does not know where a source is. It places the pod on the node that the annotation names.
+        // Record the chosen node in the claim's `selected-node` annotation. The scheduler, which does not know where
+        // the source of a copy is, places the pod on the node that the annotation names.
         set_selected_node(plan, claim, Some(&spec.node_name));
         return Ok(());
     }
@@ -156,7 +157,8 @@ fn is_waiting_for(claim: &Claim, spec: &Spec) -> bool {
 /// Reports that the node could not create the volume, and starts over if that can help.
 fn handle_problem(plan: &mut Plan<'_>, local: &LocalVolume, claim: &Claim, problem: &Problem) {
     plan.warn(claim.identity(), PROVISIONING_FAILED, format!("node {}: {}", local.spec.node_name, problem.message));
-    // A copy can be made only on the node of its source, and its pod needs the other claims there.
+    // The volume cannot go to another node if it is a copy, which can be made only on the node of its source, or if it
+    // shares a pod with a copy on this node.
     let is_tied_to_node = matches!(local.spec.source, Some(Source::Volume(_) | Source::Snapshot(_)))
         || colocation::required_node(plan, claim) == Ok(Some(local.spec.node_name.clone()));
     // If the data was lost, deleting the LocalVolume causes a new one to be created. If the node lacks space, another

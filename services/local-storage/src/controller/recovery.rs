@@ -118,8 +118,8 @@ pub fn reconcile_volume(plan: &mut Plan<'_>, local: &LocalVolume, claim: Option<
 /// that the volume belongs to another claim or has been replaced.
 fn follow_disk(plan: &mut Plan<'_>, local: &LocalVolume, on_disk: &Ownership, is_claimed: bool) {
     let is_replaced = on_disk.replaced_by.is_some();
-    let has_same_user = on_disk.claim_ref.uid == local.spec.claim_ref.uid && !is_replaced;
-    if is_claimed && !has_same_user {
+    let serves_same_claim = on_disk.claim_ref.uid == local.spec.claim_ref.uid && !is_replaced;
+    if is_claimed && !serves_same_claim {
         return;
     }
     let mut spec = json!(on_disk);
@@ -157,8 +157,8 @@ fn bind(plan: &mut Plan<'_>, local: &LocalVolume, claim: &Claim) {
     persistent_volumes::create(plan, claim, volume);
 }
 
-/// Returns true, and warns the claim, if it has a *rival*: an unbound recovered volume that has also served the claim
-/// with this UID, and is not marked as replaced. A rival appears if the claim's volume was replaced while its node was
+/// Returns true, and warns the claim, if the claim has a *rival*: an unbound recovered volume that has served the same
+/// claim (by UID) and is not marked as replaced. A rival appears if the claim's volume was replaced while its node was
 /// down. The rival may have newer data than the bound volume, so pods have to wait.
 pub fn has_rival(plan: &mut Plan<'_>, claim: &Claim) -> bool {
     let Some(message) = describe_waiting_data(plan, &indexes::rivals_for(claim.uid())) else { return false };

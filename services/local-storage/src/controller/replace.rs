@@ -89,15 +89,19 @@ pub fn reconcile(plan: &mut Plan<'_>, new: &LocalVolume, old_name: &str) {
         return;
     }
     let has_data = new.status.created.is_some() && new.status.problem.is_none() && new.has_current_status();
-    // The first generation marks the new volume on its disk as the claim's, before any pod can write to it.
-    let first_generation = json!({"spec": {"generation": new.spec.generation.max(1)}});
-    if has_data && hand_over(plan, &old, new) && !plan.patch(new, first_generation) {
+    if !has_data || !hand_over(plan, &old, new) {
+        return;
+    }
+    // Generation 1 marks the new volume on its disk as belonging to the claim. That generation must be set before any
+    // pod can write to the volume.
+    let has_planned_patch = plan.patch(new, json!({"spec": {"generation": new.spec.generation.max(1)}}));
+    if !has_planned_patch {
         plan.writes.push(Write::SaveSuccessor(Successor::new(&volume, new)));
     }
 }
 
 /// Returns the generation of the old volume for which the replacement was requested. A request from an earlier release
-/// names none, and counts as one for the generation before step 3.
+/// of Corten has no `spec.replacesGeneration`. It defaults to the generation that the old volume had before step 3.
 fn requested_generation(old: &LocalVolume, new: &LocalVolume) -> u64 {
     let is_handed_over = old.spec.replaced_by.as_deref() == Some(new.name());
     let before = if is_handed_over { old.spec.generation.saturating_sub(1) } else { old.spec.generation };
@@ -137,8 +141,8 @@ fn hand_over(plan: &mut Plan<'_>, old: &LocalVolume, new: &LocalVolume) -> bool 
     if old.has_current_status() || node.is_none_or(|node| node.ready_status() != Some("True")) {
         return true;
     }
-    // A node can be Ready while its local-storage hangs. Such a node has not observed the seal either, which was the
-    // change of the spec before the latest one.
+    // A node can be Ready while its local-storage service hangs. In that case the node has missed both of the last two
+    // changes of the spec: the seal, and the patch above.
     let has_missed_seal = old.status.observed_generation < old.metadata.generation - 1;
     has_missed_seal && plan.has_elapsed(ANSWER_TIMEOUT, new.metadata.creation_timestamp)
 }
@@ -170,7 +174,7 @@ fn take_final_backup(plan: &mut Plan<'_>, old: &LocalVolume, new: &LocalVolume) 
 /// because the replacement may have finished, and pods may have written to it, before the store was rolled back.
 fn abort(plan: &mut Plan<'_>, new: &LocalVolume, old: Option<&LocalVolume>) {
     // An abort must raise the old volume's generation, which happens when its seal is removed. The old volume is
-    // therefore sealed first, even if the replacement has not got that far.
+    // therefore sealed here, even if the replacement has not reached step 1 yet.
     if let Some(old) = old
         && old.name() != new.name()
         && !is_outdated(old, new)
@@ -242,8 +246,8 @@ fn recreate_persistent_volume(plan: &mut Plan<'_>, new: &LocalVolume, old: Optio
     let old = old.filter(|old| old.name() != new.name());
     let has_old_source = !volume.is_backed_by(new.name()) && volume.local_volume_name() == new.spec.replaces.as_deref();
     if has_old_source || volume.uid() == meta::uid(&successor) {
-        // This is still the old PersistentVolume. Delete it before removing its finalizers, because the protection
-        // controller would otherwise put its finalizer back.
+        // This is still the old PersistentVolume. Delete it first, and remove its finalizers in the next call. The
+        // protection controller would put its finalizer back on a volume that is not being deleted.
         if !plan.delete(&*volume) {
             plan.patch(&*volume, json!({"metadata": {"finalizers": null}}));
         }

@@ -26,7 +26,8 @@ const OWN_CONDITIONS: [&str; 3] = [RESIZING, NODE_RESIZE_PENDING, RESIZE_ERROR];
 
 pub fn reconcile_bound_claim(plan: &mut Plan<'_>, claim: &Claim) {
     let needs_expansion = claim.requested_bytes() > claim.status.capacity.bytes();
-    // A claim with a VolumeAttributesClass continues, so that it gets the warning below that this is unsupported.
+    // VolumeAttributesClasses are not supported. A claim that names one must reach the warning below, even if it needs
+    // no expansion.
     if !needs_expansion && claim.spec.volume_attributes_class_name.is_empty() {
         return;
     }
@@ -60,7 +61,7 @@ pub fn reconcile_bound_claim(plan: &mut Plan<'_>, claim: &Claim) {
     if is_directory {
         finish(plan, claim, size);
     } else if !is_handed_to_kubelet || claim.status.allocated_resources.bytes() < size {
-        // Hand the last step to the kubelet, or do so again if the size has grown since.
+        // Ask the kubelet to grow the file system. The request is repeated if the size has grown since the last one.
         let message = "Waiting for a pod to use the volume, to finish the resize on its node";
         set_state(plan, claim, size, "NodeResizePending", &[(NODE_RESIZE_PENDING, message)]);
         let message = "Require file system resize of volume on node".to_owned();

@@ -75,10 +75,11 @@ impl Driver {
         .await
     }
 
-    /// Copies the claim's template and the cluster's UID from the spec into the volume's record, from which backups
-    /// take them. If the spec lacks one of them, as a spec from an earlier release does, the record keeps its value.
+    /// Copies the claim's template and the cluster's UID from the spec into the volume's record, so that backups can
+    /// include them. A spec from an earlier release lacks these fields, in which case the record keeps its values.
     pub async fn record_origin(self: &Arc<Self>, id: &str, spec: &Spec) {
         let Some(record) = self.record(Kind::Volume, id) else { return };
+        // Ignore a spec that is older than the record, as it can be after the cluster was restored from a backup.
         if record.ownership().outranks(spec) {
             return;
         }
@@ -94,7 +95,8 @@ impl Driver {
             driver.update_entry(&volume.record, |entry| entry.record = volume.record.clone());
             driver.save(&volume)
         });
-        // A changed label must not make the volume look unusable, so this is not reported as a problem.
+        // The failure is only logged. Reporting it in the status would make the volume look unusable, although the only
+        // change may be a label of its claim.
         if let Err(error) = update.await {
             warn!(id, "cannot record the volume's claim: {error}");
         }
@@ -102,7 +104,7 @@ impl Driver {
 
     /// Deletes the expired backups of the volume whose last backup is `newest`, except for those that are `in_use`.
     pub async fn prune(&self, newest: &BackupId, in_use: &[BackupId]) -> Result<(), Error> {
-        // This lock excludes backups. Pruning would delete the data that a running backup has uploaded so far.
+        // Hold the lock so that no backup runs meanwhile. Pruning would delete the data that it has uploaded so far.
         let _guard = self.last_backup.lock().await;
         let (repository, retention) = self.repository()?;
         Ok(repository.prune(newest, retention, in_use).await?)
@@ -142,7 +144,7 @@ impl Driver {
     /// Uploads a temporary snapshot of a volume. Returns the ID of the backup and the number of bytes sent.
     async fn upload(self: &Arc<Self>, id: &str, last_attempt: &mut Option<BackupId>) -> Result<(BackupId, u64), Error> {
         let (repository, _) = self.repository()?;
-        // This is checked before the snapshot, which would hold up the volume's writes for nothing.
+        // Check the repository first, because taking the snapshot briefly blocks the volume's writes.
         repository.check_writable()?;
         // A failed attempt is not recorded in `backup.last`, but its ID must not be used again either.
         let attempt = last_attempt.as_ref().filter(|attempt| attempt.volume == id).map(|attempt| attempt.time);

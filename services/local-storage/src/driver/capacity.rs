@@ -67,8 +67,8 @@ impl Reservation {
         }
     }
 
-    /// Returns true if the image is taken out of the disk's [`quota`]. A sparse image grows at the expense of pods, so
-    /// it stays under their limit.
+    /// Returns true if the image is exempt from the disk's project [`quota`]. A permanent sparse image is not exempt:
+    /// it has no guaranteed space, so its growth counts against the same limit as the writes of pods.
     pub fn is_exempt(&self) -> bool {
         !self.is_sparse || self.lifetime == Lifetime::Temporary
     }
@@ -97,10 +97,11 @@ impl ImageUsage {
 
 /// Returns the free space that no image has reserved.
 ///
-/// `free` is the rest of the project quota if the disk has one, and `disk_free` is the free space of the whole file
-/// system. Without a quota, they are equal.
+/// `free` is the unused part of the project quota, and `disk_free` is the free space of the whole file system. On a
+/// disk without a quota, the two are equal.
 fn unreserved_bytes(free: u64, disk_free: u64, images: &[ImageUsage]) -> u64 {
-    // The quota's limit has been lowered for the exempt images already. It has yet to be charged for the others.
+    // The quota's limit was already lowered by the reservations of the exempt images, so only the outstanding space of
+    // the non-exempt images is subtracted from `free`. All images are subtracted from `disk_free`.
     let uncharged = images.iter().filter(|image| !image.is_exempt).map(ImageUsage::outstanding);
     let outstanding = images.iter().map(ImageUsage::outstanding);
     free.saturating_sub(uncharged.sum()).min(disk_free.saturating_sub(outstanding.sum()))
@@ -135,15 +136,14 @@ enum Accuracy {
 struct Space {
     total: u64,
     unreserved: u64,
-    /// What `unreserved` would be after emptying the trash.
-    unreserved_without_trash: u64,
+    unreserved_if_trash_emptied: u64,
     keep_free: u64,
 }
 
 impl Space {
     /// Returns the space for new volumes, rounded down to whole MiB.
     fn available(&self) -> u64 {
-        self.usable(self.unreserved_without_trash, Lifetime::Permanent)
+        self.usable(self.unreserved_if_trash_emptied, Lifetime::Permanent)
     }
 
     /// Returns the part of `unreserved` bytes that an image with this lifetime may take.
@@ -168,8 +168,8 @@ impl Driver {
     /// Measures the images that have reserved space on a disk.
     fn image_usage(&self, store: &Store, accuracy: Accuracy) -> Result<Vec<ImageUsage>, Error> {
         let reservations = self.reservations(store);
-        // Only copies on XFS share blocks, through reflinks. A temporary snapshot does not count, because it is given up
-        // when its space is needed.
+        // Only copies on XFS share blocks, through reflinks. A temporary snapshot is ignored, because it is deleted as
+        // soon as its space is needed.
         let may_share = store.is_xfs() && reservations.iter().any(Reservation::is_permanent_copy);
         let mut images = Vec::new();
         for reservation in reservations.into_iter().filter(|reservation| reservation.bytes > 0) {
@@ -209,10 +209,10 @@ impl Driver {
         copies.map(|reservation| reservation.bytes).sum()
     }
 
-    /// Returns true if nothing can take the free space that the driver has promised on a disk. On DATA, that takes a
-    /// quota. A user volume is not used by pods' scratch space, logs or images, so only sparse and directory volumes
-    /// are a threat there.
-    pub(super) fn holds_free_space(&self, store: &Store) -> bool {
+    /// Returns true if nothing else can consume the free space that the driver has promised to images on a disk. Pods
+    /// write to DATA, so DATA is protected only if it has a quota. A user volume holds no scratch space, logs or
+    /// container images, so it is protected unless it has a sparse or directory volume, which can grow freely.
+    pub(super) fn protects_promised_space(&self, store: &Store) -> bool {
         if store.name == DATA {
             return store.has_quota();
         }
@@ -231,8 +231,8 @@ impl Driver {
         let current = Quota::read(store)?;
         let disk = store.statistics()?;
         let limit = current.target_limit(total_bytes(&disk), free_bytes(&disk).saturating_sub(outstanding));
-        // The blocks that a volume shares with a temporary snapshot may have been counted as outstanding. Lowering the
-        // limit for them could make the kubelet evict pods.
+        // The limit is not lowered while a temporary snapshot exists. The blocks that a volume shares with the snapshot
+        // may have been counted as outstanding, and lowering the limit for them could make the kubelet evict pods.
         let has_temporary = self.reservations(store).iter().any(|found| found.lifetime == Lifetime::Temporary);
         if limit > current.limit || (limit < current.limit && !has_temporary) {
             quota::set_limit(store, limit)?;
@@ -250,18 +250,18 @@ impl Driver {
         if store.has_quota() {
             total -= reserve(total);
         }
-        let (threshold, margin) = self.limits(store, total);
+        let (threshold, margin) = self.threshold_and_margin(store, total);
         let (free, disk_free, trash) = (free_bytes(&directory), free_bytes(&disk), self.trash_bytes(store));
         Ok(Space {
             total,
             unreserved: unreserved_bytes(free, disk_free, &images),
-            unreserved_without_trash: unreserved_bytes(free + trash, disk_free + trash, &images),
+            unreserved_if_trash_emptied: unreserved_bytes(free + trash, disk_free + trash, &images),
             keep_free: threshold + margin,
         })
     }
 
     /// Returns the free space below which the kubelet evicts pods, and the margin that volumes leave above that.
-    pub(super) fn limits(&self, store: &Store, total: u64) -> (u64, u64) {
+    pub(super) fn threshold_and_margin(&self, store: &Store, total: u64) -> (u64, u64) {
         if store.name != DATA {
             return (0, total / 100 * USER_VOLUME_KEEP_PERCENT);
         }
@@ -274,7 +274,7 @@ impl Driver {
     /// Returns true if half of the margin is used up, at which point volumes in the trash must be erased.
     pub(super) fn is_short_of_space(&self, store: &Store) -> Result<bool, Error> {
         let directory = statvfs(store.base_dir()).at(store.base_dir())?;
-        let (threshold, margin) = self.limits(store, total_bytes(&directory));
+        let (threshold, margin) = self.threshold_and_margin(store, total_bytes(&directory));
         Ok(free_bytes(&directory) < threshold + (margin / 2).max(MIB))
     }
 
@@ -305,7 +305,7 @@ impl Driver {
                 return Ok(());
             }
             // A request that cannot fit anyway must not empty the trash.
-            let available = space.usable(space.unreserved_without_trash, lifetime);
+            let available = space.usable(space.unreserved_if_trash_emptied, lifetime);
             if available < needed || !self.purge_oldest(store)? {
                 return Err(Error::NoSpace { node: self.node.clone(), disk: store.name.clone(), available, needed });
             }

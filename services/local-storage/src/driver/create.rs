@@ -129,9 +129,10 @@ impl Driver {
         } else {
             source.copy_to(&draft.file, &draft.image(), &self.freezer)?;
         }
-        let is_promised = layout.is_reserved() || draft.record.layout.is_reserved();
-        if is_promised && !self.holds_free_space(self.store(&draft.record.layout.disk)?) {
-            // Overwriting a shared block needs free space, which others could take on this disk.
+        let is_either_reserved = layout.is_reserved() || draft.record.layout.is_reserved();
+        if is_either_reserved && !self.protects_promised_space(self.store(&draft.record.layout.disk)?) {
+            // Writes to a reserved image must never fail, but overwriting a shared block needs a free block. Other
+            // writers could fill this disk, so the copy gets blocks of its own right away.
             image::unshare(&draft.file, &draft.image(), || self.freezer.check())?;
         }
         fault::point("copied");

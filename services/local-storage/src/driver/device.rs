@@ -18,8 +18,9 @@ use tracing::warn;
 use super::error::{At as _, Error};
 use super::fault;
 
-/// The lowest number of the driver's devices. Other programs take the lowest free number, so they stay below it. Each
-/// device is created for a single use and then removed, because [`Device::forbid_discard`] cannot be undone.
+/// The driver numbers its loop devices from here upwards. Other programs take the lowest free number, so their devices
+/// stay below this range. Each of the driver's devices is created for a single use and then removed, because
+/// [`Device::forbid_discard`] cannot be undone.
 const FIRST_NUMBER: u32 = 1024;
 /// The sector size is fixed, because the kernel's default depends on whether the image shares blocks, and a file system
 /// does not survive a change.
@@ -53,8 +54,8 @@ impl Device {
     /// Finds the devices of an image.
     pub fn of(image: &Path) -> Result<Vec<Device>, Error> {
         let metadata = fs::metadata(image).at(image)?;
-        // Comparing paths first avoids opening the devices of other programs. Only the last two components are the same
-        // in all mount namespaces.
+        // Comparing paths first avoids opening the devices of other programs. Only the last two components of the
+        // image's path are compared, because the rest can differ between mount namespaces.
         let path_suffix: PathBuf = image.components().skip(image.components().count().saturating_sub(2)).collect();
         let is_candidate =
             |number: &u32| loopdev::backing_file(*number).is_some_and(|file| file.ends_with(&path_suffix));

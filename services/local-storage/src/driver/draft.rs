@@ -123,7 +123,8 @@ impl Drop for Draft {
             // Truncating frees the space at once. XFS would free the blocks of a removed file only later.
             let _ = self.file.set_len(0);
             self.driver.state.lock().drafts.remove(self.work.path());
-            // Pods get back the space that was held for the draft. If this fails, the next measurement does it.
+            // Raise the quota to return the draft's space to pods. If this fails, the next measurement of the disk
+            // updates the quota.
             let _ = self.driver.store(&self.record.layout.disk).and_then(|store| self.driver.update_quota(store));
         }
     }

@@ -97,8 +97,8 @@ pub fn reflink(from: &File, to: &File) -> io::Result<bool> {
     }
 }
 
-/// Copies into the empty file `to`, by reflink if possible. `path` is the path of that file, for errors. `check` is
-/// called between the steps of a slow copy, which ends with its first error.
+/// Copies `from` into the empty file `to`, by reflink if possible. `path` is the path of `to`, for error messages.
+/// Without a reflink, `check` is called before each range is copied, and an error from it aborts the copy.
 pub fn copy(from: &File, to: &File, path: &Path, check: impl Fn() -> Result<(), Error>) -> Result<(), Error> {
     if reflink(from, to).at(path)? {
         return Ok(());

@@ -115,7 +115,7 @@ impl Driver {
         });
         let load = |driver: &Arc<Driver>| {
             for store in &driver.stores {
-                // The quota must hold the promised space before any volume is mounted.
+                // Set the quota before any volume is mounted, so that pods cannot take the space promised to volumes.
                 if let Err(error) = driver.refresh(store).and_then(|()| driver.update_quota(store)) {
                     warn!("{error}");
                 }
@@ -348,7 +348,7 @@ impl Driver {
 /// interrupted expansion, the image is longer than the record says.
 fn recover(store: &Store, record: Record) -> Entry {
     let mut volume = Volume { dir: store.dir(record.kind, &record.id), record };
-    // Earlier releases left all images under the quota.
+    // Reserved images must be exempt from the project quota. Those created by earlier releases are not exempt yet.
     if volume.record.layout.is_reserved()
         && let Err(error) = quota::exempt(store, &volume.image())
     {

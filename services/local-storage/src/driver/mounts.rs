@@ -30,8 +30,6 @@ use super::{Driver, fault};
 /// The number of bytes by which an ext4 file system may be smaller than its image, because ext4 omits a last block
 /// group that is too small for its own tables.
 const EXT4_SLACK_BYTES: u64 = 16 << 20;
-/// The `detach` argument of [`mount::unmount`] for an ordinary unmount, which fails if the mount is busy.
-const NOT_LAZY: bool = false;
 
 /// The way in which a pod wants to use a volume.
 #[derive(Clone, Debug, Default)]
@@ -109,10 +107,11 @@ impl Driver {
     pub async fn unpublish(self: &Arc<Self>, id: &str, target: PathBuf) -> Result<(), Error> {
         self.unmount_with(id, target.clone(), |driver, volume, target| {
             if volume.usage()?.is_at(target) {
-                mount::unmount(target, NOT_LAZY)?;
+                unmount(target)?;
                 fault::point("unpublished");
             }
-            // If the kubelet has unstaged the volume too early, this was the volume's last mount, so check again.
+            // The kubelet may have unstaged the volume before unpublishing it. The volume's last mount is then gone
+            // only now, so the flag has to be updated here as well.
             driver.update_staged_flag(volume);
             Ok(())
         })
@@ -134,7 +133,7 @@ impl Driver {
             match driver.volume(Kind::Volume, &id) {
                 Ok(volume) => step(driver, &volume, &path),
                 Err(Error::NotFound { .. }) => Ok(()),
-                Err(_) if mount::is_mount_point(&path)? => Ok(mount::unmount(&path, NOT_LAZY)?),
+                Err(_) if mount::is_mount_point(&path)? => unmount(&path),
                 Err(_) => Ok(()),
             }
         })
@@ -160,8 +159,8 @@ impl Driver {
         }
     }
 
-    /// Grows the devices and the file system of a volume at `path` to the size of its image, which must be at least
-    /// `bytes`, and returns that size.
+    /// Grows the loop devices and the file system of the volume mounted at `path` to the size of its image, and returns
+    /// that size. Fails if the image is smaller than `bytes`.
     pub async fn grow(self: &Arc<Self>, id: &str, path: PathBuf, bytes: u64) -> Result<u64, Error> {
         self.with_volume(id, move |_, volume| {
             let usage = usage_at(&volume, &path)?;
@@ -198,6 +197,12 @@ impl Driver {
     }
 }
 
+/// Unmounts `path`. Fails if the mount is busy.
+fn unmount(path: &Path) -> Result<(), Error> {
+    let lazy = false;
+    Ok(mount::unmount(path, lazy)?)
+}
+
 /// Resolves symbolic links as the mount table does. The last component is not accessed, because a mount there might
 /// hang.
 fn resolve(path: &Path) -> PathBuf {
@@ -217,7 +222,7 @@ fn usage_at(volume: &Volume, path: &Path) -> Result<Usage, Error> {
 
 /// Checks that a volume may be mounted at a further path. A sealed volume is being moved or restored, so it gets no new
 /// mounts, but keeps the existing ones.
-fn check_new(volume: &Volume, usage: &Usage, path: &Path) -> Result<(), Error> {
+fn check_new_mount(volume: &Volume, usage: &Usage, path: &Path) -> Result<(), Error> {
     if volume.record.sealed {
         return Err(Error::Sealed(volume.record.id.clone()));
     }
@@ -232,7 +237,7 @@ fn stage(volume: &Volume, path: &Path, access: &Access) -> Result<(), Error> {
     // `is_new` is false if an earlier call has already attached the block volume, or mounted the file system.
     let is_new = if is_block { usage.writable_device().is_none() } else { !usage.is_at(path) };
     if is_new {
-        check_new(volume, &usage, path)?;
+        check_new_mount(volume, &usage, path)?;
         fs::create_dir_all(path).at(path)?;
     }
     let options = Options::parse(&access.mount_options, layout)?;
@@ -290,8 +295,9 @@ fn prepare(volume: &Volume, device: &Device, path: &Path) -> Result<(), Error> {
         fs::set_permissions(path, Permissions::from_mode(0o777)).at(path)?;
     }
     match grow_file_system(volume, device, path, EXT4_SLACK_BYTES) {
-        // The volume is usable at its old size, and the kubelet will request the expansion again. The kubelet makes
-        // no such request for a volume that was created from a smaller source, so there the error is returned.
+        // After an expansion, a failure is only logged: the volume is usable at its old size, and the kubelet will
+        // retry the expansion. A copy may instead have been created larger than its source. The kubelet would never ask
+        // to grow it, so for a copy the error is returned.
         Err(error) if volume.record.source.is_none() => warn!("{error}"),
         grown => grown?,
     }
@@ -333,7 +339,7 @@ fn unstage(volume: &Volume, path: &Path) -> Result<(), Error> {
             let _ = filesystem::thaw(path);
             let _ = File::open(path).map(nix::unistd::syncfs);
         }
-        mount::unmount(path, NOT_LAZY)?;
+        unmount(path)?;
         fault::point("unmounted");
     }
     // Other mounts still need the loop devices.
@@ -341,7 +347,8 @@ fn unstage(volume: &Volume, path: &Path) -> Result<(), Error> {
         return Ok(());
     }
     for device in usage.devices {
-        // Staging can reuse a file system's device that is still open elsewhere, but not the device of a block volume.
+        // A device that another process still has open stays attached. This is harmless for a file system, whose device
+        // the next staging reuses. The device of a block volume cannot be reused, so unstaging fails.
         let is_detached = device.release()?;
         if !is_detached && is_block {
             return in_use();
@@ -361,7 +368,7 @@ fn publish(volume: &Volume, staging: &Path, target: &Path, access: &Access) -> R
         let is_read_only = statvfs(target).at(target)?.flags().contains(FsFlags::ST_RDONLY);
         return if is_read_only == read_only { Ok(()) } else { Err(Error::Occupied(target.to_owned())) };
     }
-    check_new(volume, &usage, target)?;
+    check_new_mount(volume, &usage, target)?;
     // Exclusive access allows no mount besides the staging mount. Mount propagation can show the staging mount at
     // several paths, so only the last component is compared.
     if access.is_exclusive && usage.mounts.iter().any(|mount| mount.target.file_name() != staging.file_name()) {

@@ -36,9 +36,11 @@ impl Quota {
     /// Returns the limit for a disk of `total` bytes, of which `unpromised` are free and not promised to any image.
     pub fn target_limit(self, total: u64, unpromised: u64) -> u64 {
         let target = (self.used + unpromised).saturating_sub(reserve(total) + ALLOWANCE);
-        // The room that `init` has granted on a full disk is not taken back.
+        // At boot, `init` allows `ROOM_TO_START` more bytes even on a full disk, so that services can start. Never
+        // lower the limit so far that less than this room remains.
         let target = target.max(self.limit.min(self.used + ROOM_TO_START));
-        // The kubelet reports the limit as the Node's capacity, which should not change with each line of a log.
+        // Small differences are ignored. The kubelet reports the limit as the Node's capacity, which should not change
+        // with every line that is written to a log.
         if target.abs_diff(self.limit) < reserve(total) / 8 { self.limit } else { target }
     }
 }

@@ -117,8 +117,9 @@ impl Store {
         let has_quota =
             self.name == DATA && self.is_xfs() && linux::quota::used_bytes(self.base_dir(), PROJECT).is_ok();
         if has_quota {
-            // statvfs(3) reports the quota for a directory that passes its project on. `statistics` needs one that
-            // does not, and nothing is ever created in the trash.
+            // For a directory with the XFS project inheritance flag, statvfs(3) reports the quota instead of the whole
+            // file system. `statistics` therefore needs a directory without that flag. The trash directory is suitable,
+            // because nothing is ever created directly in it, only renamed into it.
             linux::quota::stop_inheriting(&self.directory.join(TRASH))?;
         }
         self.has_quota.store(has_quota, Ordering::Relaxed);

@@ -1,9 +1,10 @@
 //! Temporary snapshots, which are the source of a backup or of a slow copy.
 //!
-//! On XFS such a snapshot shares all its blocks with the volume, so it costs only as much space as the volume
-//! overwrites meanwhile. That is usually little, and so nothing is reserved for it. Instead, its user calls
-//! [`SpaceCheck::run`] frequently, and drops the snapshot when that fails, before the volume's writes can fail. On other
-//! file systems the snapshot is a full copy, and its space is reserved.
+//! On XFS a temporary snapshot shares all its blocks with the volume, so it costs only as much space as the volume
+//! overwrites meanwhile. That is usually little, so nothing is reserved for the snapshot. Instead, the caller runs
+//! [`SpaceCheck::run`] frequently, and drops the snapshot as soon as the check fails. The check demands a *cushion* of
+//! extra free space, so it fails before the volume's writes can. On other file systems the snapshot is a full copy, and
+//! its space is reserved.
 
 #![expect(clippy::disallowed_methods, reason = "the driver runs its steps on blocking threads")]
 
@@ -20,7 +21,8 @@ use super::store::Store;
 use super::volume::Volume;
 use super::{Driver, quota};
 
-/// No event reports a change of free space. The cushion of a [`SpaceCheck`] has to last for this long.
+/// How often the free space is polled, since no event reports a change. The cushion must be large enough to absorb the
+/// volume's writes between two polls.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Takes a temporary snapshot of a volume. Dropping the draft removes it. This does blocking I/O.
@@ -35,7 +37,8 @@ pub fn snapshot(driver: &Arc<Driver>, volume: &Volume) -> Result<(Draft, SpaceCh
     if store.is_xfs() {
         content_bytes = 0;
         let total = total_bytes(&store.statistics()?);
-        // Half of the space that a quota keeps from pods, unless even a complete overwrite would take less.
+        // The cushion is half of the space that the quota keeps free for system services. It need not exceed `written`,
+        // which is all that overwriting the shared blocks can take.
         let cushion = written.min(disk_layout::quota::reserve(total) / 2);
         let _admission = store.admission.lock();
         driver.admit(store, cushion, Lifetime::Temporary)?;
@@ -60,7 +63,8 @@ pub struct SpaceCheck {
 struct Floor {
     /// The space that was promised to images but not yet allocated when the snapshot was taken, plus a cushion.
     bytes: u64,
-    /// The size of all snapshots and clones at that time. Later ones raise the floor by their size.
+    /// The total size of the disk's permanent snapshots and clones when the temporary snapshot was taken. Those that
+    /// are created later raise the floor by their size.
     copy_bytes: u64,
 }
 
@@ -72,15 +76,16 @@ enum Verdict {
     GiveUp,
 }
 
-/// `spare` is the disk's free space above the floor, or `None` if it is below. `quota_free` is what pods may still
-/// write if a quota limits them, and `threshold` is the free space below which the kubelet evicts them.
+/// Decides whether a temporary snapshot can stay. `spare` is the disk's free space above the floor, or `None` if the
+/// free space is below the floor. `quota_free` is what pods may still write if a quota limits them, and `threshold` is
+/// the free space below which the kubelet evicts pods.
 fn decide(spare: Option<u64>, quota_free: Option<u64>, threshold: u64) -> Verdict {
     let Some(spare) = spare else { return Verdict::GiveUp };
     let excess = quota_free.unwrap_or(0).saturating_sub(spare);
     if excess == 0 {
         Verdict::Keep
     } else if spare < threshold {
-        // A backup must not cause evictions.
+        // Lowering the quota would leave pods only `spare` bytes, which would make the kubelet evict them.
         Verdict::GiveUp
     } else {
         Verdict::LowerQuota(excess)
@@ -88,8 +93,8 @@ fn decide(spare: Option<u64>, quota_free: Option<u64>, threshold: u64) -> Verdic
 }
 
 impl SpaceCheck {
-    /// Fails with [`Error::SnapshotGivenUp`] if the snapshot must go. Deleted volumes are erased before that. This does
-    /// blocking I/O.
+    /// Checks the disk's free space, and erases volumes in the trash if there is too little. If that is not enough,
+    /// fails with [`Error::SnapshotGivenUp`], and the caller must drop the snapshot. This does blocking I/O.
     pub fn run(&self, driver: &Driver) -> Result<(), Error> {
         let Some(floor) = self.floor else { return Ok(()) };
         let store = driver.store(&self.disk)?;
@@ -127,7 +132,7 @@ impl Floor {
         let spare = free_bytes(&store.statistics()?).checked_sub(floor);
         let project = statvfs(store.base_dir()).at(store.base_dir())?;
         let quota_free = store.has_quota().then(|| free_bytes(&project));
-        let (threshold, _) = driver.limits(store, total_bytes(&project));
+        let (threshold, _) = driver.threshold_and_margin(store, total_bytes(&project));
         Ok(decide(spare, quota_free, threshold))
     }
 }

@@ -59,6 +59,7 @@ impl Driver {
         volume.ensure_unused()?;
         let Volume { record, dir } = volume;
         let store = self.store(&record.layout.disk)?;
+        // The trash may still hold an earlier volume with the same ID.
         self.purge(&record.id)?;
         let time = SystemTime::now();
         File::open(&dir).and_then(|dir| dir.set_modified(time).and_then(|()| dir.sync_all())).at(&dir)?;
@@ -105,8 +106,8 @@ impl Driver {
         self.blocking(move |driver| driver.purge(&id)).await
     }
 
-    /// Removes a volume from the list of the trash, and lets `take` move its directory away. Only one caller can get
-    /// the volume. Returns `None` if it is not in the trash.
+    /// Removes a volume from the in-memory index of the trash, and calls `take` to move its directory away. Among
+    /// concurrent callers, only one gets the volume. Returns `None` if the volume is not in the trash.
     fn take_from_trash<T>(
         &self,
         id: &str,
@@ -134,7 +135,8 @@ impl Driver {
             drop(discarded);
             info!(id, "erased a deleted volume");
             self.notify();
-            // The image was exempt from the quota, so its space reaches the pods only through a higher limit.
+            // Erasing an image that was exempt from the quota frees no quota, so raise the limit to give pods the
+            // space.
             self.update_quota(store)?;
         }
         Ok(())

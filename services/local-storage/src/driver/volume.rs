@@ -31,8 +31,8 @@ pub const DATA_DIR: &str = "data";
 const OWN_MOUNT: &str = "mnt";
 /// Before a freeze, the file system is flushed repeatedly until one flush takes less than this. During a longer flush,
 /// pods may have written much new data, which would prolong the freeze.
-const SHORT_ROUND: Duration = Duration::from_millis(20);
-const MAX_ROUNDS: usize = 4;
+const SHORT_FLUSH: Duration = Duration::from_millis(20);
+const MAX_FLUSHES: usize = 4;
 
 /// A volume or snapshot that exists on a mounted disk.
 pub struct Volume {
@@ -108,11 +108,11 @@ impl Freezer {
 /// `catch_up` brings the copy up to date with what has been flushed.
 fn flush_before_freeze(mounted: &Path, mut catch_up: impl FnMut() -> Result<(), Error>) -> Result<(), Error> {
     let directory = File::open(mounted).at(mounted)?;
-    for _ in 0..MAX_ROUNDS {
+    for _ in 0..MAX_FLUSHES {
         let start = Instant::now();
         nix::unistd::syncfs(&directory).at(mounted)?;
         catch_up()?;
-        if start.elapsed() < SHORT_ROUND {
+        if start.elapsed() < SHORT_FLUSH {
             break;
         }
     }

@@ -97,7 +97,8 @@ fn missing_class(plan: &mut Plan<'_>) -> Option<Value> {
 /// Plans the writes for one of the snapshot CRDs, without doing any I/O.
 ///
 /// If the snapshot controller is disabled, an unused CRD that this controller installed is deleted, so that the
-/// administrator can install another. Otherwise the local driver gets a VolumeSnapshotClass, whoever installed the CRD.
+/// administrator can install their own. As long as the VolumeSnapshotClass CRD stays, the local driver gets a
+/// VolumeSnapshotClass, no matter who installed that CRD.
 pub fn reconcile_snapshot_definition(plan: &mut Plan<'_>, crd: &CustomResourceDefinition, installer: &CrdInstaller) {
     if !snapshot_definition_names().iter().any(|name| name == crd.name()) {
         return;

@@ -34,7 +34,8 @@ struct ClaimSource {
     claim_name: String,
 }
 
-/// Only its presence matters, because the claim is read once it has been made from the template.
+/// Only the presence of this source matters. The controller reads the claim that Kubernetes creates from the source's
+/// template, and never the template itself.
 #[derive(Debug, Deserialize)]
 struct EphemeralSource {}
 

@@ -185,7 +185,7 @@ pub struct VolumeSpec {
     pub csi: Option<CsiSource>,
     pub nfs: Option<NfsSource>,
     pub storage_class_name: String,
-    /// The cache drops this once it has filled in `node`.
+    /// [`Cached::trim`] extracts `node` from this field, and then clears the field.
     node_affinity: VolumeNodeAffinity,
     /// The node to which the affinity pins a volume of the local driver.
     #[serde(skip)]

@@ -37,7 +37,8 @@ pub fn reconcile(plan: &mut Plan<'_>, content: &VolumeSnapshotContent) {
     }
     match local {
         Some(local) => report_status(plan, content, &local),
-        // The LocalSnapshot should exist already. A new one would hold different data.
+        // The content refers to a LocalSnapshot that was taken earlier and is now missing. It is not created again,
+        // because a new snapshot would hold different data.
         None if pre_provisioned.is_some() || content.status.snapshot_handle.is_some() => {
             report_error(plan, content, &format!("LocalSnapshot {name} does not exist"));
         }
@@ -110,8 +111,8 @@ fn finalize(plan: &mut Plan<'_>, content: &VolumeSnapshotContent, local: Option<
     if let Some(local) = local
         && content.has_delete_policy()
     {
-        // The content stays until the data is erased, unless the Node is gone. In that case the deleted LocalSnapshot
-        // alone remains, so that the node erases the data if it returns.
+        // The content keeps its finalizer until the node has erased the data. If the Node is gone, the content does not
+        // wait. The terminating LocalSnapshot stays behind, so that the node erases the data if it returns.
         let has_planned_deletion = plan.delete(local);
         if has_planned_deletion || plan.get::<Node>("", &local.spec.node_name).is_some() {
             return;

@@ -1,4 +1,4 @@
-//! What the controller tells a node for the backups of a volume.
+//! Tests the fields of a LocalVolume's spec that the controller maintains for the volume's backups.
 
 use api_types::{Meta as _, Object as _};
 use serde_json::json;

@@ -1,4 +1,5 @@
-//! Pods with several claims, of which some are copies.
+//! Tests that all volumes of a pod are placed on one node when some of its claims are copies (clones or restored
+//! snapshots), which must be created on the node of their source.
 //!
 //! The claim `data` is on the node `a`. The tests play the scheduler, which selects the node `b` for every new claim.
 
@@ -100,7 +101,7 @@ fn a_claim_waits_for_the_source_of_a_copy_unless_another_pod_needs_it() {
 fn a_claim_that_binds_immediately_follows_a_copy_too() {
     run_scenario("Delete", async |world| {
         world.create_bound_claim(SHOP).await;
-        // The simulated agents report no disks, so the node with the most space is given here.
+        // The simulated agents report no disks. Give node `b` a disk, so that it is the node with the most free space.
         let disk = json!({"name": "DATA", "totalBytes": 1_u64 << 40, "availableBytes": 1_u64 << 40});
         world.cluster.patch(StorageNode::RESOURCE, "", "b", &json!({"status": {"disks": [disk]}}));
         create_pod(world, "mover", &["copy", "cache"]);

@@ -1,4 +1,5 @@
-//! Simulates the disks of the nodes. The decisions are those of the real agent.
+//! Simulates the nodes' agents and disks. The real agent's planning functions choose each step, and this module applies
+//! the step to in-memory disks.
 
 use std::collections::BTreeMap;
 use std::time::SystemTime;

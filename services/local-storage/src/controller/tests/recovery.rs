@@ -1,7 +1,9 @@
-//! Checks that the disks outrank the store: a restored snapshot of the store, or a deleted CustomResourceDefinition,
-//! neither erases data nor silently puts a pod on older data.
+//! Checks that the records on the nodes' disks take precedence over the objects in the store (Corten's etcd). Neither
+//! restoring a snapshot of the store nor deleting the CustomResourceDefinition may erase data, or silently start a pod
+//! on older data.
 //!
-//! An [`App`] stands for the pod of the claim. Its writes are numbered, and a volume holds the number of its last one.
+//! An [`App`] stands for the pod that uses the claim. Its writes are numbered, and the content of a simulated volume is
+//! the number of the last write that the volume has received.
 
 use std::ops::Range;
 
@@ -64,7 +66,7 @@ impl App<'_> {
         self.world.cluster.list::<LocalVolume>().iter().filter_map(LocalVolume::disagreement).collect()
     }
 
-    fn bound(&self) -> Option<LocalVolume> {
+    fn bound_volume(&self) -> Option<LocalVolume> {
         self.world.cluster.get("", &self.world.bound_volume(SHOP)?)
     }
 
@@ -75,7 +77,7 @@ impl App<'_> {
 
     /// Starts to move the volume to the other node, under the conditions of `cortenctl volumes move`.
     fn start_move(&mut self) -> Option<String> {
-        let old = self.bound().filter(|old| !old.is_lost() && old.newer_ownership().is_none())?;
+        let old = self.bound_volume().filter(|old| !old.is_lost() && old.newer_ownership().is_none())?;
         if self.world.cluster.list::<LocalVolume>().iter().any(|volume| volume.spec.replaces.is_some()) {
             return None;
         }
@@ -94,13 +96,14 @@ impl App<'_> {
         Some(name)
     }
 
-    /// Writes the order of `cortenctl volumes bind`, and waits for its effect.
+    /// Requests that the claim be bound to `data`, as `cortenctl volumes bind` does, and waits for the result.
     async fn bind(&self, data: &Data) {
         let cluster = &self.world.cluster;
         let name = &data.record.id;
         let claim = claim_ref(&cluster.get::<Claim>(SHOP, CLAIM).unwrap());
         let existing = cluster.get::<LocalVolume>("", name);
-        let spec = Orphan::of(&data.record).binding(&data.node, claim, existing.as_ref(), self.bound().as_ref());
+        let bound = self.bound_volume();
+        let spec = Orphan::of(&data.record).binding(&data.node, claim, existing.as_ref(), bound.as_ref());
         if !cluster.patch(LocalVolume::RESOURCE, "", name, &json!({"spec": spec.as_binding_patch()})) {
             let metadata = json!({"name": name, "finalizers": [FINALIZER]});
             cluster.create(LocalVolume::RESOURCE, json!({"metadata": metadata, "spec": spec}));
@@ -154,7 +157,7 @@ impl App<'_> {
 fn an_aborted_move_does_not_run_again() {
     run_scenario("Delete", async |world| {
         let mut app = App::start(world).await;
-        // The move waits for its target, with the final backup as its source.
+        // The target node `b` is stopped, so the move stalls after the final backup, from which `b` would restore.
         world.set_stopped_node("b");
         let target = app.start_move().unwrap();
         world.settle().await;
@@ -336,8 +339,9 @@ async fn recover(app: &mut App<'_>) {
     let world = app.world;
     world.set_stopped_node("");
     world.settle().await;
-    // A claim that has its last write may still wait until a volume with older data is set aside.
-    let is_on_newest = app.bound().is_some_and(|bound| {
+    // Being bound to the newest data is not enough. The claim may still be blocked until a volume with older data is
+    // released, so the bound volume must also have no warning.
+    let is_on_newest = app.bound_volume().is_some_and(|bound| {
         bound.disagreement().is_none() && app.newest().iter().any(|data| data.record.id == bound.name())
     });
     if !is_on_newest {

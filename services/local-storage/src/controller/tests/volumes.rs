@@ -142,8 +142,9 @@ fn the_quota_counts_the_actual_size_of_a_resized_volume() {
     });
 }
 
-/// The claim is deleted during the move or, with `is_late`, after the completed move's LocalVolume has been deleted in
-/// a late attempt to abort. Either way, the retained PersistentVolume must point to data that pods can use.
+/// Without `is_late`, the claim is deleted during the move. With `is_late`, the move completes, its LocalVolume is
+/// deleted in an attempt to abort that comes too late, and then the claim is deleted. In both cases, the retained
+/// PersistentVolume must point to data that pods can use.
 #[test]
 fn retained_data_stays_usable_if_the_claim_is_deleted_during_or_after_a_move() {
     for is_late in [false, true] {

@@ -95,7 +95,7 @@ fn a_backup_is_recorded_and_restored_only_in_its_namespace() {
         let claim_template = Some(ClaimTemplate { storage: "16Mi".to_owned(), ..ClaimTemplate::default() });
         let spec = Spec { claim_template, cluster_uid: Some("1a2b".to_owned()), ..Spec::default() };
         lab.driver.record_origin("a", &spec).await;
-        // A spec from an earlier release erases nothing.
+        // A spec from an earlier release lacks both fields, and must not clear the recorded values.
         lab.driver.record_origin("a", &Spec::default()).await;
         // "now" and "later" identify requests for a backup. The status keeps the last request that has succeeded.
         let first = lab.driver.back_up("a", Some("now".into())).await.unwrap();
@@ -173,7 +173,7 @@ fn a_backup_needs_no_room_for_a_second_copy_and_yields_when_the_disk_fills() {
         lab.start("a").await.unwrap();
         shell(&lab.root, "dd if=/dev/zero of=pods/a bs=1M count=512 oflag=direct");
         write(&lab.content("a"), b"then");
-        // A neighbour leaves less free space than the volume has written.
+        // Another file takes all but 450 MiB of the disk, which is too little for a full copy of the volume's 512 MiB.
         shell(&lab.root, "fallocate -l $(($(df -m --output=avail var | tail -1) - 450))M var/neighbour");
         let first = lab.driver.back_up("a", None).await.unwrap().last;
 
