@@ -360,9 +360,9 @@ fn a_restart_keeps_the_configuration_of_this_boot_and_a_bad_one_is_an_error() {
     let wrong = config::load(&paths).unwrap_err().to_string();
     assert!(wrong.contains("config.yaml:3: machine.type: \"king\" is not a machine type"), "{wrong}");
     // The configuration that was kept for this boot takes precedence over the invalid stored one.
-    config::keep(&paths, &ValidConfig::parse("c", &text).unwrap()).unwrap();
+    config::store_for_this_boot(&paths, &ValidConfig::parse("c", &text).unwrap()).unwrap();
     assert_eq!(config::load(&paths).unwrap().unwrap().document.text(), text);
-    // Keys of one cluster with the certificates of another.
+    // A CA key from another cluster's configuration is rejected.
     let other = document().0;
     let key = |t: &str| t.lines().find(|l| l.trim().starts_with("key: ")).unwrap().to_owned();
     let mixed = config::check("c", &text.replacen(&key(&text), &key(&other), 1)).unwrap_err().to_string();

@@ -110,7 +110,7 @@ async fn apply_first(
             // The machine has an owner now, so it rejects unauthenticated clients until it has rebooted.
             machine.phase.send_replace(Phase::Booting);
             if power::call(&machine, init_api::Request::Reboot).await.is_ok() {
-                // On success, `sync` may return a note that asks for a reboot, which is now under way.
+                // Discard the note in which `sync` may ask for a reboot, because the reboot is already under way.
                 return Ok(sync_result.map(|_| None));
             }
         }
@@ -375,8 +375,8 @@ pub(super) async fn end_trial(
     let opened = peer.map_or_else(std::time::Instant::now, |peer| peer.since);
     let has_passed_new_firewall = firewall::trial::has_passed(machine, &applier.current().config, opened);
     // A confirmation must prove that the machine is still reachable. So the change must be fully in effect, and the
-    // connection must have been opened after the change and through the new firewall. Otherwise, wait for the change
-    // to take effect and ask the client to confirm again.
+    // connection must have been opened after the change and through the new firewall. If any of these conditions is not
+    // met, wait for the change to take effect and ask the client to confirm again.
     if !applier.is_settled() || opened < applier.running().since || !has_passed_new_firewall {
         settled(applier).await?;
         if !has_passed_new_firewall {
@@ -399,10 +399,10 @@ pub(super) async fn end_trial(
 }
 
 pub(super) async fn get(api: &Api) -> Result<GetConfigResponse, Status> {
-    // `configured` returns an error on a machine that is locked or in maintenance mode.
+    // `applier` returns an error on a machine that is locked or in maintenance mode.
     let current = match &api.state {
         State::Joining(unjoined) => unjoined.current(),
-        State::Locked(_) | State::Maintenance { .. } | State::Running(_) => Some(api.configured()?.current()),
+        State::Locked(_) | State::Maintenance { .. } | State::Running(_) => Some(api.applier()?.current()),
     };
     let stored = config::read_stored(&api.machine.paths).await.map_err(status)?.text().to_owned();
     let running = current.map_or_else(|| stored.clone(), |current| current.document.text().to_owned());

@@ -32,6 +32,7 @@ pub(super) fn call(machine: &Machine, request: EventsRequest) -> Stream {
                 () = sender.closed(), if request.follow => return,
                 else => return,
             }
+            // `since` returns `None` if the ring buffer has already overwritten events after `position`.
             let Some((next_batch, next_position)) = ring.borrow_and_update().since(position) else { break };
             batch = next_batch;
             position = next_position;

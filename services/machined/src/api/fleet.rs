@@ -183,14 +183,14 @@ mod tests {
     fn provisioning_and_the_autoscaler_give_their_reasons() {
         // Each row has a section of the status with its step and reason, then the expected `last_operation` and
         // `problems`. The message is always "why". `NotFound` and `MinOn` stand for any reason that is not a failure.
-        for (part, step, reason, operation, problems) in [
+        for (section, step, reason, operation, problems) in [
             ("provisioning", "Booting", "NotFound", "Provisioning: NotFound (why)", ""),
             ("provisioning", "Failed", "NoDisk", "Provisioning: NoDisk", "why"),
             ("provisioning", "Provisioned", "Joined", "", ""),
             ("autoscaler", "", "MinOn", "Autoscaler: MinOn (why)", ""),
             ("autoscaler", "", "WakeTimedOut", "Autoscaler: WakeTimedOut", "why"),
         ] {
-            let found = summary_of(&json!({"status": {part: {"step": step, "reason": reason, "message": "why"}}}));
+            let found = summary_of(&json!({"status": {section: {"step": step, "reason": reason, "message": "why"}}}));
             assert_eq!((found.last_operation.as_str(), found.problems.concat().as_str()), (operation, problems));
         }
     }

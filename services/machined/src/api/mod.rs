@@ -99,7 +99,7 @@ impl Api {
 
     /// Returns the applier, which manages the configuration. Fails unless the machine is a member of a cluster, so it
     /// also fails for a machine that has a configuration but is still joining.
-    fn configured(&self) -> Result<&Arc<Applier>, Status> {
+    fn applier(&self) -> Result<&Arc<Applier>, Status> {
         match &self.state {
             State::Running(applier) => Ok(applier),
             State::Locked(_) | State::Joining(_) | State::Maintenance { .. } => Err(self.wrong_state()),
@@ -108,14 +108,14 @@ impl Api {
 
     /// Returns the configuration in effect. Fails unless the machine is a member of a cluster.
     fn member(&self) -> Result<Arc<Running>, Status> {
-        Ok(self.configured()?.running())
+        Ok(self.applier()?.running())
     }
 
     /// Records that a user or another machine has reached this machine, on a connection that was opened at `since`.
     ///
     /// A new configuration that might cut the machine off is rolled back automatically unless a call arrives
-    /// afterwards. A running machine's calls to itself, whose `caller` is its own host name, prove nothing and are
-    /// ignored.
+    /// afterwards. If `caller` is the host name of this running machine, the call is ignored, because a call to itself
+    /// does not show that others can reach the machine.
     async fn reached(&self, caller: &str, since: std::time::Instant) {
         match &self.state {
             State::Running(applier) if caller != applier.running().node.hostname => applier.reached(since).await,
@@ -167,7 +167,7 @@ pub(crate) async fn serve(listener: TcpListener, tls: Arc<rustls::ServerConfig>,
     // The number of accepted connections that may wait for the gRPC server.
     const BACKLOG: usize = 16;
     let (sender, receiver) = mpsc::channel(BACKLOG);
-    let applier = api.configured().ok().cloned();
+    let applier = api.applier().ok().cloned();
     let accepting = daemon::accept::tls(listener, tls, shutdown.clone(), move |stream, peer| {
         let sender = sender.clone();
         let distrusted = applier.as_ref().map(|applier| tls::end_when_distrusted(applier, &stream));
@@ -176,7 +176,8 @@ pub(crate) async fn serve(listener: TcpListener, tls: Arc<rustls::ServerConfig>,
             let closed = connection.connect_info().disconnected();
             let _ = sender.send(Ok::<_, std::io::Error>(connection)).await;
             drop(sender);
-            // `distrusted` aborts the connection if the client's CA is removed. Poll it until the connection closes.
+            // The future `distrusted` aborts the connection if the client's CA stops being trusted. That future must be
+            // polled for as long as the connection is open.
             if let Some(distrusted) = distrusted {
                 tokio::select! { () = closed => {}, () = distrusted => {} }
             }
@@ -383,24 +384,18 @@ impl MachineService for Api {
         &self,
         request: Request<ApplyConfigRequest>,
     ) -> Result<Response<ApplyConfigResponse>, Status> {
-        // The value from the request's extensions is the `Peer`, which describes the caller's connection.
-        apply_config::call(self, request.extensions().get().cloned(), request.get_ref()).await.map(Response::new)
+        let peer = request.extensions().get::<Peer>().cloned();
+        apply_config::call(self, peer, request.get_ref()).await.map(Response::new)
     }
 
     async fn end_trial(&self, request: Request<EndTrialRequest>) -> Result<Response<EndTrialResponse>, Status> {
-        // The value from the request's extensions is the `Peer`, which describes the caller's connection.
-        apply_config::end_trial(
-            &self.machine,
-            self.configured()?,
-            request.extensions().get().cloned(),
-            request.get_ref(),
-        )
-        .await
-        .map(|()| Response::new(EndTrialResponse {}))
+        let peer = request.extensions().get::<Peer>().cloned();
+        apply_config::end_trial(&self.machine, self.applier()?, peer, request.get_ref()).await?;
+        Ok(Response::new(EndTrialResponse {}))
     }
 
     async fn config_status(&self, _: Request<ConfigStatusRequest>) -> Result<Response<ConfigStatusResponse>, Status> {
-        Ok(Response::new(config_status::call(&self.machine, self.configured()?).await))
+        Ok(Response::new(config_status::call(&self.machine, self.applier()?).await))
     }
 
     async fn get_config(&self, _: Request<GetConfigRequest>) -> Result<Response<GetConfigResponse>, Status> {

@@ -60,7 +60,7 @@ async fn describe(mounted: Vec<Mounted>, usage: fn(&Path) -> io::Result<MountUsa
     let results = join_all(measurements.iter_mut().map(|measurement| tokio::time::timeout(timeout, measurement))).await;
     let mut mounts = Vec::new();
     for ((mount, result), measurement) in mounted.into_iter().zip(results).zip(measurements) {
-        // From the outside in, the three results are those of the timeout, the channel and `statvfs`.
+        // The outer `Result` comes from the timeout, the middle one from the channel, and the inner one from `statvfs`.
         let (usage, error) = match result {
             Ok(Ok(Ok(usage))) => (Some(usage), String::new()),
             Ok(Ok(Err(error))) => (None, error.to_string()),

@@ -28,7 +28,7 @@ pub(super) async fn reset(api: &Api, request: &ResetRequest) -> Result<ResetResp
         let has_joined = STATE_READS.run_with(&machine.paths, join::has_joined).await;
         if has_joined { Some(unjoined.hostname.clone()) } else { None }
     } else {
-        let running = api.configured()?.running();
+        let running = api.applier()?.running();
         if running.config.role == Role::Worker {
             Some(running.node.hostname.clone())
         } else {
@@ -36,7 +36,8 @@ pub(super) async fn reset(api: &Api, request: &ResetRequest) -> Result<ResetResp
             None
         }
     };
-    // A machine whose key is unreadable must still be able to reset.
+    // A failure to build the Leave request is only a warning, because a machine whose key is unreadable must be able to
+    // reset.
     let mut leave = None;
     if let Some(name) = node_to_delete {
         let build = move |paths: &Paths| join::leave_request(paths, &name);

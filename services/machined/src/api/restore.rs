@@ -70,7 +70,8 @@ pub(super) async fn undo(
     // changes.
     let mut changes = machine.membership.changes.lock().await;
     *changes += 1;
-    if data::QUEUE.run_with(&machine.paths, old_data::list).await?.iter().all(|kept| kept.name != name) {
+    let set_aside = data::QUEUE.run_with(&machine.paths, old_data::list).await?;
+    if !set_aside.iter().any(|entry| entry.name == name) {
         return Err(Status::not_found(format!("no data was set aside as {name}")));
     }
     replace_data(&machine, &running, &old_data::path(&machine.paths, &name), old_data::UNDONE).await
@@ -104,8 +105,9 @@ async fn replace_data(
     let name = old_data::new_name(prefix);
     let old = old_data::path(&machine.paths, &name);
     let in_use = directory.clone();
-    // Rename the new data to `old`, and then swap `old` with the data directory. A direct swap with `fresh` would
-    // briefly leave the previous data at `fresh`, where the next restore would delete it after a power cut.
+    // Rename the new data to `old`, and then swap `old` with the data directory. Swapping `fresh` with the data
+    // directory would briefly leave the previous data at `fresh`. If the power failed at that moment, the next restore
+    // would delete the previous data as a leftover.
     let exchanged = data::QUEUE.run(move || std::fs::rename(&fresh, &old).and_then(|()| exchange(&old, &in_use))).await;
     // The store is restarted in any case, with the old data if the exchange has failed.
     machine.init.call(InitRequest::ServiceStart(SERVICE.to_owned())).await.map_err(init_status)?;
@@ -122,8 +124,9 @@ async fn replace_data(
     Ok(StoreRestoreResponse { message })
 }
 
-/// Swaps two sibling directories atomically and durably. With a missing directory the store would bootstrap an empty
-/// cluster, and without the sync a power loss could undo an acknowledged restore.
+/// Swaps two sibling directories atomically and durably. The swap must be atomic, because the store would bootstrap an
+/// empty cluster if it found no data directory. It must be durable, so that a power loss cannot undo a restore that has
+/// been reported as successful.
 #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 fn exchange(one: &Path, other: &Path) -> std::io::Result<()> {
     renameat2(AT_FDCWD, one, AT_FDCWD, other, RenameFlags::RENAME_EXCHANGE)?;

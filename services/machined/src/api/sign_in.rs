@@ -46,8 +46,8 @@ pub(super) fn link(machine: &Machine, running: &Running, caller: &CertInfo) -> R
     let code = format!("{:032x}", rand::random::<u128>());
     files::replace(&directory.join(&code), &sign_in.encode_to_vec(), WriteOptions::PRIVATE.directory_mode(0o700))
         .map_err(|error| Status::internal(error.to_string()))?;
-    // Unless a certificate is configured, the dashboard uses one from the cluster's CA. Browsers do not trust that CA,
-    // so the user needs the fingerprint.
+    // Unless a certificate is configured, the dashboard serves a certificate from the cluster's CA. Browsers do not
+    // trust that CA, so the user needs the certificate's fingerprint to verify the dashboard.
     let fingerprint = if dashboard.certificate.is_none() { dashboard_fingerprint(machine) } else { None };
     Ok(SignInLinkResponse {
         code,

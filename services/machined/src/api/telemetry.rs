@@ -33,8 +33,8 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(120);
 /// The service names that select the kernel's log, which can contain the secret URL of the machine configuration.
 const WITH_KERNEL: [&str; 2] = ["kernel", "*"];
 
-/// Limits the log streams of users who are not administrators to half of the concurrent requests that the API server
-/// allows machined, so that some always remain for administrators.
+/// Limits the number of log streams of users who are not administrators. The limit is half of the concurrent requests
+/// that the API server allows machined, so that the other half remains for administrators.
 static NON_ADMIN_STREAMS: Semaphore = Semaphore::const_new(4);
 
 pub(super) type Lines = BoxStream<'static, Result<Data, Status>>;
@@ -119,7 +119,7 @@ fn logs_path(request: &ClusterLogsRequest) -> Result<String, Status> {
         name => return Err(Status::invalid_argument(format!("{name:?} is not the name of a namespace"))),
     };
     let tail = request.tail_lines.map(|lines| lines.to_string()).unwrap_or_default();
-    let single = [
+    let single_valued = [
         ("pod", pods.name.as_str()),
         ("container", &pods.container),
         ("labelSelector", &pods.label_selector),
@@ -132,7 +132,7 @@ fn logs_path(request: &ClusterLogsRequest) -> Result<String, Status> {
     ];
     let services = request.services.iter().map(|name| ("service", name.as_str()));
     let nodes = request.nodes.iter().map(|name| ("node", name.as_str()));
-    let pairs: Vec<_> = single.into_iter().chain(services).chain(nodes).collect();
+    let pairs: Vec<_> = single_valued.into_iter().chain(services).chain(nodes).collect();
     Ok(format!("/apis/{GROUP}/v1/{scope}logs{}", client::query_string(&pairs)))
 }
 

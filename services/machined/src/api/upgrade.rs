@@ -64,7 +64,7 @@ pub(super) async fn stage(
     let manifest: Manifest = release_signing::verify(&manifest, trusted).map_err(Error::from)?;
     // With `no_way_back`, the caller accepts an image whose data the running system could not read after a rollback.
     let must_allow_rollback = !options.no_way_back;
-    // If the machine already runs this image, there is nothing to stage.
+    // `check` returns true if the machine already runs this image, in which case there is nothing to stage.
     let is_running = upgrade.check(&manifest, must_allow_rollback).await?;
     let version = manifest.release.version.clone();
     let sha256 = manifest.sha256.clone();
@@ -78,7 +78,8 @@ pub(super) async fn stage(
         upgrade.stage(manifest, download).await.inspect_err(|e| machine.console_warn(&format!("upgrade: {e}")))?;
         // Remove the layers that neither slot needs any more.
         layers::collect(machine, &running.config).await;
-        // The layers are fetched after the image, because the image's sender would time out while waiting for them.
+        // Fetch the layers only after the image has been received. If they were fetched first, the sender of the image
+        // would time out in the meantime.
         let dry_run = false;
         require_layers(machine, &options, layers::prepare(machine, &running.config, &next_release, dry_run).await)?;
     }
@@ -110,7 +111,7 @@ pub(super) async fn start(
     let upgrade = Upgrade::begin(machine).await?;
     let image = upgrade.staged(request.sha256.as_deref()).await?;
     if !request.dry_run {
-        // Checks that fail already must not count against the new image.
+        // Health checks that already fail before the upgrade must not cause a rollback of the new image.
         let mut known_failures = health::trial::persistent_failures(|| health::check(machine, running)).await;
         // Missing layers must not fail the health check after the reboot. Either the caller has accepted their loss, or
         // this is a rollback, which must stay possible.

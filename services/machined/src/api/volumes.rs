@@ -44,7 +44,7 @@ pub(super) async fn backups(
     let matches = |wanted: &str, name: &str| wanted.is_empty() || wanted == name;
     let mut all = storage::repository(&running.config)?.list().await.map_err(Error::from)?;
     all.retain(|Backup { id, .. }| matches(&wanted.namespace, &id.namespace) && matches(&wanted.claim, &id.claim));
-    // The list must also work while Kubernetes is down. The response then names no cluster.
+    // Listing backups must work even while Kubernetes is down. In that case, the cluster ID in the response is empty.
     let cluster = match api_client(machine, running) {
         Ok(api) => Cluster::observe(&api, &running.config.cluster.name).await.map_err(Status::from),
         Err(status) => Err(status),

@@ -14,7 +14,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::{InterimServer, bring_up, listen, target};
+use super::{InterimServer, bring_up, listen, set_target};
 use crate::api::{self, Api};
 use crate::config::apply::{Applier, UnjoinedApplier};
 use crate::config::{self, Running, ValidConfig};
@@ -90,9 +90,9 @@ async fn boot(machine: &Arc<Machine>, supervisor: &mut Supervisor, checked: Vali
     store_hostname(machine, &running.node.hostname);
     config::end_trial(&machine.paths)?;
     let (running_sender, running) = watch::channel(Arc::new(running));
-    // The supervisor does not run these two tasks, since they observe its subsystems. The first decides whether the
-    // boot after an upgrade is healthy. That is also called a trial, but is unrelated to the trial of a configuration
-    // above. The set aborts both tasks when this function ends.
+    // The next two tasks observe the subsystems, so they run outside the supervisor. Dropping the `JoinSet` at the end
+    // of this function aborts them. `health::trial` decides whether the first boot after an upgrade is healthy. Despite
+    // its name, it has nothing to do with the configuration `trial` above.
     let mut observers = JoinSet::new();
     observers.spawn(task::finite("upgrade verdict", health::trial::evaluate(machine.clone(), running.clone())));
     observers.spawn(task::lasting("metrics", metrics::run(machine.clone(), running.clone())));
@@ -116,13 +116,14 @@ async fn serve(machine: &Arc<Machine>, supervisor: &mut Supervisor, applier: Arc
     images::load(machine);
     let api = Api::running(machine.clone(), applier);
     machine.phase.send_replace(Phase::Running);
-    // PID 1's *target* selects the services that run. The RPC Bootstrap also sets the target, so it must wait for this
-    // lock. Otherwise, the initial target that is set below could overwrite the target from Bootstrap.
+    // PID 1's *target* selects the services that run. The RPC Bootstrap changes the target, and takes this lock to do
+    // so. Holding the lock here keeps the initial target, which is set below, from overwriting a target that Bootstrap
+    // has set.
     let membership_lock = machine.membership.changes.lock().await;
     let wanted = membership::first_target(machine, &running).await;
     let serving = tokio::spawn(task::lasting("machine API", api::serve(listener, tls, api, shutdown.clone())));
     machine.stages.done("machine-api", format!("port {}", machine_api::PORT));
-    target(machine, wanted).await;
+    set_target(machine, wanted).await;
     machine.stages.done("target", format!("{wanted:?}"));
     drop(membership_lock);
     supervisor.reach(Stage::Target)?;

@@ -22,8 +22,9 @@ const RETRIES: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_sec
 enum Locked {
     #[error(transparent)]
     Disk(#[from] disks::Error),
-    /// The machine must not enter maintenance mode without the passphrase. A thief needs no key to destroy the stored
-    /// configuration by damaging the encrypted file system, and could then supply their own and read the open disk.
+    /// The machine must not enter maintenance mode without the passphrase. A thief can destroy the stored configuration
+    /// without any key, by damaging the encrypted file system. In maintenance mode, the thief could then apply a new
+    /// configuration and read the unlocked disk.
     #[error("the disk is open, but its configuration is gone; use the passphrase to enter maintenance mode")]
     Unconfigured,
 }
@@ -95,9 +96,9 @@ pub(super) async fn withhold_keys(machine: &Arc<Machine>) -> daemon::Outcome {
     Ok(encryption::close_unless_mounted(&machine.paths)?)
 }
 
-/// Stores the machine's first configuration. If it names a key server for the disk, this function starts DHCP and waits
-/// until the server answers. DHCP is used because later boots must reach the server before they can read any network
-/// settings from the disk.
+/// Stores the machine's first configuration. If the configuration names a key server for the disk, this function starts
+/// DHCP and waits until the server answers. It uses DHCP rather than the configured network, because later boots will
+/// have to do the same: they need the server before they can read any network settings from the disk.
 pub(super) async fn adopt(machine: &Arc<Machine>, id: &str, found: ValidConfig) -> Result<ValidConfig, ConfigError> {
     if found.config.machine.encryption.as_ref().is_none_or(|keys| keys.key_server.is_none()) {
         return config::adopt(machine, found).await;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use daemon::{Failure, Shutdown};
 use init_api::Target;
 
-use super::{APPLY_HINT, InterimServer, print_hint, target};
+use super::{APPLY_HINT, InterimServer, print_hint, set_target};
 use crate::api::{self, Api};
 use crate::boot::sources;
 use crate::config::{ConfigError, ValidConfig};
@@ -41,12 +41,12 @@ pub(super) async fn run(
     machine.phase.send_replace(Phase::Maintenance(error.to_string()));
     let network = Network::bring_up(machine, Desired::default(), machine_id).await;
     let mut network = network.inspect_err(|error| machine.console_warn(&format!("network: {error}"))).ok();
-    target(machine, Target::Maintenance).await;
+    set_target(machine, Target::Maintenance).await;
     let tls = api::tls::maintenance(machine)?;
     // `Unused` means that a kernel argument forces maintenance mode, in which only an installation is possible.
     let uses_disks = !matches!(error, ConfigError::Unused);
-    // A disk that appears late helps in two cases: it can store a configuration that was `found`, or it can contain a
-    // configuration if there is none at all (`ConfigError::None`).
+    // Waiting for a disk to appear is useful in two cases. If a configuration was `found`, the disk may be able to
+    // store it. If no configuration was found anywhere (`ConfigError::None`), the disk may contain one.
     let waits_for_disk = found.is_some() || matches!(error, ConfigError::None);
     let from_late_disk =
         async { sources::adopt_late(machine, machine_id, found).await.inspect_err(|e| tracing::error!("{e}")) };

@@ -69,8 +69,9 @@ pub(crate) async fn run(machine: Arc<Machine>, shutdown: Shutdown) -> daemon::Ou
 /// volume. On failure, it returns the `Cause` that explains why the machine must wait for a configuration.
 async fn find(machine: &Arc<Machine>, id: &str) -> Result<ValidConfig, Cause> {
     if let Some(valid) = config::load(&machine.paths)? {
-        // Pin the configuration for this boot, in case machined restarts after another one has been staged.
-        config::keep(&machine.paths, &valid).map_err(ConfigError::from)?;
+        // Record the configuration for this boot. If machined restarts, it must not pick up a configuration that has
+        // since been staged for the next boot.
+        config::store_for_this_boot(&machine.paths, &valid).map_err(ConfigError::from)?;
         return Ok(valid);
     }
     let found = tokio::select! {
@@ -160,7 +161,7 @@ async fn bring_up(machine: &Machine, wanted: Desired, id: &str) -> Network {
 }
 
 /// Sets PID 1's target, which selects the services that run. Retries, because PID 1 may still be starting.
-async fn target(machine: &Machine, target: Target) {
+async fn set_target(machine: &Machine, target: Target) {
     let mut backoff = Backoff::default();
     while let Err(error) = machine.init.call(Request::SetTarget(target)).await {
         tracing::error!("{error}");

@@ -31,7 +31,7 @@ pub(crate) async fn sync(machine: &Arc<Machine>) -> Result<Option<&'static str>,
     Ok(note(disks::write_addon(machine, args.clone()).await?, &args.list, &running))
 }
 
-/// Runs [`sync`], and shows on the console if the machine has booted with other arguments than those of `config`.
+/// Runs [`sync`], and warns on the console if the running kernel does not have the configured arguments.
 pub(crate) async fn at_boot(machine: Arc<Machine>, config: Arc<Config>) {
     let count = config.machine.settings.kernel.args.list.len();
     let problem = match sync(&machine).await {

@@ -3,7 +3,7 @@
 //! There are three files. The last two are in `/run`, and let machined restart without a reboot.
 //!
 //! - The *stored* configuration is on disk, and is used at the next boot.
-//! - The *kept* configuration is the one that this boot uses.
+//! - *This boot's* configuration is the one in effect until the next boot, apart from trials.
 //! - The *trial* configuration is a change that is in effect, but is undone unless it is confirmed.
 
 pub(crate) mod apply;
@@ -28,7 +28,7 @@ use crate::machine::{Machine, Paths};
 
 /// The configuration in effect outside of trials. It differs from the stored configuration while a change waits for the
 /// next boot.
-const KEPT: &str = "/run/corten/config.yaml";
+const THIS_BOOT: &str = "/run/corten/config.yaml";
 /// The configuration on trial, until it is confirmed or its effects are undone.
 const TRIAL: &str = "/run/corten/trial.yaml";
 
@@ -106,18 +106,20 @@ pub(crate) fn stored_ca(paths: &Paths) -> Option<String> {
     read_document(&paths.stored_config()).ok()?.machine_ca()
 }
 
-/// Loads the kept configuration or, if this boot has none yet, the stored one. Returns `None` if neither exists.
+/// Loads this boot's configuration or, if this boot has none yet, the stored configuration. Returns `None` if neither
+/// exists.
 ///
 /// # Errors
 /// A file exists, but is unreadable or invalid.
 pub(crate) fn load(paths: &Paths) -> Result<Option<ValidConfig>, ConfigError> {
     let exists = |path: &PathBuf| path.try_exists().unwrap_or(true);
-    [paths.at(KEPT), paths.stored_config()].into_iter().find(exists).map(|path| ValidConfig::read(&path)).transpose()
+    let path = [paths.at(THIS_BOOT), paths.stored_config()].into_iter().find(exists);
+    path.map(|path| ValidConfig::read(&path)).transpose()
 }
 
-/// Returns the configuration that this boot uses outside of trials, once it has one.
-pub(crate) fn kept(paths: &Paths) -> Result<Document, ConfigError> {
-    read_document(&paths.at(KEPT))
+/// Reads the configuration that this boot uses outside of trials. Fails until [`store_for_this_boot`] has written it.
+pub(crate) fn read_for_this_boot(paths: &Paths) -> Result<Document, ConfigError> {
+    read_document(&paths.at(THIS_BOOT))
 }
 
 /// Durably stores the configuration for the next boot. This does blocking I/O.
@@ -136,19 +138,19 @@ pub(crate) async fn store_first(machine: &Arc<Machine>, checked: &ValidConfig) -
     // If `ensure` encrypts a new disk, it also stores the configuration there, and returns true.
     let is_stored_now = disks::ensure(machine, checked.config.machine.install.clone(), checked.encryption()).await?;
     if is_stored_now {
-        return Ok(keep(&machine.paths, checked)?);
+        return Ok(store_for_this_boot(&machine.paths, checked)?);
     }
-    // The caller is not authenticated, and must not take over a machine whose disk has been mounted in the meantime.
-    // If that disk has a configuration, `disks::resume` restarts machined with it, and returns the caller's error.
-    let resume = |paths: &Paths| if is_stored(paths) { Some(disks::resume(paths)) } else { None };
-    if let Some(error) = CONFIG_WRITES.run_with(&machine.paths, resume).await {
+    // The caller is not authenticated, and must not take over a machine whose disk has been mounted in the meantime. If
+    // that disk has a configuration, machined is restarted to use it, and the caller gets an error.
+    let restart_if_configured = |paths: &Paths| is_stored(paths).then(|| disks::restart_for_late_disk(paths));
+    if let Some(error) = CONFIG_WRITES.run_with(&machine.paths, restart_if_configured).await {
         return Err(error.into());
     }
     encryption::check_unchanged(machine, checked.config.machine.encryption.clone()).await?;
     let checked = checked.clone();
     let write = move |paths: &Paths| {
         store(paths, &checked)?;
-        Ok(keep(paths, &checked)?)
+        Ok(store_for_this_boot(paths, &checked)?)
     };
     CONFIG_WRITES.run_with(&machine.paths, write).await
 }
@@ -171,13 +173,13 @@ pub(crate) async fn adopt(machine: &Arc<Machine>, found: ValidConfig) -> Result<
         store(&machine.paths, &found)?;
     }
     let checked = stored.unwrap_or(found);
-    keep(&machine.paths, &checked)?;
+    store_for_this_boot(&machine.paths, &checked)?;
     Ok(checked)
 }
 
-/// Keeps the configuration for the rest of this boot.
-pub(crate) fn keep(paths: &Paths, checked: &ValidConfig) -> Result<(), FileError> {
-    files::replace(&paths.at(KEPT), checked.document.text().as_bytes(), WriteOptions::PRIVATE)
+/// Writes the configuration to `/run`, so that machined uses it again if it restarts during this boot.
+pub(crate) fn store_for_this_boot(paths: &Paths, checked: &ValidConfig) -> Result<(), FileError> {
+    files::replace(&paths.at(THIS_BOOT), checked.document.text().as_bytes(), WriteOptions::PRIVATE)
 }
 
 pub(crate) fn begin_trial(paths: &Paths, checked: &ValidConfig) -> Result<(), FileError> {

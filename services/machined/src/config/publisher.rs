@@ -87,7 +87,8 @@ impl Publisher {
 /// subsystem has made its first attempt to apply the configuration.
 pub(crate) type LiveProblems = watch::Sender<Option<Vec<String>>>;
 
-/// A subsystem's view of the configuration. It must acknowledge each generation, or `apply-config` waits for it.
+/// A subsystem's view of the configuration. The subsystem must acknowledge each generation, because `apply-config`
+/// waits for the acknowledgement.
 pub(crate) struct Subscription {
     name: &'static str,
     publisher: Publisher,
@@ -120,7 +121,7 @@ impl Subscription {
         self.update(|status| status.observed_generation = Some(self.generation));
     }
 
-    /// Waits for a generation after the last pass. Cancel safe.
+    /// Waits until a generation is published that is newer than that of the last pass. Cancel safe.
     pub(crate) async fn published(&mut self) {
         // The channel cannot close, since `self` has a sender.
         let _ = self.generations.changed().await;

@@ -1,5 +1,5 @@
 //! Writes the configured kernel arguments to an addon on the EFI system partition (ESP). An addon is a small EFI
-//! program whose arguments systemd-stub appends, whichever of the two system images it boots.
+//! program that holds kernel arguments. systemd-stub appends them to the kernel command line of either system image.
 
 use std::fs;
 

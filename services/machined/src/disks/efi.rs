@@ -115,9 +115,10 @@ impl Variables {
         self.write("BootNext", &number.to_le_bytes())
     }
 
-    /// Returns true if the firmware has started the entry of [`Variables::boot_once`]. The loader's own variables
-    /// cannot tell that, because they remain set if the loader fails and another one starts.
-    pub(super) fn has_booted_once(&self) -> bool {
+    /// Returns true if the firmware has started the entry of [`Variables::boot_once`]. This is read from `BootCurrent`
+    /// and not from the boot loader's variables, because those remain set if the loader fails and the firmware starts
+    /// another one.
+    pub(super) fn has_booted_one_time_entry(&self) -> bool {
         self.find(ONCE_DESCRIPTION).is_some_and(|number| self.points_to("BootCurrent", number))
     }
 
@@ -242,7 +243,7 @@ mod tests {
         assert!(variables.points_to("BootNext", 2));
         for current in 0..3 {
             variables.write("BootCurrent", &[current, 0]).unwrap();
-            assert_eq!(variables.has_booted_once(), current == 2);
+            assert_eq!(variables.has_booted_one_time_entry(), current == 2);
         }
         variables.cancel_once().unwrap();
         assert_eq!(["BootNext", "Boot0002"].map(|name| variables.read(name, GLOBAL)), [None, None]);

@@ -130,7 +130,8 @@ impl<'a> Changes<'a> {
     /// Waits until the list differs from the known list, and remembers the new one.
     pub(crate) async fn next(&mut self) -> Result<(), Error> {
         loop {
-            // The lists are compared because an event may also be a mere write to a device.
+            // An event in /dev does not imply that the disks have changed, since a write to a device also causes an
+            // event. The lists must therefore be compared.
             let current = list_devices(self.paths).await;
             if current != self.known {
                 self.known = current;
@@ -218,8 +219,8 @@ fn examine(paths: &Paths, block: block::Disk, mounted: &[String], booted: &Boote
 
 /// Derives the transport from the disk's place in /sys/devices.
 fn transport(location: &str) -> &'static str {
-    // Each entry is a part of the path and its transport. The first match wins, since SATA and USB disks are also SCSI
-    // targets.
+    // Each entry maps a substring of the path to a transport. The first match wins, since SATA and USB disks are also
+    // SCSI targets.
     let marks = [
         ("/nvme", "nvme"),
         ("/usb", "usb"),

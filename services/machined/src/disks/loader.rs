@@ -85,8 +85,8 @@ fn steps(old: &[u8], new: &[u8]) -> [Vec<u8>; 3] {
     [without_magic(old), without_magic(new), new.to_vec()]
 }
 
-/// Removes the loader's copy for a trial. If a power cut has left no valid loader, this installs the one from the image
-/// at `good` and returns true.
+/// Removes the loader's copy for a trial. If a power cut has damaged the installed loader, this function replaces it
+/// with the loader from the known-good image at `good`, and returns true.
 pub(super) fn clean_up(esp: &Path, good: &Path) -> Result<bool, Error> {
     files::remove(&esp.join(TRIAL_LOADER))?;
     if fs::read(esp.join(INSTALLED)).is_ok_and(|bytes| pe::Program::parse(&bytes).is_ok()) {

@@ -157,7 +157,7 @@ fn try_to_mount(paths: &Paths) -> Result<Option<String>, Error> {
     match mount(paths) {
         Err(init_api::Error::Rejected(reason)) => Ok(Some(reason)),
         // Mounting has revealed a stored configuration, which takes precedence over the caller's.
-        Ok(()) if !had_config && paths.stored_config().exists() => Err(resume(paths)),
+        Ok(()) if !had_config && paths.stored_config().exists() => Err(restart_for_late_disk(paths)),
         Ok(()) => Ok(None),
         Err(error) => Err(error.into()),
     }
@@ -176,7 +176,7 @@ pub(crate) async fn target(machine: &Arc<Machine>, request: &Install) -> Result<
 /// is a configuration.
 ///
 /// # Errors
-/// The disk or the image is refused, and nothing is erased; or writing fails.
+/// Fails before anything is erased if the disk or the image is refused. It also fails if writing fails.
 pub(crate) async fn install(
     machine: &Arc<Machine>,
     request: Install,
@@ -221,7 +221,8 @@ async fn wait_for_data(machine: &Arc<Machine>) -> Result<(), Error> {
         if !has_one_unused_disk {
             return Ok(false);
         }
-        // Only a rejection counts as failure. A timeout means that PID 1 is still checking the file system.
+        // Only a rejection by PID 1 counts as a failure to mount. A timeout means that PID 1 is still checking the file
+        // system.
         let is_rejected = matches!(mount(&machine.paths), Err(init_api::Error::Rejected(_)));
         Ok(!is_rejected)
     };
@@ -236,7 +237,7 @@ async fn wait_for_data(machine: &Arc<Machine>) -> Result<(), Error> {
 
 /// Asks PID 1 to restart machined, so that it uses the configuration on a disk that was mounted late. The current
 /// request cannot be served in any case, so this returns the error to answer it with.
-pub(crate) fn resume(paths: &Paths) -> Error {
+pub(crate) fn restart_for_late_disk(paths: &Paths) -> Error {
     restart(paths).map_or_else(Error::from, |()| Error::AppearedLate)
 }
 

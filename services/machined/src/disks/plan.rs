@@ -34,17 +34,19 @@ impl Plan {
     }
 }
 
-/// Lists the disks that PID 1 would consider mounting. If the boot medium has data, that is the only one. Otherwise it
-/// is every disk with data.
+/// Lists the disks that PID 1 would consider mounting. If the boot medium has data, only the boot medium is listed. If
+/// it has none, every disk with data is listed.
 pub(super) fn data_disks(disks: &[Disk]) -> Vec<&Disk> {
-    let is_own = |disk: &Disk| disk.has_data() && disk.is_boot_medium;
-    let has_own = disks.iter().any(is_own);
-    disks.iter().filter(|disk| if has_own { is_own(disk) } else { disk.has_data() }).collect()
+    let mut with_data: Vec<&Disk> = disks.iter().filter(|disk| disk.has_data()).collect();
+    if with_data.iter().any(|disk| disk.is_boot_medium) {
+        with_data.retain(|disk| disk.is_boot_medium);
+    }
+    with_data
 }
 
 /// Refuses a reset if another disk holds a machine's data, because the machine would start with that data afterwards.
 pub(super) fn check_reset(disks: &[Disk]) -> Result<(), Error> {
-    let other = disks.iter().filter(|disk| disk.has_data() && !disk.is_in_use).find(|disk| !disk.is_boot_medium);
+    let other = disks.iter().find(|disk| disk.has_data() && !disk.is_in_use && !disk.is_boot_medium);
     match other {
         Some(disk) => Err(unsuitable(disk, "would be used after a reset; remove it first")),
         None => Ok(()),
@@ -146,8 +148,8 @@ pub(super) fn select<'a>(disks: &'a [Disk], selector: &DiskSelector) -> Result<&
     }
 }
 
-/// Returns true if both entries are paths to one device. The WWID alone does not tell, because cheap USB bridges all
-/// have the same WWID.
+/// Returns true if both entries are paths to one device. The serial number and the size are compared along with the
+/// WWID, because cheap USB bridges all have the same WWID.
 fn is_same_device(one: &Disk, other: &Disk) -> bool {
     !one.wwid.is_empty() && (&one.wwid, &one.serial, one.block.size) == (&other.wwid, &other.serial, other.block.size)
 }

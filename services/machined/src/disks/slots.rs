@@ -1,9 +1,10 @@
 //! Manages the two slots for system images, A and B, on the EFI system partition (ESP). An upgrade writes the new image
 //! to the slot that is not running, and boots it once on trial.
 //!
-//! One slot is good: its file has no boot counter. The other, the spare, has a counter with no tries left, so the
-//! loader starts it only if a one-shot EFI variable names it. This works whichever slot has the newer version, and
-//! even if the loader cannot rename the file.
+//! The *good* slot holds the image that is known to work, and its file name has no boot counter. The file name of the
+//! other slot, the *spare*, has a counter with no tries left, so the loader starts the spare only if a one-shot EFI
+//! variable names it. This scheme works no matter which slot has the newer version, and even if the loader cannot
+//! rename the file.
 //!
 //! FAT has no journal, so a power cut may lose a file that is being renamed, or leave it under both names with shared
 //! clusters. Therefore a slot's file is renamed or removed only while the other slot is good. The same goes for
@@ -63,7 +64,8 @@ impl Slot {
     /// Finds the slot that a file belongs to, from its name or its path in UEFI's notation.
     fn of(path: &str) -> Option<Slot> {
         let name = path.rsplit(['\\', '/']).next()?.to_lowercase();
-        [Slot::A, Slot::B].into_iter().find(|slot| [".", "+"].iter().any(|next| name.starts_with(&slot.file(next))))
+        let owns_file = |slot: &Slot| name.starts_with(&slot.file(".")) || name.starts_with(&slot.file("+"));
+        [Slot::A, Slot::B].into_iter().find(owns_file)
     }
 
     /// Selects the slot's image among the files. If there are several, it takes the shortest name, which has no
@@ -125,17 +127,17 @@ pub(crate) async fn keep_running(machine: &Arc<Machine>) -> Result<(), Error> {
     exclusively(machine, |machine| Esp::find(machine)?.keep_running()).await
 }
 
-/// Like [`keep_running`], for a slot that has passed its trial. An image can bring a new boot loader, which is
-/// installed too if it has started this boot.
+/// Like [`keep_running`], for a slot that has passed its trial. If the image contains a new boot loader, and that
+/// loader has started the current boot, the loader is installed as well.
 ///
-/// Returns a message about the loader, or `None` if it was installed already.
+/// Returns a message about the new loader, or `None` if the image contains no new loader.
 ///
 /// # Errors
 /// The slots cannot be changed. A failure to install the loader is reported only in the message.
 pub(crate) async fn mark_good(machine: &Arc<Machine>) -> Result<Option<String>, Error> {
     exclusively(machine, |machine| {
         let esp = Esp::find(machine)?;
-        let has_new_loader_started = esp.variables.has_booted_once();
+        let has_new_loader_started = esp.variables.has_booted_one_time_entry();
         esp.keep_running()?;
         let install = || -> Result<Option<String>, Error> {
             let directory = esp.mount()?;
@@ -184,7 +186,8 @@ pub(crate) async fn write_spare(
         if directory.free_bytes()? < size + MIB {
             remove_old(&directory)?;
         }
-        // A newly created file is never read-only, which would keep the loader from renaming it to count boots.
+        // The file must not be read-only, because the loader renames it to count boots. Creating a new file ensures
+        // that.
         let mut file = File::create(&path).map_err(Error::at(&path))?;
         let written = source(&mut file).and_then(|()| file.sync_all()).map_err(Error::Transfer);
         drop(file);
@@ -228,7 +231,8 @@ pub(crate) async fn arm(machine: &Arc<Machine>, length: Duration) -> Result<(), 
         let files = esp.mount()?.files()?;
         let image = spare.image(&files).ok_or(Error::Slots("its spare slot is empty"))?;
         esp.variables.set_text(variables::TRIAL, Some(&length.as_secs().to_string()))?;
-        // The loader's name for an entry leaves out the counter.
+        // The loader identifies an entry by its file name without the boot counter, so the ending `GOOD` is used even
+        // for the spare slot.
         esp.variables.set_text(variables::ONE_SHOT, Some(&spare.file(GOOD)))?;
         if let Err(error) = esp.arm_loader(image) {
             machine.console_warn(&format!("upgrade: continuing with the installed boot loader: {error}"));
@@ -372,7 +376,7 @@ impl SlotDirectory {
     fn rename(&self, from: &str, to: &str) -> Result<(), Error> {
         let to = self.path(to);
         let sync = |path: &Path| File::open(path)?.sync_all();
-        // The file is synced before the directory: until then, its new directory entry says that it is empty.
+        // Sync the file before the directory. Until the file is synced, its new directory entry has a size of zero.
         let renamed = fs::rename(self.path(from), &to).and_then(|()| sync(&to)).and_then(|()| sync(&self.path("")));
         renamed.map_err(Error::at(&to))
     }

@@ -59,7 +59,8 @@ fn identify(device: &File, size: u64) -> Option<(&'static str, String)> {
     Some((fstype, in_directory.unwrap_or_else(|| label.to_owned())))
 }
 
-/// Reads the label at the beginning of FAT's root directory. Windows leaves the copy in the boot sector at `NO NAME`.
+/// Reads the label at the beginning of FAT's root directory. The boot sector has a copy of the label, but that copy is
+/// unreliable, because Windows leaves it set to `NO NAME`.
 fn fat_label(device: &File, boot_sector: &[u8]) -> Option<String> {
     const VOLUME_ID: u8 = 0x08;
     const ARCHIVE: u8 = 0x20;

@@ -98,7 +98,7 @@ impl Writer<'_> {
 
     /// Formats STATE and DATA, or a user volume, unless they are formatted.
     pub(super) fn format(&self, table: &mut Table) -> Result<(), Error> {
-        // On a system disk (`is_corten`), STATE and DATA are formatted even if it also has a VOLUME partition.
+        // A disk that has STATE and DATA (`is_corten`) is a system disk, so any VOLUME partition on it is ignored.
         let parts = match table.find(VOLUME) {
             Some(volume) if !table.is_corten() => vec![(VOLUME, volume.name.as_str())],
             _ => vec![(STATE, "STATE"), (DATA, "DATA")],
@@ -135,7 +135,8 @@ impl Writer<'_> {
         });
     }
 
-    /// Opens the disk for synchronous writes. The kernel refuses if anything has claimed it or a partition.
+    /// Opens the disk for synchronous writes. This fails if the disk or one of its partitions is in use, for example
+    /// because it is mounted.
     fn open(&self) -> Result<File, Error> {
         let path = self.paths.at(&self.disk.device);
         File::options().read(true).write(true).custom_flags(O_EXCL | O_DSYNC).open(&path).map_err(Error::at(&path))

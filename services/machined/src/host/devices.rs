@@ -78,7 +78,7 @@ pub(crate) async fn review(machine: &Machine, old: Option<&Config>, new: &Config
     let mut notes = review_nics(competing_before, competing, &found)?;
     notes.extend(overlap_notes(classes, &changed, &found));
     // A scan sees neither MIG instances (partitions of a GPU) nor the virtual functions that this change is about to
-    // create. With either of them, a class that selects nothing in the scan may still be correct.
+    // create. If the configuration asks for such devices, a class that selects nothing in the scan may be correct.
     let adds_functions = !new.sriov.is_empty() && old.is_none_or(|old| old.sriov != new.sriov);
     if new.settings.mig.is_empty() && !adds_functions {
         notes.extend(changed.iter().filter_map(|class| selects_nothing(class, &found)));
@@ -119,8 +119,8 @@ fn selects_nothing(class: &Class, found: &[Device]) -> Option<String> {
     ))
 }
 
-/// Returns a note if an address pool of the class could give a pod `own`, which is an address of the machine. A
-/// pool never gives out its gateway, so the machine may have that address.
+/// Returns a note if an address pool of the class could assign the machine's address `own` to a pod. A pool never
+/// assigns its gateway address, so there is no note if the machine is the pool's gateway.
 fn own_address_note(class: &Class, own: IpAddr) -> Option<String> {
     let mut pools = class.network.pools.iter();
     let pool = pools.find(|pool| (pool.range.0..=pool.range.1).contains(&own) && pool.gateway != Some(own))?;
@@ -131,10 +131,11 @@ fn own_address_note(class: &Class, own: IpAddr) -> Option<String> {
 }
 
 /// Rejects a class that selects a whole NIC while the machine's network uses all NICs. `before` and `classes` are the
-/// [`competing_classes`] of the old and the new configuration. If `before` already selected the NIC, there is only a
-/// note, so that other changes remain possible.
+/// [`competing_classes`] of the old and the new configuration. If `before` already selected the NIC, the conflict
+/// causes only a note, so that it does not block unrelated changes of the configuration.
 ///
-/// The network cannot leave such NICs out by itself, since one of them may be the only way to reach the machine.
+/// machined cannot resolve the conflict by excluding the selected NICs from its own network, since one of them may be
+/// the only way to reach the machine.
 fn review_nics(before: &[Class], classes: &[Class], found: &[Device]) -> Result<Vec<String>, Conflicts> {
     let uncontested_before = found.iter().filter(|device| contested(before, device).is_none());
     let errors: Vec<String> = uncontested_before.filter_map(|device| contested(classes, device)).collect();

@@ -165,7 +165,7 @@ async fn drain(file: &Arc<File>, out: &Out) -> io::Result<bool> {
 fn tail_start(file: &mut File, lines: usize) -> io::Result<u64> {
     let mut end = file.metadata()?.len();
     // The tail starts after the line break that precedes its first line, so one extra break has to be found. If the
-    // file does not end with a line break, one fewer is needed.
+    // file does not end with a line break, its last line has no break to count, and the loop subtracts one.
     let mut breaks_to_find = lines + 1;
     let mut is_last_chunk = true;
     while end > 0 {

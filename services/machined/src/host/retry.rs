@@ -1,5 +1,5 @@
 //! Retries for the parts of machined that can fail for outside reasons, for example because pods have used up the
-//! inotify instances. Ending the process would not help then, and would close the machine API.
+//! inotify instances. Exiting would not fix such a failure, and would make the machine API unavailable.
 
 use std::fmt::Display;
 use std::time::Duration;

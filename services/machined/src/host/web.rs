@@ -25,13 +25,13 @@ pub(crate) fn client(paths: &Paths, ca: Option<&str>) -> Result<Client, pki::Err
 
 pub(crate) type Chunks = BoxStream<'static, io::Result<Vec<u8>>>;
 
-/// Starts to download a URL, and returns the chunks of the body. If `verifies` is set, an HTTPS server needs a
+/// Starts to download a URL, and returns the chunks of the body. If `verify_tls` is set, an HTTPS server needs a
 /// certificate from a public CA.
 ///
 /// # Errors
 /// The request fails, or the status after redirects is not 200.
-pub(crate) async fn get(paths: &Paths, url: &Uri, verifies: bool) -> Result<Chunks, Failure> {
-    let client = if verifies { client(paths, None)? } else { Client::new(pki::unverified_client()) };
+pub(crate) async fn get(paths: &Paths, url: &Uri, verify_tls: bool) -> Result<Chunks, Failure> {
+    let client = if verify_tls { client(paths, None)? } else { Client::new(pki::unverified_client()) };
     let response = client.follow(Request::get(url).body(Bytes::new())?).await?;
     match response.status() {
         StatusCode::OK => {

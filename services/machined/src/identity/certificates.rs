@@ -32,7 +32,7 @@ impl Certificate {
     }
 
     /// Returns the certificate's name, and the Unix time at which it expires.
-    pub(crate) fn end(&self) -> (&str, i64) {
+    pub(crate) fn expiry(&self) -> (&str, i64) {
         (&self.name, self.info.not_after)
     }
 
@@ -42,7 +42,7 @@ impl Certificate {
     }
 }
 
-/// Lists the CAs that sign for this machine, each with its field.
+/// Lists the CAs that sign for this machine, each as the name of its configuration field and its PEM certificate.
 pub(crate) fn issuers(config: &Config) -> Vec<(&'static str, &str)> {
     let mut all = vec![("machine.ca", config.machine.ca_cert.as_str()), ("cluster.ca", &config.cluster.ca_cert)];
     if let Role::ControlPlane(keys) = &config.role {
@@ -157,7 +157,7 @@ mod tests {
             let found = (evaluate_leaves(&own, now).0, evaluate_authorities(&authorities, now).0);
             assert_eq!(found, (of_leaves, of_authorities), "day {day}");
         }
-        // Each call of `configuration` makes new CAs, so these certificates are from other CAs.
+        // Each call of `configuration` makes new CAs, so the new configuration's CAs have not issued `files`.
         let inherited = leaves(&configuration(), &files);
         assert!(inherited.iter().all(|certificate| certificate.is_due(pki::now())));
         assert!(evaluate_leaves(&inherited, pki::now()).1.contains("is not from the current CA"));

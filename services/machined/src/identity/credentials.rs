@@ -269,8 +269,9 @@ fn control_plane_files(config: &Config, keys: &ControlPlane, node: &Node) -> Res
 /// Derives the CA with which aggregated API servers authenticate the API server. It must not be the cluster CA, which
 /// signs certificates on request.
 ///
-/// The CA is derived from the service account key, so it needs no secret of its own and is rotated with that key. This
-/// works during a rotation too, because machines also hold the private keys of the other accepted service account keys.
+/// The CA is derived from the service account key, so it needs no secret of its own and is rotated with that key.
+/// During a rotation, a machine can derive both the old and the new CA, because its configuration has the private key
+/// of every accepted service account key.
 pub(crate) fn front_proxy_ca(service_account_key: &str) -> Result<Ca, Error> {
     Ca::derive("front-proxy-ca", service_account_key)
 }

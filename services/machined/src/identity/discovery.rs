@@ -162,7 +162,8 @@ async fn broadcast_address(own: IpAddr) -> std::io::Result<SocketAddr> {
     Ok(SocketAddrV6::new(ALL_NODES, PORT, 0, entry.interface).into())
 }
 
-/// Asks the segment for the other control-plane machines, in the family of the node IP.
+/// Broadcasts a query for the other control-plane machines on the local network segment, and collects the answers for
+/// the duration of `window`. The query uses the IP family of the node IP.
 pub(crate) async fn broadcast(config: &Config, node: &Node, window: Duration) -> Vec<IpAddr> {
     let deadline = Instant::now() + window;
     let mut found = Vec::new();
@@ -186,8 +187,8 @@ pub(crate) async fn broadcast(config: &Config, node: &Node, window: Duration) ->
     found
 }
 
-/// Answers the broadcasts for the cluster of `config` with the address that `own` returns, if any, and records
-/// their senders. Returns only if the socket fails.
+/// Listens for broadcasts that ask for the cluster of `config`, and records their senders. Each broadcast is answered
+/// with the address that `own` returns, or left unanswered if `own` returns `None`. Returns only if the socket fails.
 pub(crate) async fn answer<F: Future<Output = Option<IpAddr>>>(
     machine: &Machine,
     config: impl Fn() -> std::sync::Arc<Config>,

@@ -239,8 +239,8 @@ async fn connect(
     node: &Node,
     host: &str,
 ) -> Result<machine_client::Client, JoinError> {
-    // The server must have a name that only control-plane machines get. Checking its address would also accept a
-    // worker, which must not see the token.
+    // The server's certificate must have a name that only control-plane machines get. If the certificate were checked
+    // against `host` instead, a worker could pass the check, and a worker must not see the token.
     let name = Some(discovery::CONTROL_PLANE_NAME);
     // The request must come from one of the Node's addresses. With IPv6, the kernel may prefer a different address from
     // SLAAC, so the source is set explicitly.
@@ -308,8 +308,9 @@ fn load(paths: &Paths, config: &Config, node: &Node) -> Option<PerIdentity<Issue
     let mut found = PerIdentity::new();
     for (identity, wanted) in node_requests(&node.hostname, &node.addresses, &[]) {
         let issued_pair = stored(identity, &wanted);
-        // A missing or expired optional certificate is left out. Any other missing certificate makes the result `None`.
-        if identity.is_optional() && !issued_pair.as_ref().is_some_and(is_unexpired) {
+        // A missing or expired optional certificate is left out. A missing required one makes the result `None`.
+        let is_usable = || issued_pair.as_ref().is_some_and(is_unexpired);
+        if identity.is_optional() && !is_usable() {
             continue;
         }
         found.push((identity, issued_pair?));

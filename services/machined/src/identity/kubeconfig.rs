@@ -12,8 +12,8 @@ pub(crate) const OWN_SERVER: &str = "/etc/kubernetes/kube-scheduler.conf";
 
 /// Renders a kubeconfig with one context and embedded credentials.
 pub(crate) fn render(cluster: &str, user: &str, server: &str, ca_pem: &str, identity: &Issued) -> String {
-    // The user entry gets this name too, so that it is unique across clusters. When kubectl merges several files, it
-    // keeps only the first entry of each name.
+    // Both the context and the user entry are named `USER@CLUSTER`, so that their names are unique across clusters.
+    // When kubectl merges several files, it keeps only the first entry of each name.
     let context = format!("{user}@{cluster}");
     format!(
         "apiVersion: v1\nkind: Config\ncurrent-context: {context:?}\ncontexts:\n- name: {context:?}\n  context:\n    cluster: {cluster:?}\n    user: {context:?}\n\

@@ -54,8 +54,8 @@ pub(crate) async fn add(machine: &Machine, more: impl IntoIterator<Item = String
     uncancellable(STATE_WRITES.run(store)).await
 }
 
-/// Returns the task that follows the other control-plane machines. From now on, users' API calls wait for that task to
-/// catch up, even before it is spawned.
+/// Returns the future that streams revocations from the other control-plane machines. Users' API calls wait for the
+/// future to catch up from the moment this function is called, even if the future has not been spawned yet.
 pub(crate) fn follow(
     machine: Arc<Machine>,
     peers: impl Fn() -> BTreeSet<String>,
@@ -87,7 +87,7 @@ async fn follow_all(machine: &Machine, peers: impl Fn() -> BTreeSet<String>) {
         let streams = join_all(hosts.iter().map(|host| follow_one(machine, host)));
         let discovered = async {
             while peers() == hosts {
-                // The sender lives as long as the machine.
+                // `changed` cannot fail, because the channel's sender lives as long as the machine.
                 let _ = timeout(PEERS_INTERVAL, api_servers.changed()).await;
             }
         };
@@ -101,8 +101,12 @@ async fn follow_all(machine: &Machine, peers: impl Fn() -> BTreeSet<String>) {
 
 /// Asks all hosts for their revocations, and returns true if this machine cannot have missed any now.
 ///
-/// This requires an answer from one host that is up to date itself, or else from all hosts. Since some hosts may be
-/// gone for good, it also suffices that this machine is part of a quorum of the store (Corten's etcd).
+/// The machine has caught up if one of these conditions holds:
+///
+/// - A host that is up to date itself has answered.
+/// - All hosts have answered.
+/// - This machine is part of a quorum of the store (Corten's etcd). This condition is needed because some hosts may be
+///   gone for good.
 async fn catch_up(machine: &Machine, hosts: &BTreeSet<String>) -> bool {
     let has_quorum = *machine.membership.state.borrow() == MemberState::Member;
     let ask = |host| timeout(CATCH_UP_TIMEOUT, subscribe(machine, host));

@@ -91,8 +91,8 @@ pub(crate) fn own_fingerprint(paths: &Paths) -> String {
     pki::fingerprint(&std::fs::read(paths.at("/run/machine-id")).unwrap_or_default())
 }
 
-/// Returns the Unix time just before this machine got its ID. Certificates for its name that were issued later may be
-/// its own, and must not be revoked.
+/// Returns the Unix time just before this machine got its ID. A certificate that was issued for the machine's name
+/// after that time may belong to this machine, and must not be revoked.
 fn machine_id_time(paths: &Paths) -> Option<i64> {
     let modified = |path| std::fs::metadata(paths.at(path)).ok()?.modified().ok();
     let time = modified("/var/lib/corten/machine-id").or_else(|| modified("/run/machine-id"))?;
@@ -136,9 +136,10 @@ async fn follow(machine: &Machine, name: &str) -> Result<(), client::Error> {
     let own = own_fingerprint(&machine.paths);
     let record = Record::get(&api, name).await?;
     let is_taken = !record.tenure.is_vacant() && !record.tenure.is_held_by(&own);
-    // A worker's name is left alone, so that a mistyped host name does not revoke that worker. A running worker has a
-    // Lease from joining, which is separate from the Lease of the tenure. A worker that the autoscaler has powered off
-    // has no Lease from joining, but its Machine says that it sleeps.
+    // This machine never claims a name that belongs to a worker, so that a mistyped host name cannot revoke the
+    // worker's certificates. A running worker is recognized by the Lease that reserved its name when it joined, which
+    // is separate from the tenure's Lease. A worker that the autoscaler has powered off has no such reservation, and is
+    // recognized by the status of its Machine object.
     if lease(&api, &join::lease_name(name)).await?.is_some()
         || (is_taken && matches!(Lifecycle::get(&api, name).await, Ok(Lifecycle::Sleeping)))
     {

@@ -31,8 +31,8 @@ const INITIAL_TOKEN_TTL: Duration = Duration::from_secs(24 * 3600);
 /// Creates the Secret for the configuration's token, once in the life of a cluster.
 pub(crate) async fn bootstrap(machine: Arc<Machine>, token: Option<String>) {
     let Some(token) = token else { return };
-    // Wait until this machine is an active member. If it has joined or restored an existing cluster, the marker exists
-    // by then, so no token is created.
+    // Wait until this machine is an active member. A machine that has joined or restored an existing cluster already
+    // has the marker file when it becomes active, so it creates no token.
     let _ =
         machine.membership.state.subscribe().wait_for(|member_state| member_state.inactive_reason().is_none()).await;
     let mut backoff = Backoff::default();

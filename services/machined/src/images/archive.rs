@@ -27,7 +27,7 @@ pub(super) enum Entry {
     /// Another name for the entry at this path. `docker save` uses links for repeated layers.
     Link(String),
     /// A manifest generated during the import.
-    Made(Vec<u8>),
+    Generated(Vec<u8>),
 }
 
 /// A range of the tar file, with a read position of its own.
@@ -101,7 +101,9 @@ impl Archive {
         for _ in 0..MAX_LINKS {
             match self.entries.get(&clean(path)) {
                 Some(Entry::File(section)) => return sized(Box::new(section.clone()), section.size),
-                Some(Entry::Made(bytes)) => return sized(Box::new(io::Cursor::new(bytes.clone())), bytes.len() as u64),
+                Some(Entry::Generated(bytes)) => {
+                    return sized(Box::new(io::Cursor::new(bytes.clone())), bytes.len() as u64);
+                }
                 Some(Entry::Link(target)) => path = target,
                 None => break,
             }

@@ -75,8 +75,8 @@ pub(super) async fn record(machine: &Machine, entries: HashMap<String, CatalogEn
 pub(super) enum Step {
     /// The other entry is not newer, or its image cannot run on this machine.
     Ignore,
-    /// Only the version differs, so it is enough to record that.
-    Note,
+    /// Both entries have the same digest, so only the newer version has to be recorded.
+    RecordVersion,
     Fetch,
     Remove,
 }
@@ -87,7 +87,7 @@ pub(super) fn step(own: &CatalogEntry, other: &CatalogEntry) -> Step {
     if !is_newer {
         Step::Ignore
     } else if other.digest == own.digest {
-        Step::Note
+        Step::RecordVersion
     } else if other.digest.is_empty() {
         Step::Remove
     } else if other.platforms.iter().any(|name| platform::rank_alone(name).is_some()) {

@@ -70,7 +70,7 @@ pub(super) struct Layer {
 /// machine.
 #[derive(Debug, Default)]
 pub(super) struct Content {
-    /// Each blob comes before the blobs that refer to it.
+    /// Children come before their parents: layers before their manifest, and manifests before their index.
     pub(super) blobs: Vec<Blob>,
     /// The platforms for which the archive has all blobs.
     pub(super) platforms: BTreeSet<String>,

@@ -33,7 +33,7 @@ impl Saved {
         let manifest = json!({"schemaVersion": 2, "mediaType": MANIFEST, "config": config, "layers": layers?});
         let bytes = manifest.to_string().into_bytes();
         let target = describe(MANIFEST, digest(&bytes), bytes.len() as u64);
-        archive.add(blob_path(&target.digest), Entry::Made(bytes));
+        archive.add(blob_path(&target.digest), Entry::Generated(bytes));
         Ok(target)
     }
 }

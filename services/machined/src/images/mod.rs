@@ -156,7 +156,7 @@ async fn keep(machine: Arc<Machine>, archive: Archive, images: Vec<Image>, origi
         if kept.iter().any(|name| version(name) < catalog::get(&machine, name).version) {
             continue;
         }
-        // With `no_keep`, only the names that are in the catalog already are updated there.
+        // With `no_keep`, the import updates existing entries of the catalog, but adds no new ones.
         if matches!(origin, Origin::Administrator { no_keep: true }) {
             kept.retain(|name| catalog::is_kept(&machine, name));
         }

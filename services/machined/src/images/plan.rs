@@ -76,8 +76,8 @@ pub(super) fn plan(archive: &mut Archive, fallback: &str) -> Result<Plan, Import
             }
         }
     }
-    // If several images have the same name, the image with the best platform (the lowest rank) gets the name. The sort
-    // is stable, so reversing first makes the archive's last image win a tie.
+    // If several images have the same name, the image with the best platform (the lowest rank) gets the name. Among
+    // images of equal rank, the last one in the archive wins, because the list is reversed before the stable sort.
     images.reverse();
     images.sort_by_key(|image| image.root.rank);
     let mut taken = BTreeSet::new();

@@ -121,7 +121,7 @@ async fn adopt_without_transfer(machine: Arc<Machine>, theirs: Entries) -> Resul
     for (name, entry) in theirs {
         let own = catalog::get(&machine, &name);
         match catalog::step(&own, &entry) {
-            Step::Note => {
+            Step::RecordVersion => {
                 // The image stays as it is, and only its version advances.
                 new_versions.insert(name, CatalogEntry { version: entry.version, ..own });
             }

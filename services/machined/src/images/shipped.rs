@@ -14,7 +14,7 @@ use super::{ImportError, read};
 use crate::machine::Machine;
 
 const DIRECTORY: &str = "/usr/share/corten/images";
-/// How often an import is retried after a transient error. With the backoff, this allows about two minutes.
+/// The maximum number of retries after transient errors. With the backoff, the retries take about two minutes.
 const RETRIES: u32 = 60;
 
 fn archives(machine: &Machine) -> BTreeSet<PathBuf> {

@@ -37,7 +37,7 @@ const FOUND_WITHIN: Duration = Duration::from_secs(60);
 /// The key and value of the label that keeps the kubelet from garbage-collecting an image.
 const PINNED: (&str, &str) = ("io.cri-containerd.pinned", "pinned");
 
-/// The label with a lease's expiry time. It cleans up the lease of an import that was interrupted.
+/// The label with a lease's expiry time, after which containerd deletes the lease of an interrupted import.
 const EXPIRES: &str = "containerd.io/gc.expire";
 
 pub(super) struct Store {
@@ -87,8 +87,8 @@ impl Store {
         Ok(found.map_err(|status| failed(&format!("failed to look up {reference}"), status))?.into_inner().image)
     }
 
-    /// Polls until the CRI plugin finds the image under all its names, and reports it as pinned if `is_pinned` is set.
-    /// The plugin learns of new names in the background, and sends no event.
+    /// Polls until the CRI plugin finds the image under all its names. If `is_pinned` is set, the plugin must also
+    /// report the image as pinned. The plugin learns of new names in the background, and sends no event.
     pub(super) async fn wait_until_found(&mut self, image: &Image, is_pinned: bool) -> Result<(), ImportError> {
         let deadline = tokio::time::Instant::now() + FOUND_WITHIN;
         let mut backoff = Backoff::new(Duration::from_millis(5), Duration::from_secs(1));
@@ -175,7 +175,8 @@ impl Store {
         let feeding = tokio::task::spawn_blocking(move || feed(reader, &copy, &reference, &sender));
         let result = self.send(receiver, lease).await;
         // `result` is the outcome of the RPC, and `fed` is the outcome of reading the archive. If containerd already
-        // has the blob, a read error does not matter. Otherwise a read error is reported first, as the likely cause.
+        // has the blob, a read error does not matter. If the RPC has failed for any other reason, a read error is
+        // reported instead of the RPC's error, since it is the likely cause.
         let fed = feeding.await.map_err(|e| ImportError::Format(e.to_string()))?;
         match result {
             Ok(()) => fed,

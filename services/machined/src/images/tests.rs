@@ -134,15 +134,14 @@ fn the_later_change_wins() {
     };
     // `own` and `other` are the (version, digest) of one name in this machine's catalog and in another machine's.
     // Version 0 is an unknown name, and an empty digest is a removal. `architecture` is that of the other's image.
-    // `Step::Note` means that only the newer version is recorded, because the digest is the same.
     for (own, other, architecture, expected) in [
         ((0, ""), (1, "a"), OWN, Step::Fetch),
         ((1, "b"), (2, "a"), OWN, Step::Fetch),
         ((1, "b"), (2, "a"), "s390x", Step::Ignore),
         ((1, "a"), (1, "a"), OWN, Step::Ignore),
-        ((1, "a"), (2, "a"), OWN, Step::Note),
+        ((1, "a"), (2, "a"), OWN, Step::RecordVersion),
         ((1, "a"), (2, ""), OWN, Step::Remove),
-        ((0, ""), (2, ""), OWN, Step::Note),
+        ((0, ""), (2, ""), OWN, Step::RecordVersion),
         ((2, ""), (1, "a"), OWN, Step::Ignore),
     ] {
         assert_eq!(step(&entry(own, OWN), &entry(other, architecture)), expected, "{own:?} {other:?}");

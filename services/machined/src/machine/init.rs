@@ -36,7 +36,8 @@ impl Init {
     /// Stops a service and waits for its process to exit.
     ///
     /// # Errors
-    /// Fails if init rejects the request, or on timeout, in which case the service is started again.
+    /// Fails if PID 1 rejects the request, or if the service does not exit in time. After a timeout, PID 1 is asked to
+    /// start the service again.
     pub(crate) async fn stop(&self, name: &str) -> Result<(), Error> {
         self.call(Request::ServiceStop(name.to_owned())).await?;
         let Some(pid) = process_of(&self.call(Request::ServiceList).await?, name) else { return Ok(()) };

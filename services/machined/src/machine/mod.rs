@@ -79,7 +79,8 @@ pub(crate) enum RevocationSync {
 }
 
 impl RevocationSync {
-    /// Returns true if revocations may be missing. A machine that has not joined has nobody to ask.
+    /// Returns true if revocations may be missing. `NotStarted` does not count as stale, because a machine that has not
+    /// joined a cluster has nobody to ask.
     pub(crate) fn is_stale(self) -> bool {
         !matches!(self, Self::NotStarted | Self::Current)
     }
@@ -124,8 +125,8 @@ pub(crate) struct Images {
 #[derive(Debug, Default)]
 pub(crate) struct Membership {
     pub(crate) state: watch::Sender<MemberState>,
-    /// Held while the data or the members of the store (Corten's etcd) change. The number counts the changes by
-    /// administrators, so that a decision that was made before such a change can be discarded.
+    /// Held while the data or the members of the store (Corten's etcd) change. The guarded number counts the changes
+    /// that administrators have made, so that a decision from before an administrator's change can be discarded.
     pub(crate) changes: Mutex<u64>,
     /// Held for writing while this machine bootstraps the cluster, so that another machine that bootstraps at the same
     /// time can detect the conflict.
@@ -138,7 +139,7 @@ pub(crate) struct Membership {
     /// Wakes the task that reconciles the membership.
     pub(crate) wake: Notify,
     /// Tells the firewall that this machine's saved list of the store's members has changed.
-    pub(crate) recorded: Notify,
+    pub(crate) members_saved: Notify,
     /// Notifies its receivers when the endpoints of the Service `kubernetes` change.
     pub(crate) api_servers: watch::Sender<()>,
 }

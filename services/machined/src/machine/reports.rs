@@ -47,7 +47,7 @@ pub(crate) enum Holder {
     ThisMachine,
     Other(Ipv4Addr),
     /// This machine cannot take part in electing the holder. The text gives the reason.
-    Unknown(String),
+    Ineligible(String),
 }
 
 impl fmt::Display for Holder {
@@ -56,7 +56,7 @@ impl fmt::Display for Holder {
             Self::Undecided => f.write_str("has no holder yet"),
             Self::ThisMachine => f.write_str("is held by this machine"),
             Self::Other(address) => write!(f, "is held by {address}"),
-            Self::Unknown(reason) => write!(f, "cannot be held by this machine: {reason}"),
+            Self::Ineligible(reason) => write!(f, "cannot be held by this machine: {reason}"),
         }
     }
 }

@@ -32,7 +32,7 @@ impl Operation {
         let mut state = self.observe().await?;
         let existing = state.volumes.iter().find(|volume| volume.metadata.name == name).cloned();
         // The record comes from a machine, which could falsely report another claim's volume as belonging to this
-        // claim. Such a volume is therefore accepted only if the user has chosen it by name.
+        // claim. A volume whose LocalVolume names another claim is therefore accepted only if the user has named it.
         let owner = existing.as_ref().map(|volume| volume.spec.claim_ref.to_string());
         if request.volume.is_empty() && owner.is_some_and(|owner| owner != claim.to_string()) {
             return Err(Error::NoSuchVolume);
@@ -63,8 +63,8 @@ impl Operation {
     }
 }
 
-/// Picks the volume from those that the client has found on the machines. Without a name, the claim must have had
-/// exactly one of them.
+/// Picks the volume from the candidates that the client has found on the machines. If the request names no volume,
+/// exactly one candidate must have belonged to the claim.
 pub(super) fn choose(request: &VolumeBindRequest, claim: &Claim) -> Result<Found, Error> {
     let is_wanted = |volume: &&Volume| {
         if request.volume.is_empty() {
@@ -169,6 +169,7 @@ pub(super) fn request_body(
     let current = state.bound();
     match (current, &state.persistent_volume) {
         (Some(current), _) if current.metadata.name != record.id => plan::check_is_unused(state, current)?,
+        // The claim already has the requested volume, and pods can use it, so there is nothing to request.
         (Some(current), _) if current.spec.node_name == *node && current.is_available() && !current.spec.sealed => {
             return Ok(None);
         }
@@ -207,6 +208,7 @@ pub(super) fn stage(state: &ClaimState, name: &str) -> Result<Stage, Error> {
         return Ok(Stage::Waiting(format!("waiting for {node}")));
     }
     match &volume.status.problem {
+        // The node retries after a problem with the reason `Failed`, so the wait continues.
         Some(problem) if problem.reason == Reason::Failed => Ok(Stage::Waiting(format!("{node}: {}", problem.message))),
         Some(problem) => Err(Error::CannotBind(format!("{node}: {}", problem.message))),
         None if !is_switching && bound.is_some_and(|bound| bound != name) => {

@@ -79,7 +79,7 @@ mod tests {
         let claim = restore("data", "10Mi", None).unwrap();
         assert_eq!(claim["metadata"]["labels"], json!({"app": "db"}));
         assert_eq!(claim["metadata"]["annotations"], json!({"owner": "helm", RESTORE_ANNOTATION: BACKUP}));
-        // The request is rounded up to 16 MiB again.
+        // The request stays at 10Mi, because provisioning rounds it up to 16 MiB, which is enough for the backup.
         let spec = json!({"accessModes": ["ReadWriteOncePod"], "storageClassName": "fast", "volumeMode": "Filesystem",
             "resources": {"requests": {"storage": "10Mi"}}});
         assert_eq!(claim["spec"], spec);

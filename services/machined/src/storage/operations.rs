@@ -54,7 +54,7 @@ impl Operation {
         let is_replacement = matches!(start, Start::CreateVolume(_));
         let outcome = self.execute(start, Some(&request.backup)).await?;
         if outcome == plan::WAITS_FOR_POD {
-            // The backup may have been pruned before it was marked as in use.
+            // Check that the backup still exists, since it may have been pruned before it was marked as in use.
             repository.about(&request.backup).await?;
         }
         let kept = "; unless the old volume is lost, it stays as released until you delete its LocalVolume";
@@ -88,8 +88,9 @@ impl Operation {
                     .await?
             }
         };
-        // Only a restore gets here, because a move always replaces a volume. Without a selected node, nothing is
-        // provisioned until a pod is scheduled, so the backup only has to be kept until then.
+        // Only a restore gets here, because a move always replaces a volume. If the claim has no selected node, no
+        // volume is provisioned until a pod is scheduled. In that case, the command does not wait for the volume, but
+        // only until the backup is protected from pruning.
         let has_node = claim["metadata"]["annotations"][SELECTED_NODE].is_string();
         let Some(backup) = backup else { return Err(Error::NotLocal) };
         let stage = || async {

@@ -46,11 +46,11 @@ impl Cluster {
     pub(crate) fn describe(&self, Backup { id, cluster, is_pinned }: Backup) -> VolumeBackup {
         // A backup from an earlier release does not name its cluster. A volume's name contains a UID, so such a backup
         // belongs to this cluster if this cluster has the backup's volume.
-        let is_own = cluster == UNKNOWN_CLUSTER && self.volumes.contains(&id.volume);
+        let is_own_legacy_backup = cluster == UNKNOWN_CLUSTER && self.volumes.contains(&id.volume);
         VolumeBackup {
             id: id.to_string(),
             time: id.time.to_string(),
-            cluster: if is_own { self.id.clone() } else { cluster },
+            cluster: if is_own_legacy_backup { self.id.clone() } else { cluster },
             pinned: is_pinned,
             of_bound_volume: self.bound_volumes.contains(&id.volume),
             claim: Some(VolumeClaim { namespace: id.namespace, name: id.claim }),

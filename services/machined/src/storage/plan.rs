@@ -201,8 +201,8 @@ fn claim_patch(state: &ClaimState, claim: &Value, request: &Restore, about: &Abo
     Ok(json!({"metadata": {"resourceVersion": version, "annotations": annotations(request)}}))
 }
 
-/// Returns the name of the given or the default StorageClass, provided that the class makes volumes of `local-storage`
-/// that are backed by image files. Any other class would ignore the backup, and provide an empty volume.
+/// Returns `name`, or the name of the default StorageClass if `name` is `None`. Fails unless the class provisions
+/// `local-storage` volumes in image files, because any other class would ignore the backup and provide an empty volume.
 pub(super) fn own_class<'a>(state: &'a ClaimState, name: Option<&'a str>) -> Result<&'a str, Error> {
     let name = name.or(newest_class(state.classes.iter().filter(|class| is_default_class(class)))).unwrap_or_default();
     let has_images = |class: &Value| class["provisioner"] == DRIVER && class["parameters"]["type"] != "directory";
@@ -254,12 +254,13 @@ pub(super) struct StrandedPod<'a> {
 pub(super) fn stranded<'a>(state: &'a ClaimState, node: &str) -> Vec<StrandedPod<'a>> {
     let is_finished = |pod: &Value| matches!(pod["status"]["phase"].as_str(), Some("Succeeded" | "Failed"));
     // A pod with an empty node name is not scheduled yet, and can still follow the volume.
-    let elsewhere = state.pods.iter().filter(|pod| !["", node].contains(&node_of(pod)) && !is_finished(pod));
+    let is_on_other_node = |pod: &Value| !node_of(pod).is_empty() && node_of(pod) != node;
+    let elsewhere = state.pods.iter().filter(|pod| is_on_other_node(pod) && !is_finished(pod));
     elsewhere.map(|pod| StrandedPod { pod, is_node_gone: !state.is_ready(node_of(pod)) }).collect()
 }
 
-/// Returns the progress of the backup that was requested in `generation` of the volume. A backup for a later request
-/// counts too.
+/// Returns the progress of the backup that was requested in `generation` of the volume. If a later request has replaced
+/// that request, the backup for the later request completes the operation.
 pub(super) fn backup_stage(volume: &LocalVolume, generation: i64) -> Result<Stage, Error> {
     let backup = &volume.status.backup;
     let node = &volume.spec.node_name;
@@ -325,8 +326,9 @@ pub(super) fn claim_stage(claim: &Value, volumes: &[LocalVolume], backup: &Backu
     })
 }
 
-/// Returns the progress of keeping `backup` from being pruned while a claim waits for its first pod. Only the node of
-/// the backed-up volume prunes, so nothing is to be done if that volume is gone.
+/// Returns the progress of keeping `backup` from being pruned while a claim waits for its first pod. `source` is the
+/// volume that was backed up. Only the node of that volume prunes its backups, so the backup is safe if `source` is
+/// gone.
 pub(super) fn retention_stage(claim: &Value, source: Option<&LocalVolume>, backup: &BackupId) -> Stage {
     let is_filled = !str_at(claim, &["spec", "volumeName"]).is_empty();
     let may_prune = source.is_some_and(|volume| {

@@ -50,7 +50,7 @@ fn read_all(directory: &Path, disk: &str, failures: &mut Vec<String>) -> Vec<Vol
         match std::fs::read(&file).and_then(|bytes| Ok(serde_json::from_slice::<Record>(&bytes)?)) {
             Ok(record) if record.id == name => volumes.push(row(record, disk)),
             Err(error) if !is_absent(&error) => failures.push(format!("{}: {error}", file.display())),
-            // The volume is being created or removed.
+            // A missing record, or a record with another ID, means that the volume is being created or removed.
             Ok(_) | Err(_) => {}
         }
     }

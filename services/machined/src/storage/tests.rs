@@ -193,8 +193,8 @@ fn a_move_needs_an_unused_image_volume_and_ready_nodes() {
 
 #[test]
 fn only_pods_that_cannot_get_the_volume_are_deleted() {
-    // The volume is now on `n2`. Each row has a pod's node and phase. The result is `None` if the pod stays. Otherwise
-    // the pod is deleted, and the boolean tells whether its node is down or deleted.
+    // The volume is now on `n2`. Each row has a pod's node and phase. The expected result is `None` if the pod stays,
+    // and `Some(is_node_gone)` if the pod is deleted.
     for (node, phase, expected) in [
         ("n1", "Pending", Some(false)),
         ("n1", "Running", Some(false)),

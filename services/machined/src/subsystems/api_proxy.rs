@@ -9,8 +9,8 @@
 //! periodically moves to the best-ranked server that is ready. A server that recovers thus gets its share of workers
 //! back, and no worker moves between the other servers.
 //!
-//! A machine that waits to be bootstrapped has no server. The proxy then holds connections open instead of closing
-//! them, or the kubelet and the other clients would be backing off when the API server starts.
+//! A machine that waits to be bootstrapped has no server. On such a machine, the proxy holds connections open. If it
+//! closed them, the kubelet and the other clients would be in a backoff delay when the API server starts.
 //!
 //! Talos's counterpart is KubePrism.
 
@@ -41,7 +41,8 @@ pub(crate) const API_PORT: u16 = 6443;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
-/// Generous, because all clients of a server that is merely busy would move to another and list everything again.
+/// This timeout is generous on purpose. With a short one, all clients of a server that is merely busy would move to
+/// another server and list everything again.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A worker looks for a better server after a random delay of one to two times this interval, so that few workers move
 /// at once.
@@ -70,7 +71,8 @@ pub(crate) async fn run(listener: TcpListener, machine: Arc<Machine>, running: w
 }
 
 /// Lists the servers that a machine may use. A control-plane machine that is not a confirmed etcd member uses only its
-/// own API server. Otherwise, its kubelet could take over the Node of a member with the same name.
+/// own API server. If it used another machine's server, its kubelet could take over the Node of a member with the same
+/// name.
 fn candidates(config: &Config, own: IpAddr, remembered: &[IpAddr], is_member: bool) -> Servers {
     // `own` is this machine's address, and `remembered` has the known addresses of all API servers.
     let at = |ip: IpAddr| SocketAddr::new(ip, API_PORT).to_string();
@@ -179,12 +181,12 @@ async fn rebalance(
 /// Lists the servers that a worker ranks above the server in use, the best first. The cluster's endpoint is not ranked,
 /// and so counts as the worst choice: it may be a virtual IP, which leads all workers to one server.
 fn better(worker: &str, known: &[IpAddr], in_use: &str) -> Servers {
-    let mut ranked: Servers = known.iter().map(|ip| SocketAddr::new(*ip, API_PORT).to_string()).collect();
-    ranked.sort_by_cached_key(|server| Sha256::digest(format!("{worker} {server}")));
     if known.len() <= 1 {
         // With a single server, there is no load to spread.
         return Servers::new();
     }
+    let mut ranked: Servers = known.iter().map(|ip| SocketAddr::new(*ip, API_PORT).to_string()).collect();
+    ranked.sort_by_cached_key(|server| Sha256::digest(format!("{worker} {server}")));
     ranked.into_iter().take_while(|server| server != in_use).collect()
 }
 
@@ -256,8 +258,11 @@ async fn forward(mut client: TcpStream, mut servers: watch::Receiver<Servers>) {
     let _ = server.set_nodelay(true);
     enable_keepalive(&server);
     // The connection ends if its server is no longer listed, or if the proxy has since switched to a different server.
-    let is_abandoned =
-        |now: &Servers| !now.contains(&address) || (now.first() != order.first() && now.first() != Some(&address));
+    let is_abandoned = |now: &Servers| {
+        let has_switched = now.first() != order.first();
+        let is_preferred = now.first() == Some(&address);
+        !now.contains(&address) || (has_switched && !is_preferred)
+    };
     let (mut from_client, mut to_client) = client.split();
     let (mut from_server, mut to_server) = server.split();
     let requests = async {

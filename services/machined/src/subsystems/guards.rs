@@ -1,9 +1,9 @@
 //! Loads nftables rules that keep pods from impersonating the machine in BGP, BFD and network boot.
 //!
-//! The ports of `bgp-speaker` and `netboot` are protected only while these optional services are enabled, since other
-//! clusters may run DHCP, TFTP or BFD in pods. The services cannot load the rules themselves, because CAP_NET_ADMIN
-//! would let them install routes too. Each table is named after its service, and `services/switches.rs` removes the
-//! table when the service is switched off.
+//! The ports of `bgp-speaker` and `netboot` are protected only while these optional services are enabled, since a
+//! cluster that does not use them may run its own DHCP, TFTP or BFD in pods. The services cannot load the rules
+//! themselves, because that needs CAP_NET_ADMIN, which would also let them install routes. Each table is named after
+//! its service, and `services/switches.rs` removes the table when the service is switched off.
 
 use daemon::backoff::Backoff;
 use machine_config::Role;
@@ -12,8 +12,8 @@ use netboot_api::{DHCP_PORT, HTTP_PORT, PXE_PORT, TFTP_PORT};
 use crate::config::Subscription;
 
 /// A chain that drops BGP connections from pods. A router identifies its peer by address, and a pod's packets are
-/// masqueraded with the node's address. The router answers at all of its addresses, so the rule matches any
-/// destination. The priority is just after that of source NAT (100), and 179 is BGP's port.
+/// masqueraded with the node's address, so a pod could pass for the node. The router answers at all of its addresses,
+/// so the rule matches any destination. The priority is just after that of source NAT (100), and 179 is BGP's port.
 const BGP: &str = "chain guard { type filter hook postrouting priority 110; tcp dport 179 ct status snat drop; }";
 
 pub(super) async fn run(mut updates: Subscription) {
@@ -44,9 +44,10 @@ fn render(has_bgp: bool, has_netboot: bool) -> String {
     tables.concat()
 }
 
-/// Renders a table that protects `ports` and also has `chains`. Packets for these ports get a DNAT to their unchanged
-/// destination, before any other NAT rule runs. Since a connection is translated only once, no host port or Service can
-/// redirect them afterwards. The table is added before it is deleted, because deleting a missing table fails.
+/// Renders a table that protects `ports`, with `chains` as additional chains. A no-op DNAT, which rewrites the
+/// destination to itself, is applied to these ports before any other NAT rule runs. The kernel translates a
+/// connection's destination only once, so no host port or Service can redirect the packets afterwards. The table is
+/// added before it is deleted, because deleting a missing table fails.
 fn table(family: &str, service: &str, ports: &str, chains: &str) -> String {
     let table = format!("table {family} {service}");
     format!(

@@ -1,4 +1,5 @@
-//! Loads the configured kernel modules and sets the sysctls. A failure is reported by name and stops nothing else.
+//! Loads the configured kernel modules and sets the sysctls. If a module or a sysctl fails, its name is reported and
+//! the remaining ones are still applied.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -87,7 +88,8 @@ pub(crate) async fn load(machine: &Machine, module: &Module) -> Result<(), Error
         return Err(Error::SharedKernel);
     }
     run_loader(machine, "/sbin/modprobe", &module.name, &module.parameters).await?;
-    // Clear any earlier failure: the module may have arrived since in a driver layer (see `load_layer`).
+    // Clear any earlier failure. A module that was missing at boot may have been provided later by a driver layer (see
+    // `load_layer`).
     replace_problems(machine, &format!("{MODULES}: {}", module.name), &[]);
     Ok(())
 }
@@ -134,7 +136,7 @@ async fn run_loader(machine: &Machine, program: &str, name: &str, parameters: &[
 
 /// Sets the configured sysctls, and restores the original values of the sysctls that are no longer configured.
 pub(crate) async fn set_sysctls(machine: &Arc<Machine>, config: &Arc<Config>) {
-    // A queue of its own, since a sysctl such as vm.nr_hugepages can take a long time to set.
+    // Sysctls have their own queue, since a sysctl such as vm.nr_hugepages can take a long time to set.
     static SYSCTLS: BlockingQueue = BlockingQueue::new();
     let machine = machine.clone();
     let config = config.clone();

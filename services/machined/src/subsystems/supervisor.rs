@@ -12,8 +12,9 @@ use super::task::{Inputs, Lifetime, Stage, Task};
 use crate::config::Publisher;
 use crate::machine::Machine;
 
-/// Owns the subsystems' tasks. Graceful tasks are those that clean up at shutdown. When the supervisor is dropped, it
-/// aborts all other tasks, but does not trigger the cleanup. The watchdog therefore stays armed if machined fails.
+/// Owns the subsystems' tasks. A *graceful* task is one that cleans up at shutdown. Dropping the supervisor aborts the
+/// tasks that are not graceful, and does not make the graceful tasks clean up. The watchdog, whose cleanup would disarm
+/// it, therefore stays armed if machined fails.
 pub(crate) struct Supervisor {
     pub(crate) inputs: Inputs,
     tasks: Vec<(&'static Task, JoinHandle<()>)>,
@@ -96,8 +97,8 @@ mod tests {
     #[test]
     fn tasks_start_early_enough_and_those_that_clean_up_are_graceful() {
         let find = |name: &str| SUBSYSTEMS.iter().flat_map(|it| it.tasks).find(|it| it.name == name).unwrap();
-        // Each row has a task and the latest stage at which it may start. After that stage, the boot waits for
-        // something that depends on the task, or during which the task must already run.
+        // Each row has a task and the latest stage at which it may start. After that stage the boot blocks, and either
+        // the wait depends on the task, or the task is needed during the wait.
         for (name, latest) in [
             ("watchdog", Stage::Clock),
             ("fallback", Stage::Clock),

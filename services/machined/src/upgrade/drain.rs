@@ -32,8 +32,8 @@ pub(crate) enum Error {
 /// The Node cannot be read or cordoned, or pods remain after `timeout`. The Node stays cordoned after an error.
 pub(crate) async fn drain(api: &Client, name: &str, timeout: Duration) -> Result<String, Error> {
     let node = match api.get(NODES, None, name).await {
-        // A missing Node counts as neither tainted nor cordoned. That is no error yet, because the drain may be
-        // skipped. Otherwise, cordoning it fails below.
+        // Treat a missing Node as untainted and uncordoned, so that the drain can still be skipped below. If the drain
+        // is not skipped, the cordon request fails with NotFound.
         Err(error) if error.is_not_found() => Value::Null,
         found => found?,
     };
@@ -42,7 +42,7 @@ pub(crate) async fn drain(api: &Client, name: &str, timeout: Duration) -> Result
         return Ok("not drained, because no other node can take its pods".to_owned());
     }
     if !is_cordoned(&node) {
-        patch_cordon(api, name, CORDONED).await?;
+        patch_cordon(api, name, true).await?;
         tokio::time::sleep(CORDON_DELAY).await;
     }
     let deadline = Instant::now() + timeout;
@@ -83,19 +83,16 @@ async fn has_other_node(api: &Client, name: &str, pods_tolerate_taint: bool) -> 
 pub(crate) async fn uncordon(api: &Client, name: &str) -> Result<bool, Error> {
     let is_ours = api.get(NODES, None, name).await?["metadata"]["labels"].get(LABEL).is_some();
     if is_ours {
-        patch_cordon(api, name, UNCORDONED).await?;
+        patch_cordon(api, name, false).await?;
     }
     Ok(is_ours)
 }
 
-const CORDONED: Option<bool> = Some(true);
-/// Becomes null in the merge patch, which removes a field.
-const UNCORDONED: Option<bool> = None;
-
-/// Sets `spec.unschedulable` and [`LABEL`] for [`CORDONED`], or removes both for [`UNCORDONED`].
-async fn patch_cordon(api: &Client, name: &str, value: Option<bool>) -> Result<(), client::Error> {
-    let labels = json!({LABEL: value.map(|value| value.to_string())});
-    let patch = Patch::Merge(json!({"metadata": {"labels": labels}, "spec": {"unschedulable": value}}));
+/// Sets `spec.unschedulable` and [`LABEL`] if `cordon` is true, and removes both if it is false.
+async fn patch_cordon(api: &Client, name: &str, cordon: bool) -> Result<(), client::Error> {
+    // In a merge patch, null removes a field.
+    let (label, unschedulable) = if cordon { (json!("true"), json!(true)) } else { (Value::Null, Value::Null) };
+    let patch = Patch::Merge(json!({"metadata": {"labels": {LABEL: label}}, "spec": {"unschedulable": unschedulable}}));
     api.patch(NODES, None, name, None, &patch).await.map(drop)
 }
 
@@ -137,9 +134,9 @@ fn has_control_plane_taint(node: &Value) -> bool {
     taints.any(|taint| taint["key"] == "node-role.kubernetes.io/control-plane" && taint["effect"] == "NoSchedule")
 }
 
-/// Returns true if a node could take the drained pods. Cordoned and unready nodes count too.
-/// Otherwise the drain, and with it all disruption budgets, would be skipped just when other nodes are down. The pods
-/// are assumed to tolerate the control-plane taint if the drained node has that taint too.
+/// Returns true if a node could take the drained pods. Readiness and cordons are ignored on purpose. If they were
+/// checked, an outage of the other nodes would skip the drain, and so bypass all disruption budgets. The pods are
+/// assumed to tolerate the control-plane taint if the node being drained has that taint.
 fn could_take_pods(node: &Value, pods_tolerate_taint: bool) -> bool {
     pods_tolerate_taint || !has_control_plane_taint(node)
 }

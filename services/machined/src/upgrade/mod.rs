@@ -81,8 +81,8 @@ pub(crate) fn boot_id(machine: &Machine) -> String {
     std::fs::read_to_string(machine.paths.at("/proc/sys/kernel/random/boot_id")).unwrap_or_default().trim().to_owned()
 }
 
-/// Cancels an armed trial after the machine has failed to reboot. Otherwise an unrelated reboot would later start the
-/// trial without a drain, and with nobody watching.
+/// Cancels an armed trial after the machine has failed to reboot. If the trial stayed armed, an unrelated reboot would
+/// later start it without a drain, and with nobody watching.
 pub(crate) async fn disarm(machine: &Arc<Machine>) -> Result<(), Error> {
     // This file exists while the machine shuts down, in which case the reboot is coming after all.
     if machine.paths.at(init_api::ENDING).exists() {
@@ -125,7 +125,8 @@ impl<'a> Upgrade<'a> {
 
     /// Checks that the machine may run this image. Returns true if the machine is already running it.
     ///
-    /// With `needs_way_back`, the running system must also be able to read the image's data after a rollback.
+    /// If `needs_way_back` is true, a rollback must remain possible: the running system must be able to read the data
+    /// that the new image writes.
     ///
     /// # Errors
     /// The image is too large, or [`Release::admits`] refuses it.
@@ -180,7 +181,7 @@ impl<'a> Upgrade<'a> {
     }
 
     /// Makes the next boot a trial of the spare slot, which must pass within `length`. `known_failures` names the
-    /// health checks that fail already.
+    /// health checks that are already failing before the upgrade.
     ///
     /// # Errors
     /// Those of [`slots::arm`], or the record cannot be written.

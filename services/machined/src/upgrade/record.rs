@@ -3,7 +3,8 @@
 //! Each of the two *slots* holds a system image. After an upgrade, the first boot of the new slot is a *trial*. If the
 //! trial passes, the slot is marked good; otherwise the machine rolls back to the other slot.
 //!
-//! An older system reads what a newer one has written, so fields may only be added. No boot depends on the record.
+//! After a rollback, the older system reads the record that the newer system has written, so fields may only be added.
+//! The machine can boot even if the record is missing or damaged.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -35,7 +36,7 @@ pub(crate) struct Image {
     pub(crate) has_run: bool,
 }
 
-/// An upgrade or a rollback, from the moment that its trial is scheduled.
+/// An upgrade or a rollback. It is recorded when its trial is scheduled.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Attempt {
     pub(crate) slot: Slot,
@@ -45,7 +46,7 @@ pub(crate) struct Attempt {
     /// The health checks that failed before the upgrade, and so say nothing about the new system.
     #[serde(rename = "excused")]
     pub(crate) known_failures: Vec<String>,
-    /// The last thing that kept the trial from passing.
+    /// The most recent reason why the trial could not pass.
     pub(crate) reason: String,
     pub(crate) outcome: Outcome,
     /// A note about the boot loader. It is set after a passed trial if the image's loader differs from the machine's.
@@ -137,9 +138,6 @@ mod tests {
     use super::*;
     use crate::machine::Machine;
 
-    const ON_TRIAL: bool = true;
-    const NOT_ON_TRIAL: bool = false;
-
     fn attempt(reason: &str) -> Attempt {
         let version = "2".to_owned();
         let boot_id = "first".to_owned();
@@ -166,11 +164,12 @@ mod tests {
             ("", Slot::A, Some(Slot::B), UpgradeState::RolledBack, "the firmware refused"),
         ] {
             let mut attempt = attempt(reason);
-            // The first boot schedules the trial, the second is the trial, and the third comes after it.
-            assert_eq!(state(Some(&attempt), "first", NOT_ON_TRIAL).0, UpgradeState::Rebooting);
-            assert_eq!(state(Some(&attempt), "second", ON_TRIAL).0, UpgradeState::Trial);
+            // The first boot schedules the trial, the second is the trial, and the third comes after it. The last
+            // argument of `state` is true only during the trial.
+            assert_eq!(state(Some(&attempt), "first", false).0, UpgradeState::Rebooting);
+            assert_eq!(state(Some(&attempt), "second", true).0, UpgradeState::Trial);
             attempt.close(Some(running), refused);
-            let got = state(Some(&attempt), "third", NOT_ON_TRIAL);
+            let got = state(Some(&attempt), "third", false);
             assert!(got.0 == want && got.1.contains(text), "{got:?}");
         }
     }

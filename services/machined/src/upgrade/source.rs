@@ -27,7 +27,6 @@ const PULL_TIMEOUT: Duration = Duration::from_secs(3600);
 const MAX_JSON_BYTES: usize = 1 << 20;
 /// The first byte of a gzip stream.
 const GZIP_MAGIC: u8 = 0x1F;
-const VERIFY_CERTIFICATE: bool = true;
 
 /// A blocking reader for an image that is being downloaded. It must not be read on a worker thread of the runtime.
 pub(crate) struct Download {
@@ -50,7 +49,7 @@ impl Download {
         if !is_layer {
             return io::copy(&mut reader.take(size + 1), file).map(drop);
         }
-        // Tools that push an image compress its layers.
+        // The layer may be a plain or a gzipped tar archive, because tools that push an image compress its layers.
         let is_gzip = reader.fill_buf()?.first() == Some(&GZIP_MAGIC);
         let layer: Box<dyn Read> =
             if is_gzip { Box::new(flate2::bufread::MultiGzDecoder::new(reader)) } else { Box::new(reader) };
@@ -84,15 +83,16 @@ impl Read for Download {
 /// # Errors
 /// The URL is invalid, a request fails or stalls, or the manifest is too large.
 pub(crate) async fn from_url(machine: &Machine, url: &str) -> Result<(String, Download), Failure> {
+    let verify_certificate = true;
     let manifest = async {
         let url = format!("{url}{MANIFEST_SUFFIX}").parse()?;
-        let body = web::get(&machine.paths, &url, VERIFY_CERTIFICATE).await?;
+        let body = web::get(&machine.paths, &url, verify_certificate).await?;
         Ok::<_, Failure>(String::from_utf8(collect(body, MAX_MANIFEST_BYTES).await?)?)
     };
     let manifest =
         timeout(STALL_TIMEOUT, manifest).await?.map_err(|e| format!("its manifest: {}", daemon::chain(&*e)))?;
     let url = url.parse()?;
-    Ok((manifest, Download::new(timeout(STALL_TIMEOUT, web::get(&machine.paths, &url, VERIFY_CERTIFICATE)).await??)))
+    Ok((manifest, Download::new(timeout(STALL_TIMEOUT, web::get(&machine.paths, &url, verify_certificate)).await??)))
 }
 
 /// Has the container runtime pull an image, with the machine's registry settings.

@@ -72,8 +72,8 @@ async fn feed(machine: &Machine, hardware: &mut Option<Watchdog>) -> Infallible 
     }
 }
 
-/// Records why the machine has not yet reached the phase `Running`. From then on, [`evaluate`] records what keeps the
-/// trial from passing.
+/// Records why the machine has not yet reached the phase `Running`. Once the machine is in that phase, [`evaluate`]
+/// records what keeps the trial from passing.
 async fn note_phases(machine: &Machine) -> Infallible {
     let mut phases = machine.phase.subscribe();
     loop {
@@ -107,7 +107,8 @@ async fn reboot_after(machine: &Machine, length: Duration) -> Infallible {
     std::future::pending().await
 }
 
-/// Passes the trial once the machine is healthy. In the boot after a trial, records and reports its outcome.
+/// During a trial, marks the running slot good once the machine is healthy. In the boot after a trial, records and
+/// reports the trial's outcome if it has not been recorded yet.
 ///
 /// `check` runs the health checks and describes each failure. Its argument lists the checks that already failed before
 /// the upgrade, which it must ignore.

@@ -73,7 +73,8 @@ impl Guard {
                 // `is_logged` marks the RPCs that change something. In maintenance mode, such a call makes the caller
                 // the machine's owner, so the limits are lifted.
                 State::Maintenance { .. } if rule.is_logged => pre_auth_limits.lift(),
-                // On a locked machine, such a call needs more time, because a passphrase is slow to check.
+                // On a locked machine, the only logged RPC is Unlock. It needs more time, because a passphrase is slow
+                // to check.
                 State::Locked(_) if rule.is_logged => pre_auth_limits.extend_timeout(),
                 _ => {}
             }
@@ -119,12 +120,16 @@ fn rule(path: &str) -> Option<&'static Rule> {
 /// never opens its firewall this way, since it cannot know whether the caller's certificate is revoked.
 fn admit(api: &Api, peer: &Peer) -> Option<Arc<()>> {
     let identity = peer.identity.as_ref().filter(|identity| is_in(identity, &[machine_api::MACHINE]))?;
-    let is_control_plane = api.member().is_ok_and(|running| running.config.role != Role::Worker);
     let is_revoked = tenure::is_revoked(&api.machine.tenures.borrow(), identity);
-    if !is_control_plane || is_revoked {
+    if !is_control_plane(api) || is_revoked {
         return None;
     }
     Some(api.machine.callers.add(peer.address.ip()))
+}
+
+/// Returns true if this machine has joined its cluster and belongs to the control plane.
+fn is_control_plane(api: &Api) -> bool {
+    api.member().is_ok_and(|running| running.config.role != Role::Worker)
 }
 
 /// One RPC in progress, with all that is needed to authorize it again while it streams.
@@ -162,7 +167,7 @@ impl Call {
     /// Rejects calls from other machines if this machine is a worker, because workers do not learn which machines are
     /// revoked.
     fn require_revocation_data(&self) -> Result<(), Status> {
-        if self.machine().is_some() && !self.api.member().is_ok_and(|running| running.config.role != Role::Worker) {
+        if self.machine().is_some() && !is_control_plane(&self.api) {
             return Err(Status::permission_denied("only control-plane machines serve other machines"));
         }
         Ok(())

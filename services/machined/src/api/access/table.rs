@@ -37,9 +37,9 @@ pub(super) enum Stage {
 }
 
 /// Every state but the locked one. In maintenance mode nobody can be authenticated, so the call is open to everyone.
-const ALWAYS: &[Stage] = &[Stage::Maintenance, Stage::Joining, Stage::Running];
+const UNLESS_LOCKED: &[Stage] = &[Stage::Maintenance, Stage::Joining, Stage::Running];
 /// Every state. While the disk is locked, the call is open to everyone, as it is in maintenance mode.
-const EVEN_LOCKED: &[Stage] = &[Stage::Locked, Stage::Maintenance, Stage::Joining, Stage::Running];
+const ALWAYS: &[Stage] = &[Stage::Locked, Stage::Maintenance, Stage::Joining, Stage::Running];
 const LOCKED: &[Stage] = &[Stage::Locked];
 const MAINTENANCE: &[Stage] = &[Stage::Maintenance];
 const CONFIGURED: &[Stage] = &[Stage::Joining, Stage::Running];
@@ -65,12 +65,12 @@ const fn logged(rpc: &'static str, who: Callers, when: &'static [Stage]) -> Rule
 
 pub(super) const RULES: &[Rule] = &[
     // State of the machine.
-    quiet("Version", ANYONE, EVEN_LOCKED),
-    quiet("Summary", READERS, EVEN_LOCKED),
+    quiet("Version", ANYONE, ALWAYS),
+    quiet("Summary", READERS, ALWAYS),
     quiet("Health", READERS, CONFIGURED),
-    quiet("Disks", READERS, EVEN_LOCKED),
-    quiet("Links", READERS, EVEN_LOCKED),
-    quiet("Devices", READERS, ALWAYS),
+    quiet("Disks", READERS, ALWAYS),
+    quiet("Links", READERS, ALWAYS),
+    quiet("Devices", READERS, UNLESS_LOCKED),
     // Logs shows the audit log only to administrators, and Dmesg shows URLs only to administrators.
     quiet("Logs", READERS, CONFIGURED),
     quiet("Dmesg", READERS, CONFIGURED),
@@ -101,7 +101,7 @@ pub(super) const RULES: &[Rule] = &[
     quiet("InstallTarget", ADMINS, MAINTENANCE),
     logged("Install", ADMINS, MAINTENANCE),
     logged("Unlock", ADMINS, LOCKED),
-    logged("ApplyConfig", ADMINS, ALWAYS),
+    logged("ApplyConfig", ADMINS, UNLESS_LOCKED),
     logged("EndTrial", ADMINS, RUNNING),
     quiet("ConfigStatus", READERS, RUNNING),
     logged("GetConfig", ADMINS, CONFIGURED),

@@ -2,8 +2,9 @@
 //! certificates and deletes its Node.
 //!
 //! The request may carry a CSR of the worker's machine key, to prove which machine is leaving. The [`Tenure`] of a node
-//! name records which machine key holds that name, and which keys are revoked. The holder is also
-//! recorded in a Lease, and either record is accepted as proof. A key is identified by its fingerprint.
+//! name records which machine key holds that name, and which keys are revoked. The Lease `kube-system/machine-NAME`
+//! records the holder too, and a key counts as the holder if either record names it. A key is identified by its
+//! fingerprint.
 
 use client::DeleteParams;
 use client::resource::NODES;
@@ -43,8 +44,9 @@ pub(in crate::api) async fn leave(
     let is_unknown = node.is_none() && lease_holder.is_none() && record.tenure == Tenure::default();
     let holds =
         |key: &str| record.tenure.is_held_by(key) || lease_holder.as_ref().is_some_and(|holder| holder.key == key);
-    // A request with a key uses the name that the worker has reported. The key must hold that name, or a compromised
-    // worker could get another worker removed. The check is skipped if the name is unknown or the request has no key.
+    // If the request has a key, the name in it was reported by the worker itself. The key must therefore hold that
+    // name, or a compromised worker could get another worker removed. There is nothing to check if the cluster has no
+    // record of the name, or if the request has no key.
     let may_free_name = is_unknown || key.as_deref().is_none_or(holds);
     let revoke = |tenure: &mut Tenure| {
         if may_free_name {

@@ -47,7 +47,7 @@ const NAMESPACE: &str = "kube-system";
 const CLUSTER_SCOPED: bool = false;
 const SELF_REVIEWS: Resource =
     Resource::new("authentication.k8s.io", "v1", "selfsubjectreviews", "SelfSubjectReview", CLUSTER_SCOPED);
-/// Time to wait for a new cluster's API server. Shorter than the joining machine's RPC timeout.
+/// How long to wait for a new cluster's API server. This is shorter than the joining machine's RPC timeout.
 const API_SERVER_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Serves Join. The caller needs a bootstrap token, unless it presents its machine certificate or has signed the
@@ -70,9 +70,9 @@ pub(super) async fn call(
     };
     let peer = peer.ok_or_else(|| Status::internal("the request has no peer address"))?;
     let certificate = certificate(peer, &request);
-    let has_machines = running.config.cluster.machines_enabled;
-    let is_proven = has_machines && is_signed_by_holder(machine, &request);
-    let needs_token = certificate.is_none() && !is_proven;
+    let has_machine_objects = running.config.cluster.machines_enabled;
+    let is_signed = has_machine_objects && is_signed_by_holder(machine, &request);
+    let needs_token = certificate.is_none() && !is_signed;
     if needs_token && !machine_config::is_token(&request.token) {
         let invalid = if request.token.is_empty() { Token::Missing } else { Token::Rejected };
         // This always returns the error for the missing or malformed token.
@@ -102,12 +102,12 @@ pub(super) async fn call(
     plan::check_host_name(name)?;
     let lease = tenure::lease(&api, &lease_name(name)).await.map_err(api_status)?;
     let tenure_record = Record::get(&api, name).await.map_err(api_status)?;
-    let requester = requester(peer, &request, certificate, token, is_proven)?;
+    let requester = requester(peer, &request, certificate, token, is_signed)?;
     let in_use = InUse {
         nodes: nodes(&api, name, &requester.addresses).await.map_err(api_status)?,
         holder: lease.as_ref().and_then(holder),
         tenure: tenure_record.tenure.clone(),
-        lifecycle: if has_machines {
+        lifecycle: if has_machine_objects {
             Lifecycle::get(&api, name).await.map_err(api_status)?
         } else {
             Lifecycle::Ordinary
@@ -128,7 +128,8 @@ pub(super) async fn call(
     Ok(JoinResponse { certificates })
 }
 
-/// Describes the caller's machine certificate, provided that it has the name and the key of the request.
+/// Describes the caller's machine certificate, provided that it was issued for the host name and the machine key in the
+/// request.
 fn certificate(peer: &Peer, request: &JoinRequest) -> Option<Certificate> {
     let identity = peer.identity.as_ref()?;
     let key = pki::csr_key_fingerprint(request.csrs.get(credentials::MACHINE)?).ok()?;
@@ -139,11 +140,12 @@ fn certificate(peer: &Peer, request: &JoinRequest) -> Option<Certificate> {
         return None;
     }
     // `sign` puts the key's fingerprint into the organizational unit. Certificates from older versions lack it.
-    Some(Certificate { issued_at: identity.issued_at(), names_machine: identity.unit == key })
+    Some(Certificate { issued_at: identity.issued_at(), has_key_fingerprint: identity.unit == key })
 }
 
-/// Returns true if the request is signed by the key that holds its name. This uses only the cache, so that
-/// unauthenticated clients cause no load on the API server. `plan` checks the stored record later.
+/// Returns true if the request is signed by the key that holds its name. This function looks only at the cached
+/// tenures, so that unauthenticated clients cause no load on the API server. `plan` later checks the key against the
+/// tenure that is read from the API server.
 fn is_signed_by_holder(machine: &Machine, request: &JoinRequest) -> bool {
     let holds =
         |key: String| machine.tenures.borrow().get(&request.hostname).is_some_and(|tenure| tenure.is_held_by(&key));
@@ -161,16 +163,16 @@ fn reserved(running: &Running) -> InUse {
     }
 }
 
-/// Collects what `plan` needs to know about the caller. `is_proven` is the result of [`is_signed_by_holder`].
+/// Collects what `plan` needs to know about the caller. `is_signed` is the result of [`is_signed_by_holder`].
 fn requester(
     peer: &Peer,
     request: &JoinRequest,
     certificate: Option<Certificate>,
     token: Token,
-    is_proven: bool,
+    is_signed: bool,
 ) -> Result<Requester, Status> {
     let address = |text: &String| {
-        // Canonicalize, or an IPv4-mapped IPv6 address would bypass the checks.
+        // Convert an IPv4-mapped IPv6 address to IPv4, so that it cannot bypass the address checks in `plan`.
         let parsed = text.parse::<IpAddr>().map(|ip| ip.to_canonical());
         parsed.map_err(|_| Status::invalid_argument(format!("{text:?} is not an IP address")))
     };
@@ -184,7 +186,7 @@ fn requester(
         certificate,
         certified_addresses: peer.identity.as_ref().map(|identity| identity.ips.clone()).unwrap_or_default(),
         token,
-        is_proven,
+        is_signed,
     })
 }
 

@@ -40,7 +40,7 @@ pub(super) struct Requester {
     pub(super) certified_addresses: Vec<IpAddr>,
     pub(super) token: Token,
     /// True if the key has signed the whole request; see [`crate::identity::proof`].
-    pub(super) is_proven: bool,
+    pub(super) is_signed: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -50,7 +50,7 @@ pub(super) struct Certificate {
     /// True if the certificate's organizational unit is the fingerprint of the machine's key. This is false for
     /// certificates from older versions, which removed a machine by deleting its Node and revoked nothing. Such a
     /// certificate may belong to a removed machine, so it is not enough to reclaim a name.
-    pub(super) names_machine: bool,
+    pub(super) has_key_fingerprint: bool,
 }
 
 /// The result of validating the bootstrap token.
@@ -174,17 +174,18 @@ pub(super) fn decide(requester: &Requester, in_use: &InUse, now: Timestamp) -> R
     let is_erased = |holder: &Holder| matches!(in_use.lifecycle, Lifecycle::Installed(at) if holder.since < at);
     let holder = holder.filter(|holder| node.is_some() || !is_erased(holder));
     let is_holder = holder.is_some_and(|holder| holder.key == requester.key);
-    // A certificate that was issued after the holder took the name outranks the holder, whose Lease must be outdated.
+    // If the requester's certificate was issued after the holder took the name, the Lease is outdated, and the
+    // certificate takes precedence. If there is no holder, any unrevoked certificate counts as newer.
     let newer_certificate =
         certificate.filter(|own| holder.is_none_or(|holder| holder.since.as_second() < own.issued_at));
     // A sleeping worker keeps its name, unless the tenure is vacant because the name has been freed.
     let is_sleeping = in_use.lifecycle == Lifecycle::Sleeping && !tenure.is_vacant();
     // A worker that the autoscaler powered off needs only its key, since its certificates may have expired meanwhile.
-    let wakes = is_sleeping && requester.is_proven && tenure.is_held_by(&requester.key);
+    let is_waking = is_sleeping && requester.is_signed && tenure.is_held_by(&requester.key);
     // The holder may present any unrevoked certificate. Any other machine needs a newer certificate that names its key.
-    let has_certificate =
-        if is_holder { certificate.is_some() } else { newer_certificate.is_some_and(|own| own.names_machine) };
-    let needs_no_token = wakes || has_certificate;
+    let has_sufficient_certificate =
+        if is_holder { certificate.is_some() } else { newer_certificate.is_some_and(|own| own.has_key_fingerprint) };
+    let needs_no_token = is_waking || has_sufficient_certificate;
     // Authenticate first, because every later rejection reveals something about the cluster.
     if !needs_no_token {
         requester.token.require()?;
@@ -204,7 +205,8 @@ pub(super) fn decide(requester: &Requester, in_use: &InUse, now: Timestamp) -> R
     // No other Node may list the requested name as its host name.
     check_unused(&requester.name, &requester.name, in_use)?;
     match (is_holder, node, holder) {
-        // The first response was lost, or the certificates have expired.
+        // The holder needed a token, because the response to its first request was lost or its certificates have
+        // expired.
         (true, ..) => Ok(Grant::Renewal),
         // Nobody holds the name, and a certificate or the tenure shows that the requester held it before.
         (false, _, None) if newer_certificate.is_some() || tenure.is_held_by(&requester.key) => Ok(Grant::Return),
@@ -215,7 +217,8 @@ pub(super) fn decide(requester: &Requester, in_use: &InUse, now: Timestamp) -> R
     }
 }
 
-/// Returns the Unix time up to which certificates for this name belong to earlier machines, or 0 if that is unknown.
+/// Returns a Unix time such that all certificates issued for the name up to that time belong to earlier machines, and
+/// may be revoked. Returns 0, which revokes nothing, if no such time is known.
 pub(super) fn cutoff(grant: Grant, in_use: &InUse, now: Timestamp) -> i64 {
     match (grant, &in_use.holder) {
         // One second is subtracted, so that the certificates that are issued now stay valid.
@@ -226,7 +229,8 @@ pub(super) fn cutoff(grant: Grant, in_use: &InUse, now: Timestamp) -> i64 {
 }
 
 impl Holder {
-    /// Returns true if this machine still holds the name. Deleting its Node ends that, even if the Node is recreated.
+    /// Returns true if this machine still holds the name. The claim ends when the machine's Node is deleted, even if a
+    /// Node with the same name is created again.
     fn holds(&self, node: Option<&Node>, now: Timestamp) -> bool {
         match (&self.node, node) {
             // The holder has registered, so its claim lasts as long as that Node.
@@ -294,7 +298,7 @@ mod tests {
     use super::*;
 
     /// A certificate from an older version, issued long before the current holder took the name.
-    const EARLIER: Certificate = Certificate { issued_at: 1, names_machine: false };
+    const EARLIER: Certificate = Certificate { issued_at: 1, has_key_fingerprint: false };
 
     /// A cutoff time that revokes no certificate.
     const NO_CUTOFF: i64 = 0;
@@ -336,7 +340,7 @@ mod tests {
             certificate: None,
             certified_addresses: vec![own],
             token: Token::Valid,
-            is_proven: true,
+            is_signed: true,
         }
     }
 
@@ -446,7 +450,8 @@ mod tests {
     fn a_machine_returns_unless_it_is_revoked() {
         // `issued_offset` is the certificate's time of issue in seconds, relative to when `old` took the name.
         let ask = |key: &str, issued_offset: i64, in_use: &InUse| {
-            let certificate = Some(Certificate { issued_at: now().as_second() + issued_offset, names_machine: true });
+            let issued_at = now().as_second() + issued_offset;
+            let certificate = Some(Certificate { issued_at, has_key_fingerprint: true });
             decide(&Requester { key: key.into(), certificate, token: Token::Missing, ..requester("w1") }, in_use, now())
         };
         let mut in_use = in_use();
@@ -465,13 +470,13 @@ mod tests {
     #[test]
     fn a_sleeping_worker_keeps_its_name_and_needs_only_its_key() {
         use Lifecycle::{Installed, Ordinary, Sleeping};
-        let ask = |lifecycle, key: &str, is_proven, token, tenure: &Tenure| {
+        let ask = |lifecycle, key: &str, is_signed, token, tenure: &Tenure| {
             let in_use = InUse { lifecycle, holder: None, tenure: tenure.clone(), ..in_use() };
-            decide(&Requester { key: key.into(), is_proven, token, ..requester("w3") }, &in_use, now())
+            decide(&Requester { key: key.into(), is_signed, token, ..requester("w3") }, &in_use, now())
         };
         let mut tenure = Tenure::default();
         tenure.hand_to("old", NO_CUTOFF);
-        for (lifecycle, key, is_proven, token, expected) in [
+        for (lifecycle, key, is_signed, token, expected) in [
             // The sleeping worker, `old`, needs no token if its key has signed the request.
             (Sleeping, "old", true, Token::Rejected, Ok(Grant::Return)),
             (Sleeping, "old", false, Token::Missing, Err(Rejection::TokenMissing)),
@@ -484,13 +489,13 @@ mod tests {
             (Installed(now()), "old", true, Token::Missing, Err(Rejection::TokenMissing)),
             (Installed(now()), "new", true, Token::Valid, Ok(Grant::Joining)),
         ] {
-            assert_eq!(ask(lifecycle, key, is_proven, token, &tenure), expected, "{lifecycle:?} {key} {token:?}");
+            assert_eq!(ask(lifecycle, key, is_signed, token, &tenure), expected, "{lifecycle:?} {key} {token:?}");
         }
         // Freeing the name revokes the sleeping worker, and lets another machine join.
         tenure.vacate(NO_CUTOFF);
-        let is_proven = true;
-        assert_eq!(ask(Sleeping, "old", is_proven, Token::Valid, &tenure), Err(Rejection::Revoked));
-        assert_eq!(ask(Sleeping, "new", is_proven, Token::Valid, &tenure), Ok(Grant::Joining));
+        let is_signed = true;
+        assert_eq!(ask(Sleeping, "old", is_signed, Token::Valid, &tenure), Err(Rejection::Revoked));
+        assert_eq!(ask(Sleeping, "new", is_signed, Token::Valid, &tenure), Ok(Grant::Joining));
     }
 
     #[test]

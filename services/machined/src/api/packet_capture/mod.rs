@@ -33,8 +33,8 @@ const SNAP_LENGTH: usize = 65535;
 const KERNEL_BUFFER_BYTES: usize = 2 * 1024 * 1024;
 const MAX_CAPTURES: usize = 4;
 
-/// The clients of all running captures. Every capture omits the traffic of all these clients. Otherwise, two captures
-/// would capture each other's output forever.
+/// The clients of all running captures. Every capture omits the connections of all these clients. If a capture omitted
+/// only its own client, two captures would record each other's output forever.
 static CLIENTS: Mutex<Vec<SocketAddr>> = Mutex::new(Vec::new());
 
 fn clients() -> MutexGuard<'static, Vec<SocketAddr>> {
@@ -88,7 +88,8 @@ pub(super) async fn call(client: SocketAddr, request: &PacketCaptureRequest) -> 
     let link = async { netlink::Handle::new()?.link_by_name(name).await };
     let link = link.await.map_err(|error| Status::internal(format!("link {name:?}: {error}")))?;
     let link = link.ok_or_else(|| Status::not_found(format!("link {name:?} not found: see cortenctl links")))?;
-    // The length of the hardware address tells the type: 6 bytes for MAC, 4 for IPv4 and 16 for IPv6.
+    // Derive the link type from the length of the link's hardware address. A MAC address has 6 bytes, an IPv4 address
+    // has 4, and an IPv6 address has 16.
     let link_type = match link.address.len() {
         6 => LinkType::Ethernet,
         // Tunnels have no hardware address, or an IP address in its place.
@@ -122,7 +123,8 @@ fn open(link: u32) -> io::Result<AsyncFd<OwnedFd>> {
     setsockopt(&socket, sockopt::ReceiveTimestamp, &true)?;
     // Have the kernel report the number of dropped packets with each packet.
     setsockopt(&socket, sockopt::RxqOvfl, &1)?;
-    // Forcing the size fails in a user namespace. The ordinary option is capped at the system's limit.
+    // `SO_RCVBUFFORCE` ignores the system's limit on the buffer size, but fails in a user namespace. In that case, fall
+    // back to `SO_RCVBUF`, which is capped at the limit.
     setsockopt(&socket, sockopt::RcvBufForce, &KERNEL_BUFFER_BYTES)
         .or_else(|_| setsockopt(&socket, sockopt::RcvBuf, &KERNEL_BUFFER_BYTES))?;
     daemon::fs::register(socket, Interest::READABLE)

@@ -61,7 +61,7 @@ fn sources(command_line: &str) -> Result<Vec<Source>, ConfigError> {
         Ok::<_, ConfigError>(Source::Url { url, sha256: sha256.map(str::to_owned) })
     };
     let explicit = match argument(ARGUMENT) {
-        // A checksum applies only to URLs, so a path with a checksum is rejected by the next arm.
+        // A checksum applies only to URLs. A path with a checksum falls through, and is rejected as an invalid URL.
         Some(path) if path.starts_with('/') && sha256.is_none() => Some(Source::File(path.into())),
         other => other.map(url).transpose()?,
     };
@@ -124,10 +124,11 @@ pub(crate) async fn adopt_late(
             Err(error) => error,
         };
         // A failed review or an unreachable key server can recover without a new disk.
-        waits_for_disk = !matches!(
+        let may_recover = matches!(
             error,
             ConfigError::Refused(_) | ConfigError::Disk(disks::Error::Encryption(EncryptionError::KeyServer(..)))
         );
+        waits_for_disk = !may_recover;
         // `ConfigError::None` only means that no source is present yet.
         if !matches!(error, ConfigError::None) {
             warn_once(machine, &mut last_warning, error.to_string());

@@ -117,8 +117,8 @@ impl Proposal {
         }
     }
 
-    /// Returns the time after which the change would be undone, by the end of its trial or by the [`fallback`]. Returns
-    /// `None` if it is permanent.
+    /// Returns the time after which the change is undone, either because its trial ends or because the [`fallback`]
+    /// expires. Returns `None` if the change is never undone automatically.
     pub(crate) fn timeout(&self, request: &Request<'_>) -> Option<Duration> {
         if self.action == Action::Try {
             return Some(request.timeout.unwrap_or(TRIAL_TIMEOUT));
@@ -252,9 +252,9 @@ impl Applier {
         Ok(Proposal { action, is_member: true, ..proposal })
     }
 
-    /// Stores a proposal or puts it on trial, and returns the revision. `timeout` must be the result of
-    /// [`Proposal::timeout`]. No other proposal may have been committed since this one was made. A live change takes
-    /// effect only with [`Applier::publish`], so the caller must not be cancelled between the two calls.
+    /// Stores a proposal or puts it on trial, and returns the revision of the current configuration. `timeout` must be
+    /// the result of [`Proposal::timeout`]. No other proposal may have been committed since this one was made. A live
+    /// change takes effect only with [`Applier::publish`], so the caller must not be cancelled between the two calls.
     ///
     /// # Errors
     /// A file cannot be written. The configuration in effect is unchanged, but the stored one may be the new one.
@@ -271,7 +271,7 @@ impl Applier {
             Action::Apply => {
                 proposal.store(paths, timeout)?;
                 // Also save a copy in /run, which records the current configuration for the rest of this boot.
-                config::keep(paths, &proposal.new)?;
+                config::store_for_this_boot(paths, &proposal.new)?;
                 self.lock().replace(proposal.new);
             }
             Action::Try => {
@@ -336,8 +336,8 @@ impl Applier {
         }
     }
 
-    /// Ends the trial and stores its configuration. With a `revision`, only that revision is confirmed, and the call is
-    /// idempotent.
+    /// Ends the trial and stores its configuration. If `revision` is given, the call fails unless that revision is the
+    /// current one, and repeating a successful call succeeds again.
     ///
     /// # Errors
     /// There is no such trial, or a file cannot be written.
@@ -358,7 +358,7 @@ impl Applier {
         let current = self.current();
         config::store(paths, &current)?;
         fallback::clear(paths)?;
-        config::keep(paths, &current)?;
+        config::store_for_this_boot(paths, &current)?;
         self.lock().trial = None;
         self.machine.events.record(Kind::Config, "configuration confirmed and stored");
         Ok(config::end_trial(paths)?)

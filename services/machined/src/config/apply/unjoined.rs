@@ -65,7 +65,8 @@ impl UnjoinedApplier {
         })
     }
 
-    /// Stores a proposal, which takes effect when machined starts again. A `timeout` arms the fallback.
+    /// Stores a proposal, which takes effect when machined starts again. If `timeout` is set, the fallback is armed
+    /// with it.
     pub(crate) async fn commit(
         self: &Arc<Self>,
         paths: &Paths,
@@ -76,7 +77,7 @@ impl UnjoinedApplier {
         let commit = move |paths: &Paths| {
             unjoined.is_corrected.store(true, Ordering::SeqCst);
             proposal.store(paths, timeout)?;
-            config::keep(paths, &proposal.new)?;
+            config::store_for_this_boot(paths, &proposal.new)?;
             *unjoined.lock() = Some(proposal.new);
             Ok(())
         };

@@ -84,7 +84,8 @@ pub(super) struct Prepared {
 }
 
 impl Prepared {
-    /// Makes the keys, and proves that the TPM and the key server give them back.
+    /// Makes the keys and the key slots. Checks that the secrets of the TPM's and the key server's slots can be
+    /// recovered.
     pub(super) fn new(paths: &Paths, request: Request) -> Result<Prepared, Error> {
         let new_key = || luks::new_key().map_err(EncryptionError::Random);
         let keys = [new_key()?, new_key()?];
@@ -200,8 +201,8 @@ impl Volumes {
         let mut errors = Vec::new();
         if let Some(token) = self.headers[0].token(tpm::TOKEN) {
             let wrong = EncryptionError::WrongKey("the TPM's key");
-            // If the TPM's secret has already failed to open the disk during this boot, do not unseal it again.
-            // Otherwise the restart of machined below would repeat forever.
+            // If the TPM's secret has already failed to open the disk during this boot, do not unseal it again. Each
+            // failure with an unsealed secret restarts machined below, so retrying would cause a restart loop.
             let is_known_wrong = tpm_error(paths) == Some(wrong.to_string());
             let secret = if is_known_wrong { Err(wrong) } else { unseal(paths, token) };
             let is_unsealed = secret.is_ok();
@@ -215,7 +216,7 @@ impl Volumes {
             files::replace(&paths.at(TPM_ERROR_FILE), errors.concat().as_bytes(), WriteOptions::PUBLIC)?;
             if is_unsealed {
                 // The TPM released a secret that does not open this disk. A thief may have copied the token to another
-                // disk in order to read the secret from this process later, so a restart clears the memory.
+                // disk in order to read the secret from this process later, so restart machined to clear its memory.
                 super::restart(paths)?;
                 return Err(EncryptionError::NoKey(errors).into());
             }
@@ -255,8 +256,8 @@ impl Volumes {
     }
 }
 
-/// Fails if this boot has already seen another encrypted disk. Otherwise, an attacker could swap disks and use their
-/// own passphrase to get access to the volumes that the first disk's key has opened.
+/// Fails if this boot has already seen another encrypted disk. Without this check, an attacker could swap in their own
+/// disk after the first disk has been opened, and then gain access to the open volumes with their own passphrase.
 fn require_same(paths: &Paths, identity: &str) -> Result<(), Error> {
     match fs::read_to_string(paths.at(FIRST_SEEN)) {
         Ok(first) if first == identity => Ok(()),

@@ -22,8 +22,9 @@ const ALIGNMENT: usize = 4096;
 
 /// Examines a disk and its partitions. This does blocking I/O.
 ///
-/// Partitions are read through the whole disk, because the kernel refuses to reread the table while a partition is
-/// open. The reads use `O_DIRECT`, because the disk's page cache does not see what was written through a partition.
+/// Partitions are read through the device node of the whole disk, because the kernel refuses to reread the partition
+/// table while a partition's node is open. The reads use `O_DIRECT`, because the disk's page cache does not see what
+/// was written through a partition.
 pub(super) fn read(paths: &Paths, disk: &Disk) -> Found {
     let node = paths.at("/dev").join(&disk.whole.name);
     let file = File::options().read(true).custom_flags(O_DIRECT | O_NONBLOCK).open(node);
@@ -128,7 +129,10 @@ fn format(ends: &Ends) -> Facts {
         "iso9660" => (name, "filesystem", (String::new(), ends.iso_label().unwrap_or_default().to_owned())),
         "swap" => (name, "other", (uuid(1036), text(1052..1068))),
         // Only LUKS2 has a label. Byte 7 holds the version.
-        "LUKS" => ("crypto_LUKS", "crypto", (text(168..208), text(if bytes(7..8) == [2] { 24..72 } else { 0..0 }))),
+        "LUKS" => {
+            let label = if bytes(7..8) == [2] { text(24..72) } else { String::new() };
+            ("crypto_LUKS", "crypto", (text(168..208), label))
+        }
         "LVM" => ("LVM2_member", "raid", none()),
         "Linux RAID" => ("linux_raid_member", "raid", none()),
         "Ceph" => ("ceph_bluestore", "other", none()),

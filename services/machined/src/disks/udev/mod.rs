@@ -93,7 +93,7 @@ fn may_be_of_block_device(uevent: &str) -> bool {
     uevent.contains("@/devices/") && !uevent.contains("@/devices/virtual/net/")
 }
 
-/// What is known about the disks. The keys are the disks' names.
+/// What is known about the disks. The maps and sets identify a disk by its name.
 #[derive(Default)]
 struct State {
     disks: BTreeMap<String, Disk>,
@@ -101,7 +101,8 @@ struct State {
     /// The disks that need to be read.
     due: BTreeSet<String>,
     /// The disks that are being read, as pairs of name and `diskseq`, a number that the kernel changes for each new
-    /// medium. A read that hangs thus does not hold up the next disk that gets the same name.
+    /// medium. Because `diskseq` is part of the pair, a read that hangs does not hold up a later disk that gets the
+    /// same name.
     reading: BTreeSet<(String, String)>,
 }
 
@@ -188,8 +189,8 @@ impl Writes {
     }
 }
 
-/// Lists the files that an earlier machined has left. Their contents are given as empty, so that [`publish`] rewrites
-/// or removes each.
+/// Lists the files that an earlier machined has left. Each is listed as an empty record, which equals no wanted file,
+/// so that [`publish`] rewrites or removes all of them.
 fn leftovers(paths: &Paths) -> BTreeMap<String, File> {
     let names = |directory: &str| {
         let entries = fs::read_dir(paths.at(directory)).into_iter().flatten().flatten();

@@ -73,12 +73,13 @@ fn disk(directory: &Path) -> Option<Disk> {
     facts.set("ID_PATH", &path);
     facts.link("by-path", &path);
     // Without udev, programs remove their device-mapper and loop devices without waiting for readers. The removal would
-    // fail if machined had the device open. This applies to the loop devices of the local storage driver.
-    let is_removed_at_will =
-        whole.name.starts_with("dm-") || text(directory, "loop/backing_file").contains("/local-storage/");
+    // fail if machined had the device open. machined therefore opens neither device-mapper devices nor the loop devices
+    // of the local storage driver.
+    let is_of_local_storage = || text(directory, "loop/backing_file").contains("/local-storage/");
+    let may_be_removed = whole.name.starts_with("dm-") || is_of_local_storage();
     Some(Disk {
         // CD drives (`sr`) are never read, because an empty one reports a made-up size.
-        may_be_read: whole.bytes > 0 && !is_removed_at_will && !whole.name.starts_with("sr"),
+        may_be_read: whole.bytes > 0 && !may_be_removed && !whole.name.starts_with("sr"),
         sector_size: text(directory, "queue/logical_block_size").parse().unwrap_or(UNIT),
         sequence: text(directory, "diskseq"),
         whole,
@@ -184,8 +185,9 @@ fn scsi(directory: &Path, facts: &mut Facts) {
         facts.set("ID_MODEL", &model);
         return identify(facts, "ata", &format!("{model}_{serial}"));
     }
-    // A designator is a unique ID of the disk, and udev prefixes it with the digit of its type. Type 0
-    // (vendor-specific) is read from page 0x83, where a designator has the type in byte 1 and the length in byte 3.
+    // A designator is a unique ID of the disk, and udev prefixes it with the digit of its type. Types 1 to 3 are taken
+    // from the kernel's `wwid`. Type 0 (vendor-specific) is read from page 0x83, where a designator has its type in
+    // byte 1 and its length in byte 3.
     let id = match (wwid.split_once('.'), page("83").get(4..)) {
         (Some(("naa", rest)), _) => format!("3{rest}"),
         (Some(("eui", rest)), _) => format!("2{rest}"),

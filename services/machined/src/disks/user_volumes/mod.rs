@@ -65,8 +65,8 @@ pub(crate) struct Preview {
 pub(crate) async fn converge(machine: &Arc<Machine>, config: watch::Receiver<Arc<Config>>) -> Outcome {
     let devices = inventory::list_devices(&machine.paths).await;
     let work = move |machine: &Machine| {
-        // The configuration is read inside the job, so that a caller that had to wait cannot bring an earlier
-        // configuration back.
+        // Read the configuration only when the job starts. If it were read before, a job that had waited in the queue
+        // could apply an outdated configuration.
         let config = config.borrow().clone();
         apply(machine, &config)
     };
@@ -77,8 +77,8 @@ pub(crate) async fn converge(machine: &Arc<Machine>, config: watch::Receiver<Arc
 /// Asks `device-manager` which devices are allocated to pods. Returns `None` if it does not answer although the running
 /// configuration may offer disks to pods.
 ///
-/// Early in the boot, `device-manager` counts as switched off. That is safe, because no pod runs yet, and
-/// `device-manager` later refuses to hand out a disk that the machine uses.
+/// Early in the boot, `device-manager` counts as switched off, and the result is an empty list. An empty list is safe
+/// at that time, because no pod runs yet, and `device-manager` later refuses to hand out a disk that the machine uses.
 async fn allocations(paths: &Paths, running: Option<&Config>) -> Option<Vec<DeviceStatus>> {
     if crate::host::devices::is_switched_off(paths) {
         return Some(Vec::new());

@@ -82,10 +82,11 @@ fn existing<'a>(volume: &Volume, observed: &Observed<'a, '_>) -> Option<Result<S
         (&[(disk, _)], _) if observed.reserved.is_some_and(|reserved| reserved.block == disk.block) => {
             Some(Err(unsuitable(disk, "is the system disk")))
         }
-        // If only one disk holds the volume, it is used whatever the selector says. Otherwise the selector must decide.
+        // If only one disk holds the volume, that disk is used even if it does not match the selector. If several
+        // disks hold the volume, the selector must match exactly one of them.
         (&[(disk, table)], _) | (_, &[(disk, table)]) => Some(Ok(Step::Reuse(disk, table))),
-        // A volume that was mounted before is never recreated. That could erase another disk, and pods would mistake
-        // the empty volume for the old one.
+        // A volume that was mounted before is never recreated. Recreating it could erase another disk, and pods would
+        // mistake the empty volume for the old one.
         ([], _) if observed.known.contains(&volume.name) => Some(Err(Error::VolumeLost)),
         ([], _) => None,
         _ => Some(Err(Error::SameVolume(listed(all.iter().map(|(disk, _)| *disk))))),
@@ -108,8 +109,8 @@ fn new<'a>(
         ([], None) => select(disks, &volume.disk)?,
         _ => return Err(Error::SeveralMatch { selector: volume.disk.to_string(), disks: listed(free) }),
     };
-    // `wipe` needs a selector that matches only one disk. Even a serial number may not, since NVMe namespaces and the
-    // bays of an enclosure can share one.
+    // `wipe` needs a selector that matches only one disk. Even a serial number can match several disks, since NVMe
+    // namespaces and the bays of an enclosure can share a serial number.
     if volume.wipe && matching().count() > 1 {
         return Err(Error::SeveralMatch { selector: volume.disk.to_string(), disks: listed(matching()) });
     }

@@ -65,7 +65,7 @@ async fn device_manager_is_asked_before_a_disk_is_formatted() {
         (&offering, None, "device-manager does not answer"),
         // A pod keeps its disk when the class is removed.
         (&plain, Some(held(DISK)), "is in use by pod default/db"),
-        // Without a class, the disk is formatted even if device-manager does not answer.
+        // If no class offers disks to pods, the disk is formatted even if device-manager does not answer.
         (&plain, None, "formats /dev/nvme8n1"),
     ] {
         let dir = tempfile::tempdir().unwrap();

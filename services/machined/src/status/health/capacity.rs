@@ -128,8 +128,8 @@ async fn service_addresses(api: &Client, ranges: &[IpNet]) -> Option<Vec<Usage>>
         let used = if !is_dual_stack {
             total
         } else {
-            // The API server gives no count for a label selector, so counting one family needs a full list. The list is
-            // skipped while even the total of both families is below this family's warning threshold.
+            // The API server gives no count for a label selector, so counting one family needs a full list. That
+            // request is skipped if the addresses of both families together stay below this family's warning threshold.
             if limit == 0 || total * 100 / WARN_AT_PERCENT < limit {
                 continue;
             }

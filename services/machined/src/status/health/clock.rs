@@ -34,14 +34,14 @@ fn evaluate(time: &TimeResponse, jump: Option<ClockJump>, now: Duration) -> Verd
             warnings.push(format!("{} {} s ago", describe(jump.by), age.as_secs()));
         }
     }
-    let (unsynchronized, ok_reason) = match time.state() {
-        TimeState::Disabled => (None, "synchronization is disabled".to_owned()),
-        TimeState::Synchronized => (None, format!("synchronized with {}", time.server)),
-        TimeState::Observing => (None, "set by the host".to_owned()),
-        _ if time.error.is_empty() => (Some("not synchronized yet".to_owned()), String::new()),
-        _ => (Some(format!("not synchronized: {}", time.error)), String::new()),
-    };
-    warnings.extend(unsynchronized);
+    let mut ok_reason = String::new();
+    match time.state() {
+        TimeState::Disabled => ok_reason.push_str("synchronization is disabled"),
+        TimeState::Synchronized => ok_reason = format!("synchronized with {}", time.server),
+        TimeState::Observing => ok_reason.push_str("set by the host"),
+        _ if time.error.is_empty() => warnings.push("not synchronized yet".to_owned()),
+        _ => warnings.push(format!("not synchronized: {}", time.error)),
+    }
     worst(warnings.into_iter().map(|reason| (Status::Warning, reason)), ok_reason)
 }
 

@@ -68,7 +68,7 @@ fn lacks_only_a_network(reason: &str) -> bool {
 }
 
 fn evaluate_node(node: &Value, boot_id: &str) -> Verdict {
-    // After a quick reboot the Node is still Ready from before.
+    // After a quick reboot, the Node may still have the Ready condition from the previous boot.
     if node["status"]["nodeInfo"]["bootID"] != boot_id {
         return (Status::Failed, "the kubelet has not reported since the machine booted".to_owned());
     }

@@ -13,8 +13,8 @@ use crate::subsystems::services::args;
 /// A service that has run for less than this since it crashed may be about to crash again.
 const STABLE_AFTER: Duration = Duration::from_secs(60);
 
-/// Returns a verdict for each service that has a problem, paired with its name, or else one overall verdict with
-/// `None`.
+/// Returns a verdict for each service that has a problem, with the service's name as the subject. If all services are
+/// healthy, returns a single verdict without a subject.
 pub(super) async fn check(machine: &Machine, running: &Running) -> Findings {
     let mut services = match machine.init.call(Request::ServiceList).await {
         Ok(Reply::Services(services)) => services,

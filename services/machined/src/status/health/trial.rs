@@ -50,8 +50,8 @@ fn failure_keys(checks: &[Check]) -> Vec<String> {
     checks.iter().filter(|check| is_failure(check)).map(Check::key).collect()
 }
 
-/// Returns true for a failed check. A missing CNI plugin counts too, although it is only a warning, because the new
-/// system must keep the administrator's pod network working.
+/// Returns true for a failed check. The warning about a missing CNI plugin is treated as a failure, because the
+/// new system must keep the administrator's pod network working.
 fn is_failure(check: &Check) -> bool {
     check.status == Status::Failed || check.subject.as_deref() == Some(CNI)
 }

@@ -19,8 +19,8 @@ pub(super) async fn check(machine: &Machine) -> Option<Verdict> {
     })
 }
 
-/// Warns only about Secure Boot without dm-verity, since Corten builds no such image. Running without Secure Boot is
-/// the owner's choice.
+/// Warns only if Secure Boot is on and dm-verity is off, since no image that Corten builds boots in that way. Running
+/// without Secure Boot is the owner's choice, and causes no warning.
 fn evaluate(is_secure: bool, is_verified: bool) -> Verdict {
     let status = if is_secure && !is_verified { Status::Warning } else { Status::Ok };
     let secure = if is_secure { "on" } else { "off" };

@@ -9,7 +9,7 @@ pub(super) async fn check(machine: &Machine) -> Option<Verdict> {
     let status = match holder {
         Holder::ThisMachine | Holder::Other(_) => Status::Ok,
         Holder::Undecided => Status::Warning,
-        Holder::Unknown(_) => Status::Failed,
+        Holder::Ineligible(_) => Status::Failed,
     };
     Some((status, format!("{address} {holder}")))
 }

@@ -29,7 +29,7 @@ pub(super) async fn check(machine: &Machine, running: &Running) -> Option<Verdic
     let outcome = tokio::time::timeout(API_TIMEOUT, compare).await;
     match outcome.unwrap_or(Err(storage::Error::Timeout("the API server"))) {
         Ok(disagreements) => found.failures.extend(disagreements),
-        // The check `node` reports that the API server cannot be reached.
+        // A machine without volumes ignores the error, since the check `node` reports an unreachable API server.
         Err(_) if found.volumes.is_empty() => {}
         Err(error) => found.failures.push(format!("cannot compare the volumes with the cluster's objects: {error}")),
     }

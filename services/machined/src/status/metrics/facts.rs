@@ -27,9 +27,9 @@ pub(super) async fn write(page: &mut Page, machine: &Machine, running: &Running)
     let leaves = running.leaves();
     let authorities = certificates::authorities(&running.config);
     let name_and_label = ("corten_certificate_expiration_timestamp_seconds", "file");
-    family(page, name_and_label, "Unix time at which the certificate ends.", leaves.iter().map(Certificate::end));
+    family(page, name_and_label, "Unix time at which the certificate ends.", leaves.iter().map(Certificate::expiry));
     let name_and_label = ("corten_authority_expiration_timestamp_seconds", "field");
-    family(page, name_and_label, "Unix time at which the CA ends.", authorities.iter().map(Certificate::end));
+    family(page, name_and_label, "Unix time at which the CA ends.", authorities.iter().map(Certificate::expiry));
     // A machine that shares its host's kernel does not control the clock.
     if machine.owns_kernel {
         clock(page, &machine.time.borrow());
@@ -78,8 +78,8 @@ fn due(schedule: &Schedule, now: Timestamp) -> Option<Timestamp> {
     schedule.last(Timestamp::UNIX_EPOCH, now.checked_sub(SignedDuration::from_hours(6)).ok()?)
 }
 
-/// Writes the metrics of the store's members. Without a quorum every member would look unhealthy, so only the lack of a
-/// quorum is reported. A member that has never started has no name, and is left out.
+/// Writes the metrics of the store's members. If there is no quorum, the members' health is left out, because every
+/// member would look unhealthy. A member that has never started has no name, and is always left out.
 fn members(page: &mut Page, cluster: &Cluster) {
     let help = "Whether this machine reaches a member of the store that has a leader.";
     page.single("corten_store_has_quorum", Gauge, help, u8::from(cluster.has_quorum));

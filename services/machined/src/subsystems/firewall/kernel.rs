@@ -22,13 +22,15 @@ impl Table {
     pub(super) async fn load(rules: String, machines: BTreeSet<IpAddr>) -> Result<Self, Failure> {
         // The table is declared first, so that deleting it also succeeds if it did not exist.
         let mut commands = format!("table inet {TABLE}\ndelete table inet {TABLE}\n{rules}");
-        // IPv4 and IPv6 addresses go into separate sets. `machines` is sorted, so each family forms one chunk.
-        for family in Vec::from_iter(&machines).chunk_by(|a, b| a.is_ipv4() == b.is_ipv4()) {
-            commands += &format!("add element inet {TABLE} {} {}\n", set_of(*family[0]), list(family));
+        // IPv4 and IPv6 addresses go into separate sets.
+        let (ipv4, ipv6): (Vec<IpAddr>, Vec<IpAddr>) = machines.iter().copied().partition(IpAddr::is_ipv4);
+        for addresses in [ipv4, ipv6] {
+            let Some(&first) = addresses.first() else { continue };
+            commands += &format!("add element inet {TABLE} {} {}\n", set_of(first), list(&addresses));
         }
         netlink::nft(&commands).await?;
-        // The monitor starts only now, or it would report nft's changes as those of another program. The check below
-        // catches a deletion that happened before the monitor started.
+        // The monitor starts after nft has finished, because it would mistake nft's changes for tampering. The check
+        // below catches a deletion that happened before the monitor started.
         let connection = Connection::new()?;
         let monitor = TableMonitor::new(&connection, Family::Inet, TABLE)?;
         if connection.contents(Family::Inet, TABLE).await?.chains.is_empty() {

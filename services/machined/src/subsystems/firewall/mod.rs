@@ -34,8 +34,8 @@ use crate::machine::reports::FirewallStatus;
 use crate::machine::{Machine, Paths, Phase};
 
 pub(crate) const NAME: &str = "firewall";
-/// A file with the Nodes' addresses, in case machined restarts while the API server is down. The file exists whenever
-/// the table does, so it also tells whether there is a table to remove.
+/// The file that saves the Nodes' addresses, in case machined restarts while the API server is down. The file exists
+/// whenever the nftables table does, so its presence tells [`remove`] that there may be a table to delete.
 const RECORD: &str = "/run/corten/firewall-nodes";
 /// The time to wait for the list of Nodes before a running machine gets its first rules. Without the Nodes' addresses,
 /// the rules would interrupt the pod network's tunnels.
@@ -59,8 +59,8 @@ pub(super) async fn run(machine: Arc<Machine>, mut updates: Subscription) {
         let removed = remove(&machine.paths).await;
         machine.reports.firewall.send_replace(None);
         report(&machine, &updates, &removed);
-        // Callers are recorded even without a firewall, so drop the expired callers every `LINGER`, which is the time
-        // for which a caller stays admitted.
+        // The machine API records its callers even without a firewall. A record expires after `LINGER`, so wake up at
+        // that interval to drop the expired records.
         let _ = timeout(LINGER, updates.published()).await;
         machine.callers.sweep();
     }
@@ -124,7 +124,7 @@ async fn enforce(machine: &Machine, updates: &mut Subscription, mut nodes: watch
             _ = nodes.changed() => {}
             _ = network.changed() => {}
             () = machine.callers.added.notified() => {}
-            () = machine.membership.recorded.notified() => {}
+            () = machine.membership.members_saved.notified() => {}
             // The next round removes the callers that have expired.
             () = sleep(LINGER) => {}
         }

@@ -69,7 +69,8 @@ impl Nodes {
     pub(super) fn apply(&mut self, delta: Delta<Node>) -> bool {
         let is_changed = match delta {
             Delta::Applied(Node { metadata, status }) => {
-                // An external address may be that of a NAT gateway, which hosts outside the cluster share.
+                // External addresses are not admitted, because one may belong to a NAT gateway that is shared with
+                // hosts outside the cluster.
                 let internal = status.addresses.iter().filter(|entry| entry.r#type == "InternalIP");
                 let new: Box<[IpAddr]> =
                     internal.filter_map(|entry| entry.address.parse().ok()).take(MAX_ADDRESSES).collect();

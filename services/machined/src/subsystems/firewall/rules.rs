@@ -38,9 +38,9 @@ pub(super) fn set_of(address: IpAddr) -> &'static str {
 /// The chain `host` filters the packets for this machine and for Service addresses. It admits the cluster's machines
 /// and pods, and applies [`external_rules`] to all other sources.
 ///
-/// An administrator may have to confirm new rules through the machine API, to prove that they do not lock the
-/// administrator out. A connection that was opened under the old rules must not bypass the new ones, so even
-/// established connections to the API's port pass through `host`.
+/// An administrator may have to confirm new rules through the machine API, to prove that the API is still reachable. A
+/// connection that was opened under the old rules must not bypass the new ones, so even established connections to the
+/// API's port pass through `host`.
 ///
 /// The set `discovering` has the source ports of this machine's recent discovery broadcasts, so that the answers are
 /// admitted. Ports 68 and 546 are those of the DHCP clients. Priority -110 is just before DNAT.
@@ -134,7 +134,7 @@ fn routers(config: &Config) -> Vec<String> {
     let peers = config.machine.network.bgp.iter().flat_map(|bgp| &bgp.peers);
     let matches = peers.map(|peer| match &peer.remote {
         Remote::Address(address) => format!("{} saddr {address}", keyword(*address)),
-        // nft cannot escape a quotation mark, and would refuse the whole table.
+        // nft has no way to escape a quotation mark. One in a link's name would make nft reject the whole table.
         Remote::Link(link) => format!("iifname \"{}\" ip6 saddr fe80::/10", link.replace('"', "?")),
     });
     matches.collect()
@@ -151,16 +151,21 @@ fn ports(rule: &FirewallRule) -> String {
 /// Returns one rule for each address family among `networks`. The rule matches these networks against `field` (`saddr`
 /// or `daddr`), and ends with `rest`.
 fn each_family(field: &str, networks: &[IpNet], rest: &str) -> Vec<String> {
-    // Networks within others are left out. While the machine holds the virtual IP, its subnets include that address as
-    // a /32 within a larger subnet, and gaining or losing the address should not change the rules.
+    // Leave out any network that lies within a larger one. This keeps the rules unchanged when the machine gains or
+    // loses the virtual IP, which appears as a /32 within one of the machine's subnets.
     let is_outermost =
         |net: &IpNet| !networks.iter().any(|other| other.prefix_len() < net.prefix_len() && other.contains(net));
     let mut outermost: Vec<IpNet> = networks.iter().map(IpNet::trunc).filter(is_outermost).collect();
     outermost.sort();
     outermost.dedup();
-    // Sorting has put the IPv4 networks before the IPv6 networks.
-    let families = outermost.chunk_by(|a, b| keyword(a.addr()) == keyword(b.addr()));
-    families.map(|nets| format!("{} {field} {} {rest}", keyword(nets[0].addr()), list(nets))).collect()
+    let (ipv4, ipv6): (Vec<IpNet>, Vec<IpNet>) = outermost.into_iter().partition(|net| net.addr().is_ipv4());
+    let mut rules = Vec::new();
+    for (protocol, nets) in [("ip", ipv4), ("ip6", ipv6)] {
+        if !nets.is_empty() {
+            rules.push(format!("{protocol} {field} {} {rest}", list(nets)));
+        }
+    }
+    rules
 }
 
 fn keyword(address: IpAddr) -> &'static str {

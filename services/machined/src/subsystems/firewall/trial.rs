@@ -15,7 +15,8 @@ use crate::config::apply::Proposal;
 use crate::config::apply::plan::Action;
 use crate::machine::Machine;
 
-/// Returns the proposed firewall if it differs from the present one. Removing the firewall locks nobody out.
+/// Returns the proposed firewall if it differs from the present one. Returns `None` if the proposal removes the
+/// firewall, since a removal cannot lock anybody out.
 fn changed(proposal: &Proposal) -> Option<&Firewall> {
     let old = proposal.old.as_ref().and_then(|old| old.machine.network.firewall.as_ref());
     proposal.new.config.machine.network.firewall.as_ref().filter(|new| Some(*new) != old)

@@ -40,11 +40,11 @@ pub(crate) const NAME: &str = "layers";
 /// How long `apply-config` waits for the first attempt to set up each layer. That is enough to report an error, but not
 /// to finish a long download.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time after which the boot goes on, and leaves the stored layers to [`run`].
+/// How long the boot waits for the stored layers to be set up. Any that remain after this time are left to [`run`].
 const BOOT_TIMEOUT: Duration = Duration::from_secs(180);
 const RETRIES: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(120));
 
-/// The problem, if any, of each layer's last attempt, by the layer's name.
+/// Maps a layer's name to the error of the last attempt to set it up, or to `None` if that attempt succeeded.
 type Attempts = watch::Sender<BTreeMap<String, Option<String>>>;
 
 /// The layers that an upgrade would lose, with the reasons.
@@ -60,7 +60,7 @@ pub(crate) async fn at_boot(machine: &Machine, config: &Config) {
     if layers.is_empty() {
         return;
     }
-    // One at a time, so that drivers load in the same order at every boot.
+    // Layers are set up one at a time, so that drivers load in the same order at every boot.
     let all = async {
         let may_fetch = false;
         for layer in layers {
@@ -282,8 +282,8 @@ pub(crate) async fn prepare(machine: &Machine, config: &Config, next: &Release, 
     Err(Missing(format!("layers are missing for the kernel {:?}: {}", next.kernel, missing.join("; "))))
 }
 
-/// Stores the new images of layers whose sources change with the next boot. The download cannot wait until that boot,
-/// because the machine may need a layer to reach the network at all.
+/// Downloads and stores the images of the layers whose source differs between `old` and `new`. The download cannot wait
+/// until the next boot, which mounts these images, because the machine may need a layer to reach the network at all.
 pub(crate) async fn prefetch(machine: &Machine, old: &Config, new: &Config, dry_run: bool) -> Result<(), Missing> {
     let mut replacing = new.clone();
     let is_replaced = |layer: &Layer, other: &Layer| other.name == layer.name && other.source != layer.source;

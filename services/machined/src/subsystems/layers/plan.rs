@@ -20,7 +20,8 @@ pub(super) fn stem(layer: &Layer, kernel: Option<&str>) -> String {
     format!("{}-{}", layer.name, &hash[..16])
 }
 
-/// Returns true if an image serves all kernels: it has no kernel modules, and its address is the same for all.
+/// Returns true if an image serves all kernels: it has no kernel modules, and its address does not depend on the
+/// kernel.
 pub(super) fn serves_all(layer: &Layer, manifest: &LayerManifest) -> bool {
     manifest.layer.kernel.is_none() && !layer.source.contains(KERNEL_PLACEHOLDER)
 }

@@ -29,8 +29,8 @@ pub(super) const NAME: &str = "storage";
 /// Modules that are not loaded on demand. Without them an iSCSI login would succeed but yield no disk, and
 /// `/dev/nvme-fabrics` would be missing. Longhorn checks for `dm_crypt`.
 const MODULES: [&str; 4] = ["iscsi_tcp", "sd_mod", "nvme_fabrics", "dm_crypt"];
-/// The directory of open-iscsi's records. It is a tmpfs, because the records hold passwords, and another version of
-/// open-iscsi would reject them.
+/// The directory of open-iscsi's records. It is a tmpfs, because the records hold passwords, and because records that
+/// outlived an upgrade could be rejected by the new version of open-iscsi.
 const ISCSI_RECORDS: &str = "/var/lib/iscsi";
 /// Makes LVM ignore loop, RBD and NBD devices, since volume groups on those belong to pods.
 const LVM_FILTER: &str = r#"devices/global_filter=["r|^/dev/loop|","r|^/dev/[rn]bd|"]"#;
@@ -92,8 +92,8 @@ fn settings(root: &Path, directory: &str) -> std::io::Result<Vec<Entry>> {
     Ok(entries)
 }
 
-/// Derives the iSCSI and NVMe names by which targets know the machine. They are hashed, since machine-id(5) asks not to
-/// reveal the ID.
+/// Derives the iSCSI and NVMe names by which targets know the machine. The names use a hash of the machine ID, since
+/// machine-id(5) asks not to reveal the ID itself.
 fn names(machine_id: &str) -> [Entry; 3] {
     let digest = Sha256::digest(format!("storage initiator {machine_id}"));
     // The first 16 bytes of the digest form the UUID.

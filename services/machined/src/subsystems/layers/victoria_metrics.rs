@@ -14,8 +14,8 @@ use crate::machine::Machine;
 
 pub(super) const NAME: &str = "victoria-metrics";
 
-/// The share of free disk space below which VictoriaMetrics stops taking samples. That is after `cortenctl health` has
-/// warned (15 %), and before pods are evicted (10 %).
+/// The share of free disk space below which VictoriaMetrics stops taking samples. A disk that fills up reaches this
+/// threshold after `cortenctl health` warns (15 %), and before pods are evicted (10 %).
 const FREE_PERCENT: u64 = 12;
 /// The upper limit of the free space that VictoriaMetrics requires. When other data fills a large disk, the metrics
 /// from that period are the ones that the administrator needs, so sampling should not stop early.

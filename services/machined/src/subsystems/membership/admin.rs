@@ -24,7 +24,7 @@ use crate::subsystems::api_proxy::API_PORT;
 /// The timeout for deleting a Node. It allows for an election, in case the removed member was the leader.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Founds the cluster on this machine, unless there is any sign that it exists.
+/// Founds the cluster on this machine, unless there is any sign that the cluster already exists.
 ///
 /// # Errors
 /// Fails if this machine has store data, or if the store cannot be started. Also fails if another machine runs the
@@ -122,7 +122,8 @@ pub(crate) async fn leave(machine: &Machine, running: &Running, request: &ResetR
         }
         remove_member(machine, &cluster, plan::find(&cluster, &format!("{:x}", cluster.own))?).await
     };
-    // A failure to delete the Node only causes a warning. So does a failure to leave, if `force` is set.
+    // A failure to delete the Node only causes a warning. A failure to leave the store is an error, unless `force` is
+    // set, which turns it into a warning.
     let failure = match left.await {
         Ok(via) => delete_node(machine, &via, &running.node.hostname).await.err(),
         Err(status) if request.force => Some(status),
@@ -190,9 +191,9 @@ async fn delete_node(machine: &Machine, via: &str, name: &str) -> Result<(), Sta
     let mut backoff = RETRY;
     let mut reason = "no answer".to_owned();
     // The `Tenure` records which machine holds the node name. `vacate` revokes that machine, and also all certificates
-    // for the name that were issued up to the given time. That time is normally 0, because a replacement machine may
-    // already have certificates for this name. If the name has no tenure, the old machine is unknown, so all
-    // certificates up to now are revoked.
+    // for the name that were issued up to the given time. That time is normally 0, which revokes none of them, because
+    // a replacement machine may already have certificates for this name. If the name has no tenure, the old machine is
+    // unknown, so all certificates up to now are revoked.
     let vacate = |tenure: &mut Tenure| tenure.vacate(if *tenure == Tenure::default() { pki::now() } else { 0 });
     let deleted = async {
         loop {

@@ -28,11 +28,11 @@ const REMOVED: &str = "/var/lib/store/removed";
 /// The longest time for which [`is_member`] waits for the disk.
 const DISK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Runs the synchronous functions of this module, which all block. Reads use the queue too, so that they see the result
-/// of a write whose caller was cancelled.
+/// Runs the synchronous functions of this module, which all block. Reads go through the same queue as writes, so that a
+/// read sees the result of a write whose caller was cancelled.
 pub(crate) static QUEUE: BlockingQueue = BlockingQueue::new();
 
-/// The member's identity and its peers, for the times when the store does not run.
+/// The member's identity and its peers. They are saved on disk, so that they are known while the store is down.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
     pub(crate) cluster: u64,
@@ -43,13 +43,14 @@ pub(crate) struct Record {
     pub(crate) revision: i64,
 }
 
-/// Returns true if the machine has founded, joined or restored a cluster. An I/O error counts as true, so that
-/// existing data is never taken for missing.
+/// Returns true if the machine has founded, joined or restored a cluster. Also returns true on an I/O error, so that
+/// existing data is never assumed to be missing.
 pub(crate) fn exists(paths: &Paths) -> bool {
     [DATABASE, STORE_JOIN_FILE].iter().any(|path| paths.at(path).try_exists().unwrap_or(true))
 }
 
-/// Returns true if the machine has the data of a member that was not removed. A disk that hangs counts as true.
+/// Returns true if the machine has the data of a member that was not removed. Also returns true if the disk does not
+/// answer within [`DISK_TIMEOUT`].
 pub(crate) async fn is_member(paths: &Paths) -> bool {
     let check = QUEUE.run_with(paths, |paths| exists(paths) && !is_removed(paths));
     tokio::time::timeout(DISK_TIMEOUT, check).await.unwrap_or(true)
@@ -71,7 +72,7 @@ pub(crate) fn record(paths: &Paths) -> Option<Record> {
 }
 
 /// Writes the [`Record`] durably.
-pub(super) fn keep(paths: &Paths, record: &Record) -> Result<(), FileError> {
+pub(super) fn save_record(paths: &Paths, record: &Record) -> Result<(), FileError> {
     let path = paths.at(RECORD);
     let text = serde_json::to_vec(record).map_err(|error| FileError::new(&path, error.into()))?;
     files::replace(&path, &text, WriteOptions::PRIVATE.durable())
@@ -89,7 +90,7 @@ pub(super) fn bootstrap(paths: &Paths) -> Result<(), FileError> {
 /// takes effect only with that file.
 pub(super) fn join(paths: &Paths, record: &Record, urls: &[String]) -> Result<(), FileError> {
     prepare_for_existing_cluster(paths)?;
-    keep(paths, record)?;
+    save_record(paths, record)?;
     files::replace(&paths.at(STORE_JOIN_FILE), (urls.join("\n") + "\n").as_bytes(), WriteOptions::PRIVATE.durable())
 }
 
@@ -128,7 +129,7 @@ mod tests {
         let paths = &Machine::new(dir.path().to_owned()).paths;
         let joined = Record { cluster: 1, member: u64::MAX, peers: vec!["10.0.0.1".into()], revision: 7 };
         prepare_for_existing_cluster(paths).unwrap();
-        keep(paths, &joined).unwrap();
+        save_record(paths, &joined).unwrap();
         assert!(!exists(paths) && record(paths).is_none(), "a join that has not written the join file must not count");
         bootstrap(paths).unwrap();
         assert!(exists(paths) && record(paths).is_none() && !paths.at(INITIAL_TOKEN_MARKER).exists());

@@ -181,8 +181,8 @@ async fn step(machine: &Machine, running: &Running) -> Result<Next, Status> {
         endpoint_answers = discovered.endpoint_answers;
     }
     let lock = machine.membership.changes.lock().await;
-    // If an administrator has made a change meanwhile, the views may be out of date. Otherwise, the lock is held for
-    // the rest of the step.
+    // Start over if an administrator has made a change meanwhile, since the views may be out of date. Holding the lock
+    // prevents any further change during the rest of the step.
     if *lock != changes_before {
         return Ok(Next::Soon);
     }
@@ -258,7 +258,7 @@ async fn join(machine: &Machine, running: &Running, views: &[View], endpoint_ans
         return Ok(Next::Soon);
     }
     // Tell the firewall that the record, and thus the list of peers, has changed.
-    machine.membership.recorded.notify_one();
+    machine.membership.members_saved.notify_one();
     start(machine, running).await.map(|()| Next::After(Duration::ZERO))
 }
 
@@ -285,7 +285,8 @@ async fn add(machine: &Machine, running: &Running, views: &[View]) -> Result<(),
 /// Lease in `kube-system` records the name of each worker.
 async fn check_name(paths: &Paths, name: &str, views: &[View]) -> Result<(), Status> {
     let lease = crate::identity::join::lease_name(name);
-    // The members' peer URLs are used, since the endpoint's view may have a name instead of an address as its host.
+    // `api_client` needs an IP address, so the hosts come from the members' peer URLs. `View::host` may be a DNS name
+    // if the view was obtained through the endpoint.
     let hosts: BTreeSet<String> = views.iter().flat_map(|view| &view.members).filter_map(peers::host).collect();
     for host in hosts {
         let client = admin::api_client(paths, &host)?;
@@ -304,8 +305,8 @@ async fn reconcile(machine: &Machine, running: &Running, record: &Record, views:
     let url = peers::url(running.node.ip);
     if data::QUEUE.run_with(paths, data::record).await.as_ref() != Some(record) {
         let record = record.clone();
-        data::QUEUE.run_with(paths, move |paths| data::keep(paths, &record)).await.map_err(internal)?;
-        machine.membership.recorded.notify_one();
+        data::QUEUE.run_with(paths, move |paths| data::save_record(paths, &record)).await.map_err(internal)?;
+        machine.membership.members_saved.notify_one();
     }
     match plan::reconcile(record, &url, views) {
         Step::Wait => return Ok(Next::Soon),
@@ -349,8 +350,8 @@ async fn stop(machine: &Machine) -> Result<(), Status> {
     const SERVICES: [&str; 2] = ["kube-apiserver", "store"];
     machine.init.call(Request::SetTarget(Target::Worker)).await.map_err(internal)?;
     // Changing the target alone would stop these services only after the kubelet. A restart ends them at once, and they
-    // stay down while they are outside the target. A request to stop would instead keep them down even after the target
-    // is set back.
+    // stay down while they are outside the target. A stop request is not used, because it would keep them down even
+    // after the target is `ControlPlane` again.
     for service in SERVICES {
         machine.init.call(Request::ServiceRestart(service.to_owned())).await.map_err(internal)?;
     }

@@ -30,9 +30,14 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// tries to open. The kernel repeats the SYN after a second, so the pending attempt can still succeed.
 const FIREWALL_SUSPECTED_AFTER: Duration = Duration::from_millis(200);
 
-// The values of the argument `linearizable` of `list`.
-const QUORUM_READ: bool = true;
-const LOCAL_READ: bool = false;
+/// How a member answers a request for the list of members.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Consistency {
+    /// The member confirms with a quorum that its list is current.
+    Linearizable,
+    /// The member answers from its local state, which may be outdated.
+    Local,
+}
 
 /// What one member reports about its cluster.
 #[derive(Debug, Clone, Default)]
@@ -103,7 +108,7 @@ async fn dial(paths: &Paths, host: &str, port: u16) -> std::io::Result<TcpStream
     }
 }
 
-/// Asks these hosts at once, and returns the views of those that run a member.
+/// Queries these hosts concurrently, and returns the views of those that run a member.
 pub(super) async fn survey(paths: &Paths, hosts: &BTreeSet<String>) -> Vec<View> {
     join_all(hosts.iter().map(|host| view(paths, host))).await.into_iter().flatten().collect()
 }
@@ -112,10 +117,11 @@ async fn view(paths: &Paths, host: &str) -> Option<View> {
     let local = async {
         let channel = connect(paths, host, PORT).await?;
         let status = MaintenanceClient::new(channel.clone()).status(pb::StatusRequest {}).await?.into_inner();
-        Ok::<_, Status>((status.header.unwrap_or_default(), list(channel.clone(), LOCAL_READ).await?, channel))
+        let members = list(channel.clone(), Consistency::Local).await?;
+        Ok::<_, Status>((status.header.unwrap_or_default(), members, channel))
     };
     let (header, members, channel) = timeout(ANSWER_TIMEOUT, local).await.ok()?.ok()?;
-    let confirmed = timeout(ANSWER_TIMEOUT, list(channel, QUORUM_READ)).await.ok().and_then(Result::ok);
+    let confirmed = timeout(ANSWER_TIMEOUT, list(channel, Consistency::Linearizable)).await.ok().and_then(Result::ok);
     Some(View {
         host: host.to_owned(),
         cluster: header.cluster_id,
@@ -129,11 +135,12 @@ async fn view(paths: &Paths, host: &str) -> Option<View> {
 /// Lists the members that are known to the member at `own`, with or without a quorum. The list is empty if that member
 /// does not answer.
 pub(crate) async fn known(paths: &Paths, own: IpAddr) -> Vec<StoreMember> {
-    let listed = async { list(connect(paths, &own.to_string(), PORT).await?, LOCAL_READ).await };
+    let listed = async { list(connect(paths, &own.to_string(), PORT).await?, Consistency::Local).await };
     timeout(ANSWER_TIMEOUT, listed).await.ok().and_then(Result::ok).unwrap_or_default()
 }
 
-async fn list(channel: Channel, linearizable: bool) -> Result<Vec<StoreMember>, Status> {
+async fn list(channel: Channel, consistency: Consistency) -> Result<Vec<StoreMember>, Status> {
+    let linearizable = consistency == Consistency::Linearizable;
     let list = ClusterClient::new(channel).member_list(pb::MemberListRequest { linearizable }).await?.into_inner();
     let member = |m: pb::Member| StoreMember {
         id: m.id,

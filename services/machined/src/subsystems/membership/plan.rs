@@ -76,7 +76,7 @@ pub(crate) struct Cluster {
 }
 
 /// Selects the most reliable view of the cluster that `record` names. A view with a quorum is better than any view
-/// without one. Among the remaining candidates, the view with the highest revision is the best.
+/// without one. The highest revision breaks a tie.
 fn best<'a>(record: &Record, views: &'a [View]) -> Option<&'a View> {
     let of_cluster = views.iter().filter(|view| view.cluster == record.cluster && !view.members.is_empty());
     of_cluster.max_by_key(|view| (view.has_quorum, view.revision))
@@ -116,7 +116,7 @@ pub(super) struct Entry<'a> {
 }
 
 /// Decides whether a machine without data may join. The machine never replaces a member that has run, since a dead
-/// member cannot be told from an unreachable one. A member that has never started has an empty name.
+/// member cannot be distinguished from an unreachable one. A member that has never started has an empty name.
 pub(super) fn join<'a>(name: &str, url: &str, views: &'a [View]) -> Result<Entry<'a>, MembershipError> {
     let via = views
         .iter()
@@ -236,10 +236,6 @@ pub(super) fn restore(record: Option<&Record>, views: &[View]) -> Result<i64, Me
 mod tests {
     use super::*;
 
-    /// Values for the argument `has_quorum`.
-    const QUORUM: bool = true;
-    const NO_QUORUM: bool = false;
-
     fn url(id: u64) -> String {
         format!("https://10.0.0.{id}:2380")
     }
@@ -256,6 +252,14 @@ mod tests {
         };
         let members = (1..).zip(kinds.chars()).filter(|(_, kind)| *kind != '-').map(store_member).collect();
         View { host: format!("10.0.0.{member}"), cluster: 7, member, revision: 100, has_quorum, members }
+    }
+
+    fn with_quorum(member: u64, kinds: &str) -> View {
+        view(member, true, kinds)
+    }
+
+    fn no_quorum(member: u64, kinds: &str) -> View {
+        view(member, false, kinds)
     }
 
     /// The record of member 2, which is this machine in the tests.
@@ -283,35 +287,36 @@ mod tests {
     #[test]
     fn a_member_follows_only_a_quorum_or_a_restored_cluster() {
         let first_host = || "10.0.0.1".to_owned();
-        let other_cluster = |revision, has_quorum| View { cluster: 8, revision, ..view(1, has_quorum, "v") };
+        let other_cluster = |revision: i64, view: View| View { cluster: 8, revision, ..view };
+        let bumped = REVISION_BUMP + 50;
         for (views, expected) in [
             (vec![], Step::Wait),
-            (vec![view(1, QUORUM, "vvv")], Step::Stay),
+            (vec![with_quorum(1, "vvv")], Step::Stay),
             // A removal counts only if a quorum confirms it.
-            (vec![view(1, NO_QUORUM, "v-v")], Step::Wait),
-            (vec![view(1, QUORUM, "v-v"), view(2, NO_QUORUM, "vvv")], Step::Decommission),
+            (vec![no_quorum(1, "v-v")], Step::Wait),
+            (vec![with_quorum(1, "v-v"), no_quorum(2, "vvv")], Step::Decommission),
             // A learner is promoted only once it has started and has caught up.
-            (vec![view(1, QUORUM, "vl"), view(2, NO_QUORUM, "vl")], Step::Wait),
-            (vec![view(2, QUORUM, "vu"), view(1, QUORUM, "vu")], Step::Wait),
-            (vec![view(2, QUORUM, "vl"), view(1, QUORUM, "vl")], Step::Promote(first_host())),
+            (vec![with_quorum(1, "vl"), no_quorum(2, "vl")], Step::Wait),
+            (vec![with_quorum(2, "vu"), with_quorum(1, "vu")], Step::Wait),
+            (vec![with_quorum(2, "vl"), with_quorum(1, "vl")], Step::Promote(first_host())),
             // Another cluster is joined only if it has both a bumped revision and a quorum.
-            (vec![other_cluster(5000, QUORUM), view(2, NO_QUORUM, "vvv")], Step::Wait),
-            (vec![other_cluster(REVISION_BUMP + 50, NO_QUORUM), view(2, NO_QUORUM, "vvv")], Step::Wait),
-            (vec![other_cluster(REVISION_BUMP + 50, QUORUM), view(2, QUORUM, "vvv")], Step::Rejoin(first_host())),
+            (vec![other_cluster(5000, with_quorum(1, "v")), no_quorum(2, "vvv")], Step::Wait),
+            (vec![other_cluster(bumped, no_quorum(1, "v")), no_quorum(2, "vvv")], Step::Wait),
+            (vec![other_cluster(bumped, with_quorum(1, "v")), with_quorum(2, "vvv")], Step::Rejoin(first_host())),
         ] {
             assert_eq!(reconcile(&own_record(), &url(2), &views), expected, "{views:?}");
         }
         // This machine's address has changed from 10.0.0.2 to 10.0.0.9.
-        assert_eq!(reconcile(&own_record(), &url(9), &[view(1, QUORUM, "vvv")]), Step::Move(first_host()));
+        assert_eq!(reconcile(&own_record(), &url(9), &[with_quorum(1, "vvv")]), Step::Move(first_host()));
     }
 
     #[test]
     fn the_record_begins_with_the_local_member_and_follows_the_peers() {
-        assert_eq!(record(None, "10.0.0.2", &[view(1, QUORUM, "vv")]), None);
-        let first = record(None, "10.0.0.2", &[view(2, NO_QUORUM, "vv")]).unwrap();
+        assert_eq!(record(None, "10.0.0.2", &[with_quorum(1, "vv")]), None);
+        let first = record(None, "10.0.0.2", &[no_quorum(2, "vv")]).unwrap();
         assert_eq!((first.member, first.peers.join(" ").as_str()), (2, "10.0.0.1"));
         assert_eq!(record(Some(&first), "10.0.0.2", &[]).as_ref(), Some(&first));
-        assert_eq!(record(Some(&first), "10.0.0.2", &[view(3, QUORUM, "-vv")]).unwrap().peers, ["10.0.0.3"]);
+        assert_eq!(record(Some(&first), "10.0.0.2", &[with_quorum(3, "-vv")]).unwrap().peers, ["10.0.0.3"]);
     }
 
     #[test]
@@ -325,7 +330,7 @@ mod tests {
     #[test]
     fn a_host_without_a_view_has_not_answered() {
         let hosts = BTreeSet::from(["10.0.0.1".into(), "10.0.0.3".into()]);
-        assert_eq!(unanswered(&hosts, &[view(1, NO_QUORUM, "vvv"), view(2, NO_QUORUM, "vvv")]), ["10.0.0.3"]);
+        assert_eq!(unanswered(&hosts, &[no_quorum(1, "vvv"), no_quorum(2, "vvv")]), ["10.0.0.3"]);
     }
 
     #[test]
@@ -341,14 +346,14 @@ mod tests {
             ("vvvvv", &[1, 2, 3], false),
             ("vvvvv", &[1, 3, 4], true),
         ] {
-            let views = Vec::from_iter(running.iter().map(|&member| view(member, NO_QUORUM, kinds)));
+            let views = Vec::from_iter(running.iter().map(|&member| no_quorum(member, kinds)));
             assert_eq!(restore(Some(&own_record()), &views).is_err(), is_refused, "{kinds} {running:?}");
         }
     }
 
     #[test]
     fn removals_and_restores_keep_one_working_cluster() {
-        let two_of_three = [view(1, QUORUM, "vvv"), view(2, QUORUM, "vvv")];
+        let two_of_three = [with_quorum(1, "vvv"), with_quorum(2, "vvv")];
         let cluster = cluster(&own_record(), &two_of_three).unwrap();
         let remove = |text| removal(&cluster, find(&cluster, text)?);
         // Member 3 is down, so it can be removed. Removing member 2 instead would lose the quorum.
@@ -358,8 +363,8 @@ mod tests {
         assert_eq!(restore(Some(&own_record()), &two_of_three), Err(MembershipError::WouldSplit("10.0.0.1".into())));
         // A permitted restore returns the highest revision, which is 100 in a view and 90 in the record.
         // The quorum of this machine's own member does not prevent a restore.
-        assert_eq!(restore(Some(&own_record()), &[view(2, QUORUM, "-v")]), Ok(100));
-        assert_eq!(restore(None, &[view(1, NO_QUORUM, "vvv")]), Ok(100));
+        assert_eq!(restore(Some(&own_record()), &[with_quorum(2, "-v")]), Ok(100));
+        assert_eq!(restore(None, &[no_quorum(1, "vvv")]), Ok(100));
         assert_eq!(restore(Some(&own_record()), &[]), Ok(90));
     }
 }

@@ -1,8 +1,8 @@
 //! Checks that no other machine runs the cluster, just before a bootstrap or a restore would create a new cluster.
 //!
 //! The check delays every first boot, so it quickly gives up on a host that accepts no connection. But a busy machine
-//! must not be mistaken for an absent machine, or there would be two clusters. A busy machine is recognized by its
-//! kernel, which accepts connections long before the servers answer.
+//! must not be mistaken for an absent machine, or there would be two clusters. The two can be told apart because a busy
+//! machine's kernel accepts connections even while its servers are too slow to answer.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -93,8 +93,8 @@ pub(crate) async fn check_no_cluster_at(
     }
 }
 
-/// Fails if a store runs on one of these hosts. Callers pass hosts that have not answered earlier requests in time,
-/// because those hosts may only be slow and still have a quorum.
+/// Fails if a store runs on one of these hosts. Callers pass the hosts that did not answer an earlier request in time,
+/// because the stores on those hosts may merely be slow, and may still form a quorum.
 pub(super) async fn check_no_store(paths: &Paths, hosts: &[&str]) -> Result<(), MembershipError> {
     let checks = hosts.iter().map(|host| async move {
         match ask_store(paths, host).await {

@@ -2,7 +2,7 @@
 
 use machine_api::v1::StoreMember;
 
-/// Returns true if the store has a quorum after this member was removed.
+/// Returns true if the store would still have a quorum after the removal of the member `id`.
 pub(super) fn survives_removal_of(members: &[StoreMember], id: u64) -> bool {
     let others = || voters(members).filter(|member| member.id != id);
     2 * others().filter(|member| member.healthy).count() > others().count()

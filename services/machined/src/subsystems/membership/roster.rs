@@ -14,7 +14,8 @@ use serde_json::Value;
 use super::peers;
 use crate::machine::Machine;
 
-/// The timeout of [`known`]. It is short, since the configuration under review may be meant to repair the API server.
+/// The timeout of [`known`]. It is short, since the API server may be down, and the configuration under review may be
+/// the one that repairs it.
 const REVIEW_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";

@@ -44,7 +44,7 @@ pub(super) async fn apply(handle: &Handle, link: &str, step: &Step) -> Result<()
 }
 
 /// Switches SLAAC on or off, and restarts IPv6 on the link. Only a restart makes the kernel solicit routers, or forget
-/// what they advertised.
+/// what the routers have advertised.
 fn slaac(link: &str, on: bool) -> Result<(), linux::Error> {
     sysctl::set(&ipv6_sysctl(link, "accept_ra"), if on { ACCEPT_RA } else { "0" })?;
     // Restart IPv6 by disabling and enabling it, unless it is disabled on this link anyway.

@@ -62,11 +62,12 @@ pub(super) fn node(desired: &Desired, plan: &Plan, snapshot: &Snapshot, hostname
 }
 
 /// Chooses the configured node IP, else a static address, else a leased one, else one from SLAAC. The choice must not
-/// depend on which arrives first, or it would change from boot to boot.
+/// depend on which address arrives first, or the node IP would change from boot to boot.
 fn node_ip(family: Family, desired: &Desired, plan: &Plan, snapshot: &Snapshot) -> Option<IpAddr> {
     let mut candidates = desired.node_ips.clone();
     candidates.extend(plan.addresses.iter().map(IpNet::addr));
-    // SLAAC addresses count only if no link gets a static or leased IPv6 address, which might arrive later.
+    // SLAAC addresses are ignored if any link is configured with a static IPv6 address or DHCPv6, because that
+    // preferred address might arrive later.
     if !settings(desired).any(|settings| assigns(settings, Family::Ipv6)) {
         for wanted in plan.wanted.iter().filter(|wanted| wanted.settings.slaac) {
             let Some(link) = snapshot.named(&wanted.name) else { continue };

@@ -38,8 +38,8 @@ use task::{Reconfigure, Task};
 
 /// Interval of the warning that the machine has no address.
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
-/// In a dual-stack cluster, the time to wait for an address of the second family once the first family has one. A
-/// machine that waited forever could not be reached to correct its configuration.
+/// In a dual-stack cluster, the time to wait for an address of the second family once the first family has one. The
+/// wait is limited, because nobody could correct the configuration of a machine that waited forever.
 const SECOND_FAMILY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The desired network configuration; empty in maintenance mode.
@@ -66,7 +66,8 @@ impl Desired {
 pub(crate) enum Error {
     #[error(transparent)]
     Netlink(#[from] netlink::Error),
-    /// Everything else is in effect, and these items are tried again when links change.
+    /// The listed items could not be applied, and are retried when a link changes. The rest of the configuration is in
+    /// effect.
     #[error("{}", list(.0))]
     Incomplete(Vec<Problem>),
     #[error("machine.network.interfaces uses none of the machine's cards; see `cortenctl links`: {0}")]
@@ -97,7 +98,8 @@ impl Drop for Network {
 
 impl Network {
     /// Applies as much of `desired` as possible, logs what cannot be applied, and starts the DHCP clients. Takes over
-    /// from an earlier `Network`, even of another process. The fallback host name is derived from `machine_id`.
+    /// the links and leases of an earlier `Network`, even one from before a restart of machined. The fallback host name
+    /// is derived from `machine_id`.
     pub(crate) async fn bring_up(machine: &Machine, desired: Desired, machine_id: &str) -> Result<Self, Error> {
         let fallback_name = format!("corten-{}", machine_id.get(..8).unwrap_or("node"));
         let (task, status) = Task::start(machine, desired, fallback_name).await?;

@@ -23,7 +23,8 @@ struct Record {
 /// Takes the NICs that are on their way to or from a pod out of the snapshot. Returns true if it has removed any.
 pub(super) fn hide(snapshot: &mut Snapshot, paths: &Paths) -> bool {
     let Ok(json) = std::fs::read(paths.at(RECORDS)) else { return false };
-    // Without `device-manager`, nothing would ever delete the records.
+    // Ignore the records if `device-manager` is disabled. Nothing would ever delete them, so the NICs would stay hidden
+    // forever.
     if crate::host::devices::is_switched_off(paths) {
         return false;
     }

@@ -11,7 +11,8 @@ use crate::host::files::Entry;
 
 /// A resolver reads three servers at most (resolv.conf(5)).
 const MAX_SERVERS: usize = 3;
-/// Each search domain costs pods another query for most outside names.
+/// The limit on the number of offered search domains. Each one adds a DNS query to most lookups that a pod makes for a
+/// name outside the cluster.
 const MAX_OFFERED_DOMAINS: usize = 6;
 /// The limit on the total length of the offered domains. Pods get them in addition to the cluster's domains, and musl
 /// ignores a search line that reaches 256 bytes.

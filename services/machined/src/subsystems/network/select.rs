@@ -82,7 +82,8 @@ fn creation(master: &Master) -> (VirtualLink, Option<String>) {
     }
 }
 
-/// Makes `member` a member of `master`, and lists it if necessary. A member without an MTU inherits that of `master`.
+/// Makes `member` a member of `master`, and adds it to `wanted` if it is not there yet. A member without an MTU
+/// inherits that of `master`.
 fn join(wanted: &mut Vec<DesiredLink>, member: &str, master: &DesiredLink) {
     if wanted.iter().all(|link| link.name != member) {
         wanted.push(plain(member, &Settings::default()));
@@ -138,8 +139,10 @@ fn matches(selector: &Selector, nic: &Nic) -> bool {
     // have similar addresses. So they match only by their exact MAC address or bus path.
     let is_singled_out = selector.hardware_address.as_ref() == Some(&nic.hardware_address)
         || selector.bus_path.as_ref() == Some(&nic.bus_path);
-    (!nic.is_virtual_function || is_singled_out)
-        && fits(&selector.hardware_address, &nic.hardware_address)
+    if nic.is_virtual_function && !is_singled_out {
+        return false;
+    }
+    fits(&selector.hardware_address, &nic.hardware_address)
         && fits(&selector.driver, &nic.driver)
         && fits(&selector.bus_path, &nic.bus_path)
 }

@@ -21,12 +21,12 @@ use crate::host::files::{self, Entry};
 use crate::identity::credentials::Node;
 use crate::machine::{Machine, Paths};
 
-/// The limit on consecutive plans. The most complex change, replacing a bond that carries a VLAN that is in a bridge,
-/// needs fewer.
+/// The limit on consecutive rounds of planning and applying. It is high enough for the most complex change, which is to
+/// replace a bond that carries a bridged VLAN.
 const MAX_ROUNDS: usize = 10;
 
-/// The time for which link events are ignored after the kernel has rejected a step, because that step can cause such
-/// events itself.
+/// How long link events must wait to trigger a new plan after the kernel has rejected a step, because the rejected step
+/// may itself cause link events, which would retry it in a tight loop.
 const HOLD_OFF: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -80,7 +80,8 @@ impl Task {
         if let Some(loopback) = handle.link_by_name("lo").await? {
             handle.set_up(loopback.index).await?;
         }
-        // Otherwise deleting an address also deletes the later ones in its subnet.
+        // Without `promote_secondaries`, deleting a link's primary address also deletes its secondary addresses in the
+        // same subnet.
         if let Err(error) = NETWORK.run(|| linux::sysctl::set("net.ipv4.conf.all.promote_secondaries", "1")).await {
             tracing::warn!("{error}");
         }
@@ -127,7 +128,8 @@ impl Task {
         }
     }
 
-    /// Schedules a new plan after an event of the kernel, unless it is about one of the pods' many links.
+    /// Schedules a new plan after a link event from the kernel. The frequent events about the links of pods are
+    /// ignored.
     async fn note_change(&mut self, link: Option<Link>) {
         if self.is_stale {
             return;

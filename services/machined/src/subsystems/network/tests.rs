@@ -311,9 +311,9 @@ fn addresses_in_use_are_declined() {
     });
 }
 
-/// dnsmasq never refuses its own offer, nor grants less than two minutes. So dnsmasq is moved to another port, and the
-/// test acts as the server. The test refuses three requests, one of them by granting a lease of 0 seconds, and then
-/// grants a lease of 600 seconds.
+/// dnsmasq never refuses a request for an address that it has offered, and never grants a lease shorter than two
+/// minutes. So dnsmasq is moved to another port, and the test acts as the server. The test refuses three requests, one
+/// of them by granting a lease of 0 seconds, and then grants a lease of 600 seconds.
 #[test]
 #[ignore = "needs root, ip and dnsmasq"]
 #[expect(clippy::disallowed_methods, reason = "a test may block")]

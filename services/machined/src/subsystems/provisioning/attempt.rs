@@ -23,8 +23,9 @@ use super::server::{Server, UNREACHABLE};
 pub(super) trait Environment {
     fn now(&self) -> Timestamp;
 
-    /// Writes the status, and the inventory of `server`, unless both are unchanged. Even then, this reads the Machine
-    /// and its Node first, and fails if the Machine has changed or the Node has appeared or disappeared.
+    /// Writes the status and the inventory of `server` to the Machine. First reads the Machine and its Node, and fails
+    /// if the Machine has changed or the Node has appeared or disappeared since `context` was built. If the status and
+    /// the inventory are both unchanged, only this check is made.
     async fn record(
         &self,
         context: &MachineContext,
@@ -120,7 +121,8 @@ impl<E: Environment> Attempt<'_, E> {
             return Ok(environment.install(server, device).await?);
         }
         // Recording the unchanged status writes nothing, but confirms that the cached Machine is current and thus still
-        // accepted. Even without a token, the configuration must only go to an accepted server.
+        // accepted. The dry run below sends the configuration, which only an accepted server may see, even though it
+        // has no join token yet.
         environment.record(&self.context, &self.context.machine.status, None).await?;
         environment.dry_run(&self.context, server, &target).await?;
         if let Target::Install { device, .. } = &target {

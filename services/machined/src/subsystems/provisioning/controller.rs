@@ -134,9 +134,8 @@ pub(super) async fn run(
 impl Leader<'_> {
     /// Returns the current content of the caches, together with the clients that `netboot` has seen.
     ///
-    /// It fails if a cache has had to leave out an object, because the object's server would look unknown or unused.
-    /// Only invalid metadata causes this. A Machine or a pool with an unknown value in its spec or status is still
-    /// cached.
+    /// Fails if a cache has had to leave out an object, because the object's server would look unknown or unused. An
+    /// object is left out only if its metadata is invalid, and not for an unknown value in its spec or status.
     fn snapshot(&self) -> Result<Snapshot, Error> {
         let unreadable = [self.machines.unreadable(), self.pools.unreadable(), self.nodes.unreadable()].concat();
         if let Some((object, error)) = unreadable.first() {
@@ -164,7 +163,8 @@ impl Leader<'_> {
             return Ok(Action::AwaitChange);
         }
         self.update_pollers(&snapshot, is_discovering);
-        // Only these Machines may keep their join tokens. All other tokens are revoked whenever this set changes.
+        // Only these Machines may keep their join tokens. Whenever the set changes, the tokens of the Machines outside
+        // it are revoked.
         let token_holders = snapshot.token_holders();
         let are_tokens_current = self.token_holders.lock().as_ref() == Some(&token_holders);
         if !are_tokens_current {

@@ -22,8 +22,8 @@ pub(super) enum Target {
     Installed { device: Option<String> },
 }
 
-/// Returns the disk to install on, or tells that the server is installed already. An erase request takes precedence
-/// over `selector`.
+/// Returns the disk to install on, or [`Target::Installed`] if the server is already installed. An erase request takes
+/// precedence over `selector`.
 pub(super) fn choose(machine: &MachineView, selector: &DiskSelector, server: &Server) -> Result<Target, Reason> {
     let MachineView { spec, status, .. } = machine;
     let pending_request = machine.pending_erase_request();
@@ -78,7 +78,8 @@ pub(super) fn choose(machine: &MachineView, selector: &DiskSelector, server: &Se
 }
 
 /// Narrows down the disks that match the selector. Three preferences apply in order: the disk has no data, it already
-/// has Corten installed, and the server has booted from it. A preference is skipped if no disk without data meets it.
+/// has Corten installed, and the server has booted from it. A preference applies only if it is met by at least one disk
+/// that has no data.
 fn keep_preferred(disks: &mut Vec<&Disk>) {
     for is_preferred in [has_no_data, has_only_system, Disk::is_system_disk] {
         if disks.iter().any(|disk| has_no_data(disk) && is_preferred(disk)) {
@@ -102,7 +103,8 @@ fn identifier(disk: &Disk) -> &str {
     [&disk.serial, &disk.wwid].into_iter().find(|name| !name.is_empty()).unwrap_or(&disk.device)
 }
 
-/// Tests whether an erase request names this disk. A suffix such as `#2` only serves to make a request distinct.
+/// Tests whether an erase request names this disk. A suffix such as `#2` is ignored. It lets the administrator erase
+/// the same disk again, since each value of `spec.erase` can be used only once.
 fn is_named_by(request: &str, disk: &Disk) -> bool {
     let name = match request.rsplit_once('#') {
         Some((name, number)) if number.parse::<u64>().is_ok() => name,

@@ -131,7 +131,7 @@ impl RealEnvironment {
             return Ok(true);
         }
         machines.patch_status(&current, patch).await?;
-        // A refused request to erase a server's disk is a warning too, even if the step is not Failed.
+        // The Event is a warning if the step has failed, or if a request to erase the server's disk was refused.
         let is_warning = status.step == ProvisioningStep::Failed || status.reason == ERASE_REFUSED;
         // A Machine whose very first step is Provisioned was not installed by this controller, and needs no Event.
         // `since` is empty until the first step has been recorded.
@@ -146,7 +146,8 @@ impl RealEnvironment {
 
     fn worker_config(&self, context: &MachineContext) -> Result<WorkerConfig, Reason> {
         // The new worker's configuration is derived from this machine's own configuration.
-        let own_config = config::kept(&self.paths).map_err(|error| reason(INVALID_CONFIG, error.to_string()))?;
+        let own_config =
+            config::read_for_this_boot(&self.paths).map_err(|error| reason(INVALID_CONFIG, error.to_string()))?;
         WorkerConfig::new(own_config.tree(), context)
     }
 }

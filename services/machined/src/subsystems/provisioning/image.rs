@@ -1,8 +1,8 @@
 //! The two boot images that the `netboot` service offers, which are kept on the DATA partition.
 //!
 //! The *regular image* is a copy of the image that this machine runs. It is copied because the EFI system partition
-//! cannot stay mounted: upgrades rely on unmounting it. The *maintenance image* is the same with one more kernel
-//! argument, which prevents a server from mounting its disks and starting with its old data.
+//! cannot stay mounted: upgrades rely on unmounting it. The *maintenance image* is the regular image with one more
+//! kernel argument, which prevents a server from mounting its disks and starting with its old data.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -105,7 +105,7 @@ fn add_maintenance_argument(mut file: Vec<u8>) -> Result<(Vec<u8>, bool), pe::Er
 /// Removes both images.
 pub(super) async fn remove(machine: &Machine) {
     let directory = machine.paths.at(DIRECTORY);
-    // The directory only exists if network boot has been enabled before, so an error is expected.
+    // Errors are ignored, because the directory does not exist unless network boot was enabled at some time.
     let _ = with_directory_locked(move || fs::remove_dir_all(directory)).await;
 }
 

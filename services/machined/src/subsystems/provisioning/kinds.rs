@@ -33,8 +33,9 @@ pub(super) struct MachineView {
     /// The MAC addresses of all NICs in `status.inventory`. An administrator may have listed only one in the spec.
     pub(super) inventory_macs: Vec<String>,
     pub(super) is_control_plane: bool,
-    /// True if the status that other controllers write shows that the server has had a Node. Unlike `status.had_node`,
-    /// this also covers the time before network boot was enabled.
+    /// True if the server has had a Node, according to the status fields that the fleet controller and the autoscaler
+    /// write. Unlike `status.had_node`, which provisioning writes, this also covers the time before network boot was
+    /// enabled.
     pub(super) others_saw_node: bool,
 }
 
@@ -56,7 +57,8 @@ impl From<Machine> for MachineView {
 }
 
 impl MachineView {
-    /// Returns true if both are the same Machine, and differ in nothing that provisioning bases a decision on.
+    /// Returns true if `self` and `other` are the same Machine, and agree in every field that provisioning reads to
+    /// make a decision.
     pub(super) fn is_equivalent_to(&self, other: &Self) -> bool {
         let Self { metadata, spec, status, inventory_macs, is_control_plane, others_saw_node } = other;
         self.metadata.uid == metadata.uid

@@ -41,8 +41,8 @@ use crate::machine::{Machine, TrialBoot};
 
 /// The name of the subsystem, and of its Lease.
 pub(super) const NAME: &str = "provisioning";
-/// These are twice the default durations, to make changes of leader rare. Provisioning is not urgent, and a new leader
-/// must repeat the installations that were in progress.
+/// These are twice the default durations, so that the leader rarely changes. A change is costly, since the new leader
+/// must repeat the installations that were in progress, while a slow failover does little harm.
 const ELECTION: ElectionConfig = ElectionConfig {
     lease_duration: Duration::from_secs(30),
     renew_deadline: Duration::from_secs(20),
@@ -53,8 +53,8 @@ pub(super) async fn run(machine: Arc<Machine>, running: watch::Receiver<Arc<Runn
     // `discovery` tells whether unknown servers get a Machine object, and is `None` if network boot is disabled. It is
     // the only setting that matters here, and a change restarts `serve`.
     let discovery = |config: &Config| config.cluster.netboot.as_ref().map(|netboot| netboot.discovery);
-    // If machined was killed while it was the leader, the file that tells `netboot` which servers to answer still
-    // exists. Dropping a `ClientsFile` removes that file.
+    // If machined was killed while it was the leader, it has left behind the file that tells `netboot` which servers to
+    // answer. Dropping a `ClientsFile` removes that file.
     drop(ClientsFile::of(&machine));
     loop {
         let wanted = discovery(&updates.begin());

@@ -82,8 +82,8 @@ impl MachineContext {
     /// Returns true if the server still needs work, or if the status of a finished Machine is outdated.
     pub(super) fn needs_attempt(&self, now: Timestamp) -> bool {
         if self.machine.spec.paused {
-            // An erase request for a server that is in use must be rejected even while the Machine is paused. Otherwise
-            // the request could take effect later.
+            // An erase request for a server that is in use must be rejected even while the Machine is paused. If it
+            // stayed pending, it could erase the server once the Machine is resumed and its Node is gone.
             return self.is_in_use() && self.machine.pending_erase_request().is_some();
         }
         !self.is_finished() || self.finished_status(now) != self.machine.status
@@ -92,8 +92,8 @@ impl MachineContext {
     /// Returns a text that summarizes the inputs of an attempt. If the text changes, the next attempt may have a
     /// different result.
     ///
-    /// It leaves out the Machine's status. Otherwise recording a failure would start the next attempt without a
-    /// backoff.
+    /// The text leaves out the Machine's status. If the status were included, recording a failure would start the next
+    /// attempt without a backoff.
     pub(super) fn external_inputs(&self) -> String {
         let node = self.node.as_ref().map(|node| (node.address, &node.macs));
         let pools: BTreeSet<String> =
@@ -143,8 +143,8 @@ impl MachineContext {
 
     /// Returns the status of a Machine for which [`Self::is_finished`] is true.
     ///
-    /// A pending erase request is rejected and also marked as used. Otherwise it would erase the disk when the Node is
-    /// deleted some day, as happens when the autoscaler puts the server to sleep.
+    /// A pending erase request is rejected and also marked as used. If it stayed pending, it would erase the disk when
+    /// the Node is deleted some day, as happens when the autoscaler puts the server to sleep.
     pub(super) fn finished_status(&self, now: Timestamp) -> ProvisioningStatus {
         let machine = &self.machine;
         let pending_request = machine.pending_erase_request();
@@ -197,7 +197,8 @@ impl MachineContext {
         if !self.is_configured() {
             return self.status_at(ProvisioningStep::Booting, with_probe_error("NotFound", self.boot_progress()), now);
         }
-        // The server has been configured. It fails once the join has timed out, and then stays failed.
+        // The server has been configured. The step becomes Failed once the join has timed out, and does not go back to
+        // Joining.
         if old.reason == NOT_JOINED || (old.step == ProvisioningStep::Joining && step_age >= JOIN_TIMEOUT) {
             return self.status_at(
                 ProvisioningStep::Failed,
@@ -208,7 +209,8 @@ impl MachineContext {
         self.status_at(ProvisioningStep::Joining, with_probe_error("Joining", "it has no Node yet"), now)
     }
 
-    /// Describes how far the network boot has come, on the NIC that has come furthest.
+    /// Describes the progress of the network boot. If several NICs have tried to boot, the most advanced one is
+    /// described.
     fn boot_progress(&self) -> &str {
         match self.netboot_clients.iter().max_by_key(|client| (client.progress, client.time)) {
             None => "it has not asked for a network boot",

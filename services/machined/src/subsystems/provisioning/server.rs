@@ -190,7 +190,8 @@ pub(super) async fn call<T>(
     let outcome = tokio::time::timeout(timeout, work).await.map_err(|_| reason(UNREACHABLE, "it does not answer"))?;
     outcome.map_err(|error| match error.downcast_ref::<Status>() {
         Some(status) => {
-            // A status that the server has sent has no source error. The listed codes also point to a lost connection.
+            // A status with a source error was created locally by the transport, since one that the server sends never
+            // has a source. The listed codes indicate a lost connection even without a source.
             let is_transport_error = std::error::Error::source(status).is_some()
                 || matches!(status.code(), Code::Aborted | Code::Cancelled | Code::Unavailable | Code::Unknown);
             reason(if is_transport_error { UNREACHABLE } else { rejection_reason }, status.message())

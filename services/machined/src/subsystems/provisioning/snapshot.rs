@@ -114,8 +114,8 @@ impl Snapshot {
 
     /// Builds the Machine for an unknown server, which was found at the address that the NIC `mac` has requested.
     ///
-    /// The Machine gets no MAC address or UUID that another Machine has. Otherwise an unauthenticated server could
-    /// block another Machine's repair by claiming its identity.
+    /// The Machine gets no MAC address or UUID that another Machine has. If duplicates were allowed, an unauthenticated
+    /// server could claim an existing Machine's identity, and so keep that Machine from being reinstalled.
     pub(super) fn new_machine(&self, mac: &str, server: &Server) -> Result<Value, Reason> {
         let macs = server.macs();
         if self.has_too_many_waiting() {

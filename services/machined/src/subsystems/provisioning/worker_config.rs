@@ -59,8 +59,8 @@ impl WorkerConfig {
     /// Returns the text of the configuration, with the chosen disk and the join token.
     ///
     /// `wipe` is only set for [`Target::Install`], and callers pass that target only for the dry run before the
-    /// installation. The disk is erased by the Install RPC. The configuration that the new worker stores never erases
-    /// one.
+    /// installation. The disk is erased by the Install RPC. The configuration that the new worker stores never sets
+    /// `wipe`.
     pub(super) fn render(self, target: &Target, token: Option<&str>) -> Result<String, Reason> {
         // A null in a patch removes the field.
         let install = match target {

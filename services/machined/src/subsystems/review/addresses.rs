@@ -21,7 +21,8 @@ pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> CheckResult
     let is_gateway = |ip: IpAddr| network.gateways.contains(&ip.to_string());
     let new = &proposal.new.config;
     let mut added: Vec<IpAddr> = new.machine.network.static_addresses().collect();
-    // Only new addresses on the machine's own subnets are probed. Beyond those, a firewall may answer for any address.
+    // Only new addresses on the machine's own subnets are probed. A probe to another subnet proves nothing, because a
+    // firewall on the way may answer for any address.
     added.retain(|ip| own.iter().any(|net| net.contains(ip)) && own.iter().all(|net| net.addr() != *ip));
     for ip in added {
         if is_gateway(ip) || answers(ip).await {

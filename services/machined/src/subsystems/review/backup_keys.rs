@@ -1,6 +1,7 @@
 //! Rejects a configuration that loses a key with which backups of volumes may be encrypted.
 //!
-//! The bucket is not consulted, since a worker may be allowed to read only its own backups.
+//! The check does not look in the bucket to see which keys are in use, since a worker may be allowed to read only its
+//! own backups.
 
 use super::{CheckResult, refuse, refuse_trial};
 use crate::config::apply::Proposal;

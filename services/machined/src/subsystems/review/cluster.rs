@@ -1,6 +1,6 @@
-//! Checks changes on a control-plane machine that affect the rest of the cluster. A virtual IP or a host name that
-//! another machine has is rejected. There is a warning if the store (Corten's etcd) would lose its quorum, or if
-//! renaming the cluster would hide its snapshots.
+//! Checks changes on a control-plane machine that affect the rest of the cluster. A new virtual IP is rejected if it is
+//! another machine's own address, and a new host name if another machine uses it. There is a warning if the store
+//! (Corten's etcd) would lose its quorum, or if renaming the cluster would hide its snapshots.
 
 use std::net::IpAddr;
 
@@ -57,6 +57,7 @@ pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> CheckResult
 
 /// Returns the configured node IP of the same address family as `like`, or `None` if it is left to DHCP or SLAAC.
 fn fixed_node_ip(config: &Config, like: IpAddr) -> Option<IpAddr> {
-    let mut all = config.machine.kubelet.node_ips.iter().copied().chain(config.machine.network.static_addresses());
-    all.find(|ip| ip.is_ipv4() == like.is_ipv4())
+    let is_same_family = |ip: &IpAddr| ip.is_ipv4() == like.is_ipv4();
+    let explicit = config.machine.kubelet.node_ips.iter().copied().find(is_same_family);
+    explicit.or_else(|| config.machine.network.static_addresses().find(is_same_family))
 }

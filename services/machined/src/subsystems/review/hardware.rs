@@ -67,8 +67,8 @@ pub(crate) async fn volumes(machine: &Arc<Machine>, proposal: &Proposal) -> Chec
     }
 }
 
-/// Checks the device settings. SR-IOV changes are also checked if they would take effect without a reboot, on a machine
-/// that has joined its cluster.
+/// Checks the device settings. SR-IOV changes are checked only if the machine has joined its cluster and the changes
+/// would take effect without a reboot.
 pub(crate) async fn devices(machine: &Machine, proposal: &Proposal) -> CheckResult {
     let new = &proposal.new.config;
     let mut notes = devices::review(machine, proposal.old.as_deref(), new).await.map_err(refuse)?;

@@ -43,10 +43,11 @@ pub(crate) fn unchanged(proposal: &Proposal) -> CheckResult {
 
 /// Returns true if the `old` configuration trusts neither the machine CA nor the cluster CA of the `new` configuration.
 fn is_foreign(old: &Value, new: &Value) -> bool {
-    ["machine", "cluster"].into_iter().all(|section| {
-        let mut known = items(&old[section], &["acceptedCAs"]).iter().chain([&old[section]["ca"]]);
-        known.all(|authority| authority["crt"] != new[section]["ca"]["crt"])
-    })
+    let trusts_new_ca = |section: &str| {
+        let is_new_ca = |authority: &Value| authority["crt"] == new[section]["ca"]["crt"];
+        is_new_ca(&old[section]["ca"]) || items(&old[section], &["acceptedCAs"]).iter().any(is_new_ca)
+    };
+    !trusts_new_ca("machine") && !trusts_new_ca("cluster")
 }
 
 #[cfg(test)]

@@ -20,8 +20,8 @@ pub(crate) fn node_ips(current_addresses: &[String], proposal: &Proposal) -> Che
     let new = &proposal.new.config.machine;
     for &ip in &new.kubelet.node_ips {
         let has_address = current_addresses.iter().any(|net| net.parse().is_ok_and(|net: IpNet| net.addr() == ip));
-        // With unchanged interfaces, the machine keeps its current addresses. Otherwise, DHCP or SLAAC might provide
-        // the address. A machine without configured interfaces uses DHCP.
+        // If the interfaces are unchanged, the machine keeps its current addresses. If they change, any link that uses
+        // DHCP or SLAAC might get the address. A machine without configured interfaces uses DHCP.
         let may_get_address = if old.is_some_and(|old| old.network.interfaces == new.network.interfaces) {
             has_address
         } else {
@@ -29,7 +29,9 @@ pub(crate) fn node_ips(current_addresses: &[String], proposal: &Proposal) -> Che
         };
         // An existing mistake is tolerated, so that it does not block unrelated changes.
         let was_already_missing = !has_address && old.is_some_and(|old| old.kubelet.node_ips.contains(&ip));
-        if !may_get_address && !was_already_missing && new.network.static_addresses().all(|fixed| fixed != ip) {
+        let is_static = new.network.static_addresses().any(|fixed| fixed == ip);
+        let is_acceptable = is_static || may_get_address || was_already_missing;
+        if !is_acceptable {
             return Err(refuse(format!("machine.kubelet.nodeIP: the machine would not have the address {ip}")));
         }
     }

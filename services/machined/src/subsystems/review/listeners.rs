@@ -134,15 +134,16 @@ fn evaluate(proposal: &Proposal, bind: impl Fn(IpAddr, u16) -> Option<ErrorKind>
     let before = proposal.old.as_deref().map(listeners).unwrap_or_default();
     let after = listeners(new);
     // An address is missing if the new configuration does not assign it and the machine does not have it now. Binding
-    // port 0 tests the latter.
+    // port 0, which means any free port, fails if the machine lacks the address.
     let is_missing =
         |ip: &IpAddr| new.machine.network.static_addresses().all(|own| own != *ip) && bind(*ip, 0).is_some();
     // Listeners are counted, so that a duplicate of an existing listener also counts as new.
     let count = |all: &[Listener], listener: &Listener| all.iter().filter(|other| *other == listener).count();
     for listener in after.iter().filter(|listener| count(&after, listener) > count(&before, listener)) {
         let Listener { owner, address, port } = *listener;
-        // Only a port that no service has used so far can be tested by binding it, since the services hold the others.
-        // Without an old configuration, it is unknown which ports the services hold, so no port is tested.
+        // A test bind would fail for a port that one of the running services already holds, so only ports that the old
+        // configuration does not use are tested. Without an old configuration, it is unknown which ports the services
+        // hold, so no port is tested.
         let is_new_port = proposal.old.is_some() && before.iter().all(|old| old.port != port);
         let reason = if let Some(ip) = address.filter(is_missing) {
             format!("cannot listen at {ip}, which is no address of this machine")

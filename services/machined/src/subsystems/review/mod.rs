@@ -76,8 +76,8 @@ pub(crate) async fn run(machine: &Arc<Machine>, proposal: &Proposal, force: bool
 }
 
 /// Checks a first configuration in an unattended installation, where the machine fetches the configuration from a URL
-/// or a volume. A rejection leaves the machine in maintenance mode, open to anyone. So this function runs only the
-/// checks for mistakes that the owner could not repair later.
+/// or a volume. A rejection leaves the machine in maintenance mode, where anyone can configure it. This function
+/// therefore runs only the checks for mistakes that would make the machine API unreachable.
 pub(crate) async fn unattended(machine: &Arc<Machine>, found: &ValidConfig) -> Result<(), ConfigError> {
     let proposal = Proposal::new(None, found.clone());
     for check in checks() {

@@ -82,7 +82,8 @@ fn render(config: &Config) -> Vec<Entry> {
     args::files(config, &Node { hostname: "node".into(), ip, secondary_ip: None, addresses: vec![ip] }, cgroup_v2)
 }
 
-/// Returns the argument file of a service, followed by the files that it names; nothing if the service is off.
+/// Returns the argument file of a service, followed by the files that the arguments refer to. The list is empty if the
+/// service is switched off.
 fn inputs(config: &Config, service: &str) -> Vec<Entry> {
     let all = render(config);
     let path = SERVICES.iter().find(|spec| spec.name == service).map(|spec| spec.args_file());

@@ -40,12 +40,14 @@ const SOCKETS: &str = "/run/containerd/s";
 const BOUND: &str = "/proc/self/net/unix";
 /// Directory in which the runtime bind-mounts pod network namespaces.
 const NAMESPACES: &str = "/run/netns";
-/// Delay of the second pass after a runtime start. A shim that was starting when the runtime was killed may appear
-/// late. By then the kubelet has also stopped the pods whose processes died with the runtime.
+/// The delay between the first and the second pass after a runtime start. A shim that was starting when the runtime was
+/// killed may appear only after the first pass. The delay also gives the kubelet time to stop the pods whose processes
+/// died with the runtime.
 const SECOND_PASS_DELAY: Duration = Duration::from_mins(1);
 /// Delay after a container change, which lets shims exit on their own.
 const SHIM_EXIT_DELAY: Duration = Duration::from_secs(20);
-/// A younger socket file is never removed, because a new socket exists briefly before it is listed in [`BOUND`].
+/// The age that a socket file must reach before it can be removed. The file of a new socket exists briefly before the
+/// socket is listed in [`BOUND`].
 const MIN_SOCKET_AGE: Duration = Duration::from_secs(1);
 /// The attempts to collect leases while the runtime starts. With the backoff, this allows about two minutes.
 const LEASE_ATTEMPTS: u32 = 60;
@@ -169,8 +171,9 @@ fn collect_namespaces(paths: &Paths, started: FileTime, in_use: Option<&BTreeSet
     }
 }
 
-/// Removes the namespace files that predate the runtime's start and have nothing mounted on them. If `in_use` is given,
-/// old mounted namespaces are removed too, unless their inode is in that set, which means that they contain a process.
+/// Removes the namespace files that predate the runtime's start and have nothing mounted on them. `in_use` holds the
+/// inodes of the namespaces that contain a process. If it is given, a mounted namespace that predates the start is
+/// removed as well, unless it is in that set.
 fn remove_namespaces(dir: &Path, started: FileTime, in_use: Option<&BTreeSet<u64>>) -> std::io::Result<()> {
     let directory_device = std::fs::metadata(dir)?.dev();
     for entry in std::fs::read_dir(dir)? {
@@ -180,7 +183,8 @@ fn remove_namespaces(dir: &Path, started: FileTime, in_use: Option<&BTreeSet<u64
         if (file.mtime(), file.mtime_nsec()) >= started {
             continue;
         }
-        // A mounted namespace has another device number. If a mount races with this check, the removal fails.
+        // A file with a namespace mounted on it has a different device number than its directory. If a mount races with
+        // this check, the removal fails.
         let removed = if file.dev() == directory_device {
             std::fs::remove_file(&path).map_err(|e| e.to_string())
         } else if in_use.is_some_and(|in_use| !in_use.contains(&file.ino())) {
@@ -255,7 +259,8 @@ fn collect_runc_states(paths: &Paths) {
 /// while its container is being deleted. A bundle is created before the state, and normally removed after it.
 fn remove_runc_states(states: &Path, bundles: &Path) {
     for entry in std::fs::read_dir(states).into_iter().flatten().flatten() {
-        if !matches!(bundles.join(entry.file_name()).try_exists(), Ok(false)) {
+        let may_have_bundle = bundles.join(entry.file_name()).try_exists().unwrap_or(true);
+        if may_have_bundle {
             continue;
         }
         let path = entry.path();

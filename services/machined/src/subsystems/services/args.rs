@@ -78,7 +78,8 @@ pub(crate) fn is_enabled(spec: &Spec, config: &Config) -> bool {
         Switch::PodNetwork => cluster.cni.is_some(),
         Switch::Proxy => cluster.proxy.is_some(),
         Switch::Dns => cluster.dns_enabled,
-        // This switches metal-controller-manager. On a control plane, it also runs controllers that are always needed.
+        // This switch belongs to metal-controller-manager. On a control-plane machine, that service stays on even
+        // without a load balancer, because it runs controllers that are always needed.
         Switch::LoadBalancer => cluster.load_balancer_pools.is_some() || config.role != Role::Worker,
         Switch::Devices => config.machine.devices.enabled,
         Switch::Storage => cluster.storage.enabled,
@@ -300,7 +301,7 @@ fn kube_apiserver(config: &Config, own: &ControlPlane, node: &Node) -> Vec<Strin
         }
     }
     if config.cluster.cni.is_none() {
-        // Another pod network may give out addresses without regard to the Nodes' ranges.
+        // The built-in pod network is disabled, and a third-party one may assign pod IPs outside the Nodes' pod CIDRs.
         args.push("--disable-admission-plugins=NodePodAddresses".to_owned());
     }
     if own.api_server.denies_external_ips {

@@ -45,8 +45,8 @@ pub(super) fn args(config: &Config, control_plane: &ControlPlane, pki: &str, bin
         args.push(format!("--oidc-client-secret={OIDC_SECRET}"));
     }
     args.extend(client.scopes.iter().map(|scope| format!("--oidc-scope={scope}")));
-    // If there is no such provider, the dashboard rejects its incomplete flags when the configuration is checked, so
-    // the configuration is refused.
+    // If the API server has no OpenID provider for this client ID, the flags below are left out. The dashboard rejects
+    // the incomplete flags when the configuration is checked, so the configuration is refused.
     if let Some(Provider { discovery_url, ca, ca_file }) = provider(&control_plane.api_server, &client.id) {
         args.push(format!("--oidc-discovery-url={discovery_url}"));
         if ca.is_some() {

@@ -61,8 +61,8 @@ pub(super) fn file(config: &Config) -> Option<Entry> {
     Some(Entry::secret(FILE, format!("{:#}\n", json!(settings))))
 }
 
-/// Returns the kubelet's highest eviction threshold in percent, and its highest in bytes. Malformed thresholds are
-/// ignored here, since the kubelet itself rejects them.
+/// Returns the highest of the kubelet's disk eviction thresholds that are percentages, and the highest of those that
+/// are sizes in bytes. Malformed thresholds are ignored here, since the kubelet itself rejects them.
 fn keep_free(kubelet: &Kubelet) -> (u8, u64) {
     let mut fields = without_nulls(json!(kubelet.extra_config));
     // As in the kubelet, flags override the fields of the configuration file.

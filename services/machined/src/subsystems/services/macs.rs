@@ -106,6 +106,7 @@ fn is_physical_nic(nic: &Nic) -> bool {
 
 /// Formats the annotation's value: the sorted MAC addresses, separated by commas.
 fn list<'a>(nics: impl Iterator<Item = &'a Nic>) -> String {
-    let own = nics.filter(|nic| is_physical_nic(nic));
-    Vec::from_iter(own.map(|nic| nic.hardware_address.as_str()).collect::<BTreeSet<_>>()).join(",")
+    let physical = nics.filter(|nic| is_physical_nic(nic));
+    let macs: BTreeSet<&str> = physical.map(|nic| nic.hardware_address.as_str()).collect();
+    Vec::from_iter(macs).join(",")
 }

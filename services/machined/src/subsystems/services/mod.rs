@@ -1,7 +1,7 @@
 //! Brings the network, the services' files and the services in line with each new configuration.
 //!
-//! A newer configuration cancels any wait for an address or for the control plane. Otherwise, a configuration that cuts
-//! the machine off could never be reverted.
+//! A newer configuration cancels any wait for an address or for the control plane. If it did not, a configuration that
+//! cuts the machine off could never be reverted.
 //!
 //! Certificates are renewed here too, so that their files have one writer. Services reload them without a restart.
 //!
@@ -85,7 +85,8 @@ impl Running {
 }
 
 /// Writes the files for the first configuration since machined started. `trial` is a configuration that was being tried
-/// (`--mode try`) when machined last exited. Services may still be running with its files, and are restarted.
+/// (`--mode try`) when machined last exited. Services may still be running with the trial's files, and are restarted if
+/// those files change.
 ///
 /// # Errors
 /// Signing, writing a file, or switching a service on or off fails. A worker that cannot join retries instead.
@@ -198,7 +199,8 @@ struct Task {
     network: Network,
     config: watch::Receiver<Arc<Config>>,
     running: watch::Sender<Arc<Running>>,
-    /// False if the network may differ from that of the running configuration.
+    /// True if the network is known to match the running configuration. It is false after a node IP has changed, or
+    /// after a reconfiguration that has not been completed.
     is_network_settled: bool,
 }
 
@@ -230,7 +232,8 @@ impl Task {
                 old.credentials.clone()
             } else {
                 let issued = issue(&self.machine, wanted, &node).await?;
-                // New certificates for the same names and CAs would only rewrite the files needlessly.
+                // Keep the old certificates if they are current and the new ones have the same names and CAs, so that
+                // the files are not rewritten needlessly.
                 let is_kept = are_certificates_current
                     && plan::restart_triggers(&old.credentials) == plan::restart_triggers(&issued);
                 if is_kept { old.credentials.clone() } else { issued }

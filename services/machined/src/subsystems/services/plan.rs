@@ -34,8 +34,9 @@ pub(super) fn restart_triggers(credentials: &[Entry]) -> Vec<Entry> {
 }
 
 /// Returns the new address that replaces a lost node IP of the same family. `running` is the node as the services know
-/// it, and `now` is its current state. The `previous_addresses`, which the machine already had, do not qualify: they
-/// are on other networks, to which the node must not move just because a DHCP server is down.
+/// it, and `now` is its current state. An address in `previous_addresses` is never chosen. The machine had it alongside
+/// the lost IP, so it belongs to a different network, and the node must not move there just because a DHCP server is
+/// down.
 pub(super) fn replacement_ip(running: &Node, previous_addresses: &[IpAddr], now: &Node) -> Option<IpAddr> {
     let has_lost_family_of =
         |new: &IpAddr| running.ips().any(|ip| ip.is_ipv4() == new.is_ipv4() && !now.addresses.contains(&ip));

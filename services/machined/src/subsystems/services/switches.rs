@@ -61,7 +61,9 @@ pub(super) async fn turn_off(machine: &Machine, config: &Config) -> Outcome {
             }
             Some(Switch::Dashboard) => drop(tokio::fs::remove_dir_all(machine.paths.at(web::LINKS)).await),
             Some(Switch::VictoriaMetrics) => files::remove(&machine.paths.at(victoria_metrics::PASSWORD_FILE))?,
-            // The pod network changes only with a reboot, volumes keep their data, and the others leave nothing.
+            // These services need no cleanup here. The pod network changes only with a reboot, and volumes keep their
+            // data. `Gateway` and `Storage` reach this arm only on a worker. The remaining services leave nothing
+            // behind.
             Some(
                 Switch::PodNetwork | Switch::LoadBalancer | Switch::StorageLayer | Switch::Gateway | Switch::Storage,
             )

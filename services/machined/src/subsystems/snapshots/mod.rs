@@ -1,5 +1,5 @@
 //! Takes scheduled snapshots of the store (Corten's etcd). The destinations are a directory on each control-plane
-//! machine, and an S3 bucket that all share. Only the store's leader writes to the bucket.
+//! machine, and an S3 bucket that all of these machines share. Only the store's leader writes to the bucket.
 //!
 //! The only state is the destination itself. A *period* lasts from one scheduled time to the next, and a snapshot is
 //! due if the destination has none from the current period. This rule copes with restarts, missed times and changes of
@@ -47,9 +47,9 @@ const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(
 /// Time for the store to start or the leader to upload, before a missing snapshot counts as overdue.
 const GRACE_PERIOD: Duration = Duration::from_secs(300);
 const STORE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The time that a snapshot in progress gets to finish when the settings change. An S3 server may complete an abandoned
-/// upload after the next job has listed the bucket. The late snapshot would be neither counted nor reported for a
-/// whole period.
+/// The time that a snapshot in progress gets to finish when the settings change. If an upload were abandoned at once,
+/// the S3 server might still complete it after the restarted job has listed the bucket. That late snapshot would be
+/// neither counted nor reported for a whole period.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Debug, thiserror::Error)]
@@ -241,7 +241,8 @@ impl<'a> Destination<'a> {
         }
     }
 
-    /// Lists the file names that begin with the cluster's name, and possibly others.
+    /// Lists the file names in the destination. A bucket returns only the names that begin with the cluster's name,
+    /// while a directory returns all of its names.
     async fn list(self, paths: &Paths, cluster: &str) -> Result<Vec<String>, Failure> {
         match self {
             Self::Directory(path) => Ok(directory::list(&paths.at(path)).await?),

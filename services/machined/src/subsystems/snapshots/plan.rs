@@ -31,8 +31,9 @@ pub(super) fn own(cluster: &str, names: &[String]) -> Vec<Timestamp> {
 /// Leaves out the snapshots from before this cluster was founded, which belong to an earlier cluster of the same name.
 /// If `founded` is after the current `period`, it came from a wrong clock, and nothing is left out.
 pub(super) fn since(mut times: Vec<Timestamp>, founded: Timestamp, period: &Range<Timestamp>) -> Vec<Timestamp> {
-    let is_founded_in_future = founded >= period.end;
-    times.retain(|time| is_founded_in_future || *time >= founded);
+    if founded < period.end {
+        times.retain(|time| *time >= founded);
+    }
     times
 }
 

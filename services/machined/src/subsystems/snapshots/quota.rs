@@ -34,8 +34,8 @@ pub(super) async fn enforce(directory: &Path, old: &[String], bytes: u64) -> io:
     Ok(())
 }
 
-/// Returns how many of the oldest snapshots to delete, or `None` if no number would do. The newest is always kept. All
-/// arguments are sizes in bytes.
+/// Returns how many of the oldest snapshots to delete, or `None` if deleting cannot free enough space. The newest of
+/// the `old` snapshots is always kept. All arguments are sizes in bytes, and `total` and `available` describe the disk.
 fn surplus(total: u64, available: u64, old: &[u64], new: u64) -> Option<usize> {
     let max_deletable = old.len().saturating_sub(1);
     (0..=max_deletable).find(|&count| {

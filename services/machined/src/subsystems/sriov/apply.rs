@@ -40,8 +40,8 @@ pub(super) async fn apply(machine: &Machine, handle: &Handle, pf: &PhysicalFunct
     }
 }
 
-/// Has the kernel bind a driver to a function. If no loaded driver takes the function, this loads the module `driver`,
-/// or else the module for the function's modalias, and tries again.
+/// Has the kernel bind a driver to a function. If no loaded driver takes the function, a kernel module is loaded and
+/// the probe is repeated. The module is `driver` if that is given, and is found by the function's modalias if not.
 async fn bind(machine: &Machine, address: &str, driver: Option<&str>) -> Result<(), Error> {
     let bus = machine.paths.at(BUS);
     let directory = pf::directory(&machine.paths, address);

@@ -54,13 +54,14 @@ impl DesiredFunction {
         }
     }
 
-    /// Lists the settings of `earlier` that are no longer mentioned.
+    /// Lists the settings of `earlier` for which `self` has no value, such as a VLAN that is no longer configured.
     pub(super) fn dropped<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = FunctionSetting> + 'a {
         let is_dropped = |old: &FunctionSetting| self.settings.iter().all(|new| discriminant(new) != discriminant(old));
         earlier.settings.iter().copied().filter(is_dropped)
     }
 
-    /// Returns this configuration plus the settings and the driver of `earlier` that may still have to be undone.
+    /// Returns this configuration, with the settings and the driver that it lacks filled in from `earlier`. The result
+    /// lists everything that may have to be undone later.
     pub(super) fn with(&self, earlier: &Self) -> Self {
         let settings = self.settings.iter().copied().chain(self.dropped(earlier)).collect();
         Self { settings, driver: self.driver.clone().or(earlier.driver.clone()) }

@@ -1,8 +1,9 @@
 //! Decides the steps that bring an SR-IOV physical function (PF) to its desired state. "Function" alone means a virtual
 //! function. This module does no I/O.
 //!
-//! New functions get their settings in the next plan, once they have PCI addresses. No driver may bind before then: the
-//! driver would miss the MAC address, and a pod could get the function while it is still outside its VLAN.
+//! New functions take two plans: the first creates them, and the second applies their settings, once they have PCI
+//! addresses. No driver may bind before the settings are applied: the driver would miss the MAC address, and a pod
+//! could get the function while it is still outside its VLAN.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -41,14 +42,14 @@ pub(super) struct Plan {
     pub(super) reasons: Vec<Reason>,
 }
 
-/// The pods and claims that have devices.
+/// What is known about the pods and claims to which devices are allocated.
 #[derive(Debug)]
 pub(super) enum Holders {
     /// Maps each allocated device's PCI address to the names of its holders.
     Known(BTreeMap<String, String>),
     /// `device-manager` does not answer, so any function may be allocated.
     Unknown,
-    /// `device-manager` is switched off, so a plugin of another maker may have given functions away.
+    /// `device-manager` is switched off, so a third-party device plugin may have allocated functions to pods.
     Unmanaged,
 }
 
@@ -189,7 +190,8 @@ impl Change {
         let foreign = function.driver_override.clone().filter(is_foreign);
         let has_wrong_driver = match wanted.driver {
             Some(_) => function.driver != wanted.driver,
-            None => function.driver_override != foreign,
+            // No driver is configured, so an override that machined has set must be removed.
+            None => function.driver_override.is_some() && foreign.is_none(),
         };
         Self { settings, driver: wanted.driver.clone().or(foreign), has_wrong_driver }
     }

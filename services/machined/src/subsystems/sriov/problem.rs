@@ -1,4 +1,4 @@
-//! Items of `machine.devices.sriov` that are not in effect.
+//! Describes why parts of the SR-IOV configuration, `machine.devices.sriov`, could not be applied.
 
 use std::fmt;
 

@@ -63,7 +63,8 @@ pub(crate) async fn run(machine: Arc<Machine>, mut updates: Subscription) {
             () = updates.changed(|new| *new != *config) => task.failed.clear(),
             // This branch is disabled while there is no subscription to uevents.
             Some(()) = async { events.as_ref()?.changed().await.ok() } => {}
-            // Poll only while a change waits for a function that is in use. `wait_after(true)` never completes.
+            // Poll only while a change waits for a function that is in use. If `nothing_is_in_use` is true, this branch
+            // never completes.
             () = recheck.wait_after(nothing_is_in_use) => {}
         }
     }
@@ -98,7 +99,7 @@ impl Task {
         let mut failure = None;
         loop {
             let pf = PhysicalFunction::read(&handle, &self.machine.paths, &job.address).await?;
-            let earlier = self.record.get(&job.address).cloned().unwrap_or_default();
+            let mut earlier = self.record.get(&job.address).cloned().unwrap_or_default();
             let mut plan = plan(&pf, &job.functions, &earlier, &holders(&self.machine).await);
             let earlier_failure = self.failed.remove(&job.address).filter(|(steps, _)| *steps == plan.steps);
             let Some(first) = plan.steps.first() else {
@@ -115,13 +116,12 @@ impl Task {
                 self.failed.insert(job.address.clone(), (plan.steps, reason));
                 return Ok(plan.reasons);
             }
-            // Both the new and the old settings are recorded first, so that either can be undone after a crash.
+            // Both the new and the old settings are recorded before any step is performed, so that either can be undone
+            // after a crash.
             if !job.functions.is_empty() {
-                let earlier = earlier.into_iter().chain(std::iter::repeat(DesiredFunction::default()));
-                self.remember(
-                    &job.address,
-                    job.functions.iter().zip(earlier).map(|(new, old)| new.with(&old)).collect(),
-                );
+                earlier.resize_with(job.functions.len(), DesiredFunction::default);
+                let combined = job.functions.iter().zip(&earlier).map(|(new, old)| new.with(old)).collect();
+                self.remember(&job.address, combined);
             }
             failure = self.perform(&handle, &pf, plan.steps).await?;
             round += 1;

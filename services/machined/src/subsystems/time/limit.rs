@@ -51,8 +51,8 @@ impl History {
         }
     }
 
-    /// Records when this boot began, given that `time` was the true time when this history was read. Later steps are
-    /// measured from there.
+    /// Records when this boot began. `time` is the true time at the moment when this history was read. The limits on
+    /// later steps are relative to the recorded time plus the uptime.
     pub(super) fn anchor(&self, paths: &Paths, time: i64) {
         floor::write(paths, BOOT_TIME, time - self.uptime);
     }
@@ -80,7 +80,8 @@ impl Limit {
     /// lift the limit.
     pub(super) fn credible(&self, history: History) -> Option<RangeInclusive<i64>> {
         let History { clock, uptime, boot_time, last_synchronized } = history;
-        // The last known time is the present if this boot has been synchronized, and otherwise the stored time.
+        // If this boot has been synchronized, the last known time is the start of the boot plus the uptime. If not, it
+        // is the time that was stored on disk.
         let known = boot_time.map(|time| time.saturating_add(uptime)).or(last_synchronized)?;
         if !self.authorities.contains(&known) {
             return None;

@@ -209,8 +209,8 @@ async fn correct(
         }
     };
     if action != Action::Wait {
-        // Record the reference time from which later steps are measured. This happens at the first synchronization of a
-        // boot, if no limit applied, and if a quorum of servers has overridden the limit.
+        // Record the reference time from which later steps are measured. This happens in three cases: it is the first
+        // synchronization of this boot, no limit applied, or a quorum of servers has overridden the limit.
         if history.boot_time.is_none() || credible.is_none() || exceeds_limit {
             history.anchor(&machine.paths, time.as_second());
         }

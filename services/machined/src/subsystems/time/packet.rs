@@ -23,7 +23,7 @@ const VERSION: u8 = 4;
 const LEAP_UNSYNCHRONIZED: u8 = 3;
 /// A lower bound for the round trip, so that good servers on a fast network do not contradict each other.
 const MIN_DELAY: SignedDuration = SignedDuration::from_millis(10);
-/// A server that may be further off than this is of no use.
+/// The limit on a sample's root distance, which is its maximum error. A less precise reply is rejected.
 const MAX_DISTANCE: SignedDuration = SignedDuration::from_secs(5);
 
 /// One measurement of the local clock against a server.

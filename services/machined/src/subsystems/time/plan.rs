@@ -34,8 +34,8 @@ pub(super) enum Plausibility {
 pub(super) fn plausibility(now: i64, authorities: RangeInclusive<i64>, stored: Option<i64>) -> Plausibility {
     let stored = stored.filter(|time| authorities.contains(time));
     if now < stored.unwrap_or(*authorities.start()) {
-        // The backdating is added back, since the administrator's certificate is valid only from the time at which the
-        // CAs were really created.
+        // Without a stored time, advance to the time at which the CAs were really created, which is `BACKDATED` seconds
+        // after their validity begins. The administrator's certificate is not valid any earlier.
         Plausibility::Behind(stored.unwrap_or(authorities.start() + BACKDATED))
     } else if now > *authorities.end() {
         Plausibility::Ahead

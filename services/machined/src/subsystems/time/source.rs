@@ -15,7 +15,7 @@ use crate::host::udp;
 
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
-/// The number of a name's addresses that are tried.
+/// The maximum number of addresses to try if a server's name resolves to several.
 const MAX_ADDRESSES: usize = 8;
 
 #[derive(Debug, thiserror::Error)]

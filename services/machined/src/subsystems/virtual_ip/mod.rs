@@ -76,7 +76,7 @@ async fn run_election(
             if let Some(port) = slot.take() {
                 port.resign().await;
             }
-            let holder = Holder::Unknown(error.to_string());
+            let holder = Holder::Ineligible(error.to_string());
             // A change of the link only restarts the election, and is not reported as a problem.
             if !matches!(error, Error::Changed) {
                 problems.send_replace(Some(vec![format!("{NAME} {} {holder}", virtual_ip.address)]));

@@ -19,7 +19,8 @@ use super::packet::{self, GROUP};
 use super::router::{Action, Advertisement, RESIGNING};
 use crate::host::blocking::NETWORK;
 
-/// The kernel removes the address after this long, should machined crash or hang.
+/// The lifetime of the address. The kernel removes the address unless it is renewed in time, so the address is released
+/// even if machined crashes or hangs.
 const LIFETIME_SECONDS: u32 = 3;
 const RENEW_AFTER: Duration = Duration::from_secs(1);
 

@@ -26,7 +26,7 @@ pub(super) enum Priority {
     Waiting = 20,
     /// A member whose API server does not answer.
     Silent = 30,
-    /// A member whose API server answers but is not ready, as without quorum.
+    /// A member whose API server answers but is not ready, for example because etcd has no quorum.
     Unready = 40,
     Ready = 50,
 }
@@ -75,15 +75,15 @@ pub(super) async fn follow(machine: &Machine, priority: &watch::Sender<Priority>
 }
 
 /// Probes `/readyz`. The client is reused only after a success, since a failure may be due to replaced certificates.
-async fn probe(machine: &Machine, kept: &mut Option<Client>) -> Probe {
+async fn probe(machine: &Machine, cached: &mut Option<Client>) -> Probe {
     // The kubeconfig does not exist early in the boot.
-    let Some(client) = kept.take().or_else(|| Client::from_kubeconfig(&machine.paths.at(OWN_SERVER)).ok()) else {
+    let Some(client) = cached.take().or_else(|| Client::from_kubeconfig(&machine.paths.at(OWN_SERVER)).ok()) else {
         return Probe::Refused;
     };
     let answer = tokio::time::timeout(TIMEOUT, client.get_text("/readyz")).await;
     match answer {
         Ok(Ok(_)) => {
-            *kept = Some(client);
+            *cached = Some(client);
             Probe::Passed
         }
         Ok(Err(client::Error::Api(_))) => Probe::Failed,

@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 pub(super) const INTERVAL: Duration = Duration::from_millis(250);
 /// The priority with which the active router tells the backups not to wait for it.
 pub(super) const RESIGNING: u8 = 0;
-/// The number of further advertisements with which gratuitous ARP is repeated, in case frames are lost.
+/// How often gratuitous ARP is repeated after the first announcement, in case frames are lost. One repetition is sent
+/// with each advertisement.
 const REPEATS: u8 = 4;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,8 +79,10 @@ impl Router {
             }
             // The other router has lost or resigned. Hosts may have learned its MAC address, so announce ours again.
             (State::Active(_), Event::Heard(_)) => return self.advertise(REPEATS + 1, now),
-            // This extends the RFC. The resignation makes backups with a higher priority take over quickly, while the
-            // other backups accept the second advertisement and keep waiting. The address stays here meanwhile.
+            // This extends the RFC. When its priority drops, the active router sends a resignation, followed by an
+            // advertisement with the new priority. Backups with a higher priority then take over quickly, while the
+            // remaining backups accept the advertisement and keep waiting. This router keeps the address until a backup
+            // takes over.
             (State::Active(left), Event::Priority(priority)) if priority < self.priority => {
                 self.priority = priority;
                 return [vec![Action::Advertise(RESIGNING)], self.advertise(left, now)].concat();

@@ -80,7 +80,7 @@ impl Proxy {
         let client = if is_view { client.with_node_view() } else { client.clone() };
         let path = request.uri().to_string();
         let open = async { client.get_stream(&path).await.map(events) };
-        // Requests with the same first argument share one watch.
+        // Requests share one watch if they ask for the same collection in the same view.
         self.feeds.watch(format!("{is_view} {collection}"), revision, open).await.map_err(|error| match error {
             client::Error::Api(status) => *status,
             error => Status { code: UNREACHABLE.as_u16(), message: error.to_string(), ..Status::default() },
@@ -93,7 +93,8 @@ impl Proxy {
 fn parse(uri: &Uri) -> Option<(String, Option<u64>)> {
     let is_start = |parameter: &&str| START.iter().any(|name| parameter.starts_with(name));
     let (start, rest): (Vec<&str>, Vec<&str>) = uri.query()?.split('&').partition(is_start);
-    // Only a lone `resourceVersion` other than 0 resumes a watch. Any other start begins with the existing objects.
+    // A watch resumes only if `resourceVersion` is its sole `START` parameter, and is not 0. In all other cases, the
+    // watch begins with the existing objects.
     let revision = match start[..] {
         [only] => {
             only.strip_prefix(RESOURCE_VERSION).and_then(|text| text.parse().ok()).filter(|revision| *revision > 0)

@@ -32,7 +32,7 @@ use crate::machine::{Machine, Paths, Phase};
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(300);
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
-/// The longest time for which an API call waits until the fallback that it cancels is removed from the disk.
+/// An API call that cancels the fallback waits at most this long for the record to be removed from the disk.
 const API_CALL_TIMEOUT: Duration = Duration::from_secs(1);
 const RECORD: &str = "/var/lib/corten/fallback.json";
 /// A file that says what was undone. It is removed when the next change is stored.
@@ -71,7 +71,7 @@ pub(super) fn clear(paths: &Paths) -> Result<(), FileError> {
     disarm(paths)
 }
 
-/// Removes the record durably. If a power cut brought it back, it could undo a good change.
+/// Removes the record durably. If the record reappeared after a power cut, the fallback could undo a good change.
 #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 fn disarm(paths: &Paths) -> Result<(), FileError> {
     let path = paths.at(RECORD);
@@ -79,12 +79,11 @@ fn disarm(paths: &Paths) -> Result<(), FileError> {
     daemon::fs::sync_parent(&path).map_err(|error| FileError::new(&path, error))
 }
 
-/// Returns the change that the fallback would undo, if it is armed and that change is in effect. This does blocking
-/// I/O.
+/// Returns the change that the fallback would undo. Returns `None` unless the fallback is armed and the change is in
+/// effect. This does blocking I/O.
 fn pending(paths: &Paths) -> Option<Pending> {
     let Record { fields, timeout } = serde_json::from_slice(&std::fs::read(paths.at(RECORD)).ok()?).ok()?;
-    // `config::kept` is the configuration that this boot uses, apart from any temporary configuration on trial.
-    let patch = plan::difference(&plan::fields(config::kept(paths).ok()?.tree()), &fields);
+    let patch = plan::difference(&plan::fields(config::read_for_this_boot(paths).ok()?.tree()), &fields);
     // The patch is empty while the change is only staged for the next boot.
     if patch.is_empty() { None } else { Some(Pending { patch, timeout }) }
 }
@@ -118,8 +117,8 @@ pub(super) async fn run_for_api_call(job: impl FnOnce() + Send + 'static) {
     let _ = timeout(API_CALL_TIMEOUT, uncancellable(CONFIG_WRITES.run(job))).await;
 }
 
-/// Enforces the timeout of each change. This task must start before the boot waits for anything that the change may
-/// prevent, such as an address.
+/// Enforces the timeout of each change. This task must start before the boot waits for anything, such as an address,
+/// because a bad change could make that wait last forever.
 pub(crate) async fn run(machine: Arc<Machine>, mut published: watch::Receiver<Arc<Config>>) {
     loop {
         let config = published.borrow_and_update().clone();
@@ -149,7 +148,8 @@ async fn enforce_deadline(machine: &Arc<Machine>, config: &Config) -> Result<(),
         }
     };
     let is_cut_off = timeout(change.timeout - delay, probing).await.is_err();
-    // `run` drops this future when a new configuration arrives, but a rollback must always be followed by its restart.
+    // `run` drops this future when a new configuration arrives. `conclude` is protected from that cancellation, because
+    // once it has rolled the change back, it must go on to restart machined or reboot.
     uncancellable(conclude(machine.clone(), change, is_cut_off)).await
 }
 
@@ -206,7 +206,7 @@ async fn hostname_of(paths: &Paths, host: &str) -> Option<String> {
 #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
 fn roll_back(machine: &Machine, change: &Pending) -> Result<Request, Failure> {
     let paths = &machine.paths;
-    let failed = ValidConfig::new(config::kept(paths)?)?;
+    let failed = ValidConfig::new(config::read_for_this_boot(paths)?)?;
     let patch = json!({"machine": change.patch}).to_string();
     let restored = ValidConfig::new(failed.document.clone().patch(RECORD, &patch)?)?;
     let changes = machine_config::changes(&failed.document, &restored.document);
@@ -225,7 +225,7 @@ fn roll_back(machine: &Machine, change: &Pending) -> Result<Request, Failure> {
     // Record the failed configuration as an interrupted trial (a temporary configuration). The next machined process
     // then restarts the services that still have the failed settings.
     config::begin_trial(paths, &failed)?;
-    config::keep(paths, &restored)?;
+    config::store_for_this_boot(paths, &restored)?;
     disarm(paths)?;
     Ok(Request::ServiceRestart("machined".to_owned()))
 }

@@ -1,4 +1,5 @@
-//! A DHCP client as a pure state machine, with the names of DHCPv4 (RFC 2131). DHCPv6 (RFC 8415) has the same states.
+//! A DHCP client as a pure state machine, which serves both DHCPv4 (RFC 2131) and DHCPv6 (RFC 8415). The states and
+//! messages are named as in DHCPv4.
 //!
 //! `v4.rs` and `v6.rs` encode its messages, `socket.rs` drives it, and `probe.rs` checks new addresses.
 
@@ -22,7 +23,7 @@ pub(crate) type Millis = u64;
 const YEAR: u32 = 365 * 24 * 3600;
 /// Lower bound for the time until a renewal, in seconds. A lease is kept for at least twice this time.
 const MIN_RENEWAL: u32 = 2;
-/// The least wait after declining an address (RFC 2131, 3.1).
+/// The minimum time to wait after declining an address (RFC 2131, 3.1).
 const DECLINE_DELAY: Millis = 10_000;
 const NO_DELAY: Millis = 0;
 
@@ -306,8 +307,8 @@ impl Client {
         actions
     }
 
-    /// Renews or rebinds. Retransmits after half of the phase's remaining time, but at least a minute (RFC 2131,
-    /// 4.4.5).
+    /// Renews or rebinds. The next retransmission is due after half of the time that remains until `t2` (when renewing)
+    /// or until expiry (when rebinding), with a minimum of one minute (RFC 2131, 4.4.5).
     fn extend(&mut self, lease: Lease, since: Millis, now: Millis) -> Vec<Action> {
         let rebind = since + seconds(lease.t2);
         let end = since + seconds(lease.lifetime);
@@ -328,8 +329,8 @@ impl Client {
         actions
     }
 
-    /// Looks for a server again: at once after the first failure, which is usual on a new network, and then after 1 to
-    /// 64 seconds.
+    /// Restarts discovery, waiting at least `least_delay`. The first failure adds no backoff, because a rejection is
+    /// normal after a move to another network. Further failures back off from 1 to 64 seconds.
     fn start_over(&mut self, least_delay: Millis, now: Millis) -> Vec<Action> {
         let backoff: Millis = if self.failures == 0 { 0 } else { 1000 << (self.failures - 1).min(6) };
         let delay = backoff.max(least_delay);

@@ -14,8 +14,9 @@ use crate::host::blocking::NETWORK;
 use crate::subsystems::network::snapshot::mac_text;
 
 const PROBES: usize = 3;
-/// The time to wait after each probe. RFC 5227 takes about six seconds in all, which would delay the boot. The lease
-/// has just shown that the link works, and a neighbour answers within a millisecond.
+/// The time to wait after each probe. RFC 5227 takes about six seconds in all, which would delay the boot. A much
+/// shorter wait is enough, because the DHCP exchange has just shown that the link works, and a neighbour answers within
+/// a millisecond.
 const INTERVAL: Duration = Duration::from_millis(40);
 const ETHER_TYPE_IPV6: u16 = 0x86dd;
 
@@ -48,7 +49,7 @@ async fn find_owner(port: &Port, address: IpAddr) -> io::Result<Option<Mac>> {
             return owner.map(Some);
         }
     }
-    // Neighbours may still remember the address's previous holder.
+    // Announce the address, since the neighbours' caches may still map it to its previous holder.
     for frame in frames::announcement(address, port.mac) {
         socket.send(&frame).await?;
     }

@@ -84,7 +84,8 @@ async fn serve(port: &Port, held: &mut Option<Binding>, changes: &UnboundedSende
         };
         if event == Event::Received(Incoming::Nak) {
             let rejected = exchange.last.take();
-            // A DHCPv6 server's reply to a Decline is also decoded as a rejection, and needs no warning.
+            // Warn only if a request was pending. A Decline is not a request, although a DHCPv6 server's reply to it is
+            // decoded as a Nak.
             if !matches!(rejected, None | Some(Outgoing::Decline { .. })) {
                 tracing::warn!("{}: the DHCP server refuses the address, or grants a lease of zero seconds", port.name);
             }
@@ -105,7 +106,7 @@ fn open(port: &Port) -> io::Result<UdpSocket> {
         Version::V6 => SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), dhcproto::v6::CLIENT_PORT),
     };
     let socket = Socket::new(Domain::for_address(address), Type::DGRAM.nonblocking().cloexec(), Some(Protocol::UDP))?;
-    // Each interface has its own client on this port.
+    // The clients of all interfaces bind the same UDP port.
     socket.set_reuse_address(true)?;
     socket.set_broadcast(true)?;
     socket.bind_device(Some(port.name.as_bytes()))?;

@@ -88,7 +88,8 @@ pub(super) fn encode(message: &Outgoing, identity: Identity) -> Option<Vec<u8>> 
             packet.opts_mut().insert(DhcpOption::ServerIdentifier(server_address(server)?));
         }
         Outgoing::Decline { address, server } => {
-            // A Decline gets no reply, and must not have the options that describe one (RFC 2131, table 5).
+            // A Decline gets no reply, so it must not say how large a reply may be or what it should contain (RFC 2131,
+            // table 5).
             packet.opts_mut().remove(OptionCode::MaxMessageSize);
             packet.opts_mut().remove(OptionCode::ParameterRequestList);
             packet.opts_mut().insert(DhcpOption::RequestedIpAddress(ipv4(*address)?));

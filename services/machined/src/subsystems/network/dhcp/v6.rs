@@ -100,7 +100,7 @@ fn lease(association: &IANA, server: &[u8], settings: Lease) -> Option<Lease> {
     Some(Lease { address, server: server.to_vec(), t1, t2, lifetime, ..settings })
 }
 
-/// Takes a unicast address, but no name or multicast group (RFC 5908).
+/// Returns the NTP server's unicast address. A server given by name or by multicast group (RFC 5908) is ignored.
 fn time_server(source: &NtpSuboption) -> Option<IpAddr> {
     if let NtpSuboption::ServerAddress(address) = source { Some((*address).into()) } else { None }
 }

@@ -13,7 +13,7 @@ use super::{Managed, Planner, Step};
 use crate::subsystems::network::dhcp::{Lease, Port, Version};
 use crate::subsystems::network::problem::Problem;
 
-/// The metric that the kernel gives an IPv6 route without one.
+/// The metric that the kernel assigns to an IPv6 route that specifies no metric.
 const IPV6_DEFAULT_METRIC: u32 = 1024;
 
 impl Planner<'_> {

@@ -52,13 +52,13 @@ impl<'a> Planner<'a> {
                 self.mtu(link, None);
                 let wants_slaac = false;
                 self.slaac(link, wants_slaac);
-                self.lower(link);
+                self.bring_down(link);
             }
         }
         for &(link, wanted) in managed {
             self.mtu(link, self.wanted_mtu(link, wanted));
             self.slaac(link, wanted.settings.slaac);
-            self.raise(link, wanted, managed);
+            self.bring_up(link, wanted, managed);
             match wanted.create {
                 Some(VirtualLink::Bond { .. }) => self.primary(link, wanted),
                 Some(VirtualLink::Bridge { .. }) => self.pin_address(link, wanted),
@@ -78,7 +78,7 @@ impl<'a> Planner<'a> {
 
     /// Sets a link up, and takes it out of a master that it should no longer have. A link that has yet to join its
     /// master is left to [`Step::Join`], which also sets it up.
-    fn raise(&mut self, link: &Link, wanted: &DesiredLink, managed: &[Managed<'a>]) {
+    fn bring_up(&mut self, link: &Link, wanted: &DesiredLink, managed: &[Managed<'a>]) {
         // Record the link if we are about to set it up or add it to a master, or have done so earlier.
         if !link.up || wanted.master.is_some() || self.old.raised.contains(&link.index) {
             self.plan.record.raised.insert(link.index);
@@ -96,9 +96,10 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Sets a link down that is no longer configured, provided that machined had set it up.
-    fn lower(&mut self, link: &Link) {
-        // A NIC with SR-IOV virtual functions stays up, because they would otherwise lose their carrier.
+    /// Brings down a link that is no longer configured, provided that machined had brought it up.
+    fn bring_down(&mut self, link: &Link) {
+        // A NIC with SR-IOV virtual functions stays up, because bringing it down would make the virtual functions lose
+        // their carrier.
         let stays_up = self.snapshot.nics.get(&link.index).is_some_and(|nic| nic.has_virtual_functions);
         if !self.old.raised.contains(&link.index) {
             return;
@@ -111,7 +112,8 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Takes a link out of a bond or bridge of ours. Returns false if it is in none.
+    /// Takes a link out of a bond or bridge that machined has created. Returns false if the link is not a member of
+    /// one.
     fn leave(&mut self, link: &Link) -> bool {
         let is_member = self.master(link).is_some_and(|master| self.old.created.contains_key(&master.name));
         if is_member {
@@ -141,7 +143,8 @@ impl<'a> Planner<'a> {
         // A bond sets the MTU of its members itself.
         let is_in_bond = self.master(link).is_some_and(|master| master.kind.as_deref() == Some("bond"));
         let change = if is_in_bond { None } else { wanted.or(original).filter(|mtu| *mtu != link.mtu) };
-        // The original MTU is recorded with a change, and stays in the record while another MTU overrides it.
+        // Record the original MTU when it is first changed, and keep it in the record for as long as a wanted MTU or a
+        // bond overrides it, so that it can be restored later.
         let is_overridden = wanted.is_some() || is_in_bond;
         if change.is_some() || (original.is_some() && is_overridden) {
             self.plan.record.original_mtus.insert(link.index, original.unwrap_or(link.mtu));

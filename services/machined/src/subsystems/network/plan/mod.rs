@@ -25,7 +25,7 @@ pub(super) struct Plan {
     pub(super) record: Record,
     /// The links that the configuration refers to, whether or not they exist.
     pub(super) wanted: Vec<DesiredLink>,
-    /// The static and then the leased addresses that the machine has.
+    /// The wanted addresses that are already present in the kernel. Static addresses come before leased ones.
     pub(super) addresses: Vec<IpNet>,
     /// The DHCP clients that should run.
     pub(super) clients: Vec<Port>,

@@ -24,9 +24,6 @@ use super::server::Server;
 use super::snapshot::{MAX_WAITING, Snapshot};
 use super::worker_config::WorkerConfig;
 
-/// Enables discovery, which creates Machines for unknown servers.
-const WITH_DISCOVERY: bool = true;
-
 /// Parses the fields of a YAML flow mapping, given without the braces.
 fn yaml(fields: &str) -> Value {
     apimachinery::yaml::parse(format!("---\n{{{fields}}}").as_bytes()).unwrap().0
@@ -138,7 +135,8 @@ fn only_machines_that_need_provisioning_may_boot_from_the_network() {
         ("erase: a", "provisioning: {hadNode: true, spentOrders: [a]}", false),
         ("erase: a", "controlPlane: true", false),
     ] {
-        let clients = snapshot(vec![machine("m", &format!("macs: [a], {spec}"), status)]).clients(WITH_DISCOVERY);
+        let is_discovery_enabled = true;
+        let clients = snapshot(vec![machine("m", &format!("macs: [a], {spec}"), status)]).clients(is_discovery_enabled);
         assert_eq!(clients.boot.contains("a"), is_answered, "{spec} | {status}");
     }
 }
@@ -149,8 +147,9 @@ fn the_server_of_a_machine_that_cannot_be_decoded_is_neither_discovered_nor_eras
     let status = "provisioning: {step: OfALaterRelease}, inventory: {cards: [{mac: b}]}";
     let snapshot = snapshot(vec![machine("m", "macs: [a], accepted: true, erase: disk", status)]);
     assert!(!snapshot.contexts[0].needs_attempt(Timestamp::UNIX_EPOCH));
+    let is_discovery_enabled = true;
     for mac in ["a", "b"] {
-        assert!(snapshot.clients(WITH_DISCOVERY).known.contains(mac));
+        assert!(snapshot.clients(is_discovery_enabled).known.contains(mac));
         assert_eq!(snapshot.new_machine(mac, &server(mac, "")).unwrap_err().name, "MACClash");
     }
 }
@@ -165,7 +164,8 @@ fn disks_stay_unmounted_before_acceptance_and_before_erasure() {
         ("accepted: true", "", [1, 1]),
         ("accepted: true, erase: a", "", [1, 1]),
         // A server that may hold a configuration gets the maintenance image only if it is accepted and is to be erased.
-        // That image is never signed, so it is not used if the regular one is: Secure Boot would refuse it.
+        // If the regular image is signed, the server gets that instead, since Secure Boot would refuse the unsigned
+        // maintenance image.
         ("accepted: false, erase: a", "lastNode: {}", [1, 1]),
         ("accepted: true, erase: a", "lastNode: {}", [0, 1]),
         ("accepted: true, erase: a", "provisioning: {step: Failed, awaitsNode: true}", [0, 1]),
@@ -221,7 +221,8 @@ fn discovery_is_limited_and_reuses_no_mac_address_or_uuid() {
         let made = snapshot.new_machine("a", &server(macs, ""));
         assert_eq!(made.map(|machine| machine["spec"].clone()).map_err(|error| error.name), expected.map(yaml));
         // Discovery stops once `MAX_WAITING` Machines are waiting.
-        assert_eq!(snapshot.clients(WITH_DISCOVERY).discovery, count == 1);
+        let is_discovery_enabled = true;
+        assert_eq!(snapshot.clients(is_discovery_enabled).discovery, count == 1);
     }
 }
 

@@ -1,6 +1,6 @@
 //! A simulated [`Environment`] for provisioning, which installs and configures servers that have booted from the
 //! network. A simulated server does whatever it is told. The test fails if a call destroys data without an erase
-//! request, or reaches a server whose Machine is not accepted or that has had a Node.
+//! request, reaches a server whose Machine is not accepted, or reaches a server that has had a Node.
 //!
 //! An *erase request* is a value of the Machine's `spec.erase`, with which an administrator permits erasing the disk.
 

@@ -60,7 +60,8 @@ pub(super) fn of<'a>(config: &'a Value, resource: &str) -> Vec<Key<'a>> {
         if provider == "identity" {
             keys.push(Key::Identity);
         }
-        // A KMS provider has its name in its own settings, and the others have a list of named keys.
+        // Most providers list their named keys under `keys`. A KMS provider has no such list and has a `name` directly
+        // in its settings, so the settings themselves are examined as one more key.
         for key in items(settings, &["keys"]).iter().chain([settings]) {
             if let Some(name) = key["name"].as_str() {
                 keys.push(Key::Named { provider, name, secret: &key["secret"] });

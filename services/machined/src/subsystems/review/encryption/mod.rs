@@ -59,15 +59,16 @@ pub(crate) async fn check(machine: &Machine, proposal: &Proposal) -> CheckResult
     }
     let [old, new] = field(proposal, "encryptionConfiguration");
     let mut loses_keys = false;
-    // It is enough to check the resources that either configuration names. Any other resource is covered by one of
-    // their wildcards, or is unencrypted in both configurations.
+    // It is enough to check the resources that either configuration names. A resource that neither names is either
+    // matched by a wildcard, which is checked here like a name, or is unencrypted in both configurations.
     for resource in [keys::resources(old), keys::resources(new)].concat() {
         let mut lost = keys::lost(old, new, resource);
         loses_keys |= !lost.is_empty();
         // `identity` has no secret that could be lost. The scan below finds the objects that still need it.
         lost.retain(|key| *key != Key::Identity);
         let old_keys = keys::of(old, resource);
-        // The key that encrypts new objects now is assumed to be in use, so its loss is rejected without a scan.
+        // The first of the old keys is the current encryption key. It is assumed to be in use, so its loss is rejected
+        // without a scan.
         if let Some(key) = old_keys.first()
             && lost.contains(key)
         {

@@ -36,7 +36,8 @@ pub(crate) fn files(registries: &Registries, runtimes: &BTreeMap<String, Runtime
     for (host, registry) in &registries.config {
         let Some(tls) = &registry.tls else { continue };
         files.extend(certificate_files(host, tls));
-        // Docker Hub's host differs from `docker.io`, the name under which containerd looks for its hosts.toml.
+        // Docker Hub's TLS settings are configured under its real host name, but containerd looks for Docker Hub's
+        // hosts.toml under the name `docker.io`.
         names.insert(if host == Registries::host_of("docker.io") { "docker.io" } else { host });
     }
     for name in names {

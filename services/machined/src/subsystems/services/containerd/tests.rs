@@ -88,7 +88,8 @@ fn containerd_looks_where_the_hosts_are_written() {
     assert!(file(CONFIG).content.contains(&format!("config_path = \"{HOSTS}\"")));
 }
 
-/// Otherwise `restrict_oom_score_adj` would raise the scores of sandboxes and critical pods on real machines.
+/// With `restrict_oom_score_adj`, no container gets a lower score than containerd. If containerd's score were too high,
+/// the scores of sandboxes and critical pods would be raised on real machines.
 #[test]
 fn containerd_has_a_lower_oom_score_than_any_container() {
     // The `oom_score_adj` of a pod's sandbox, which is the lowest of any container.

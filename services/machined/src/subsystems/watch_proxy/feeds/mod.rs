@@ -23,7 +23,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
 /// The number of bytes that may be queued for a client. A slower client is disconnected and has to resume, so that it
-/// delays no other.
+/// does not delay the other clients.
 const BACKLOG: usize = 4 << 20;
 
 pub(super) type Events = BoxStream<'static, Event>;
@@ -126,8 +126,9 @@ struct PrivateWatch {
 }
 
 impl PrivateWatch {
-    /// Returns the next part of the client's stream, or `None` at its end. That part is either one line, with the watch
-    /// to continue from, or the subscription that has all further lines.
+    /// Returns the next part of the client's stream, or `None` at its end. While the client is still catching up, the
+    /// part is a single line, and `self` is returned with it for the next call. Once the client has caught up, the part
+    /// is the subscription, which yields all remaining lines.
     async fn advance(mut self) -> Option<(Lines, Option<Self>)> {
         if let Some(revision) = self.revision {
             match self.feeds.merge(&self.collection, revision, self.events) {
