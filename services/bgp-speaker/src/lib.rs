@@ -75,8 +75,9 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
         outcome = follow_machine(flags.wait_for_proxy, &table) => outcome,
         () = run_controller(&speaker, &table) => Ok(()),
     };
-    // The stop is final if the machine is shutting down or BGP has been switched off. Otherwise the service is only
-    // restarting, and the routers keep the routes until the next process has announced them.
+    // The stop is final if the machine is shutting down (the marker file `ENDING` exists) or BGP has been switched off
+    // (the settings file is gone). In any other case the service is only restarting, so the routers keep the routes
+    // until the next process has announced them again.
     let is_final = Path::new(init_api::ENDING).exists() || !Path::new(bgp_api::SETTINGS_FILE).exists();
     speaker.stop(if is_final { Stop::Shutdown } else { Stop::Restart }).await;
     outcome
@@ -115,7 +116,7 @@ async fn run_controller(speaker: &Speaker, table: &watch::Sender<Table>) {
 
 async fn reconcile(speaker: &Speaker, table: &watch::Sender<Table>) -> Result<Action, Error> {
     announce(speaker, &table.borrow());
-    // The changes that arrive meanwhile are covered by a single further pass.
+    // All changes that arrive during this sleep are handled together in the next pass.
     tokio::time::sleep(MIN_INTERVAL).await;
     Ok(Action::AwaitChange)
 }

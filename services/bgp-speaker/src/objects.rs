@@ -54,7 +54,8 @@ impl<T: Object> Sink for Recorder<'_, T> {
         apply(self.table, Event::Synced(self.kind));
     }
 
-    /// Every API server serves these resources, so their absence is a fault, which must not withdraw any route.
+    /// Ignores a report that the resource is not served. Every API server serves these resources, so the report
+    /// indicates a fault, and a fault must not withdraw any route.
     async fn absent(&mut self) {}
 
     async fn applied(&mut self, object: Box<T>) {

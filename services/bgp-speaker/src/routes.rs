@@ -2,7 +2,7 @@
 //! does no I/O.
 //!
 //! [`Table::apply`] records one change without looking at unrelated objects, and says whether the routes can be
-//! affected. Only then does the caller need [`Table::routes`], which lists all of them.
+//! affected. The caller needs to call [`Table::routes`], which lists all routes, only if they can be affected.
 //!
 //! The readiness of the Node is ignored: its pods and Service rules keep working without a kubelet or a control plane,
 //! and the routers notice by themselves when the machine dies.
@@ -252,8 +252,8 @@ impl Table {
         }
     }
 
-    /// The result is keyed by address, because an address that several Services share is only announced if this node
-    /// can serve all of them.
+    /// Returns the reason for each individual address that must be withheld. The result is keyed by address rather than
+    /// by Service, because an address that several Services share is only announced if this node can serve all of them.
     fn reasons_to_withhold_single_addresses(&self) -> BTreeMap<IpAddr, &'static str> {
         let mut reasons = BTreeMap::new();
         for (service, address) in self.addresses.iter() {

@@ -18,7 +18,7 @@ use crate::routes::{Event, Table};
 /// The time for which routers keep our routes during a graceful restart. If the machine dies in that time, the routers
 /// keep sending traffic to the machine until this time has passed.
 const RESTART_TIME: Duration = Duration::from_secs(30);
-/// These BFD settings detect a failure after 3 * 300 ms. Slower common settings would take a second or more.
+/// These settings for BFD (Bidirectional Forwarding Detection) detect a failure in under a second: after 3 * 300 ms.
 const BFD: Bfd = Bfd { interval: Duration::from_millis(300), multiplier: 3 };
 
 pub async fn follow(router_id: Ipv4Addr, speaker: &Speaker, table: &watch::Sender<Table>) -> Outcome {

@@ -1,4 +1,5 @@
-//! Tests which routes the speaker announces. They feed events to a route table, and compare the routes that it lists.
+//! Tests which routes the speaker announces. Each test feeds events to a route table, and checks the routes that the
+//! table lists.
 //!
 //! A route is *withheld* if the table knows it but does not announce it. `Table::apply` returns true if the event can
 //! affect the routes.
@@ -193,7 +194,7 @@ fn routes_are_complete_only_after_all_startup_events() {
         events.remove(missing);
         let table = table(events);
         assert!(table.waiting_for().is_some(), "the routes are complete without event {missing}");
-        // Event 0 is the settings, whose absence withholds no address.
+        // Event 0 carries the settings. Without them the routes are incomplete, but the address is not withheld.
         if missing != 0 {
             assert!(!routes(&table).contains(IP), "the address is announced without event {missing}");
         }

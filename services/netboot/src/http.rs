@@ -30,8 +30,8 @@ pub async fn serve(listener: TcpListener, state: &Arc<State>) {
 
 /// Serves any number of HEAD requests and at most one GET.
 ///
-/// Until the GET, the listener's limits on unauthenticated connections apply. From then on, the connection is limited
-/// by the server's maximum number of transfers instead. Each open [`Image`] occupies one transfer *slot*.
+/// Until the GET, the listener's limits on unauthenticated connections apply. The GET lifts those limits, because a
+/// download is bounded in another way: each open [`Image`] occupies one of the server's limited transfer *slots*.
 async fn connection(mut socket: BufReader<Socket>, peer: IpAddr, state: Arc<State>) -> io::Result<()> {
     loop {
         let mut head = Vec::new();
@@ -51,7 +51,7 @@ async fn connection(mut socket: BufReader<Socket>, peer: IpAddr, state: Arc<Stat
             socket.write_all(format!("{headers}Connection: close\r\n\r\n").as_bytes()).await?;
             socket.get_ref().pre_auth_limits().lift();
             state.transfer(&mac, "HTTP", send(&image, &mut socket)).await;
-            // Wait for the client to close, so that the slot is also held while the kernel is still sending.
+            // The kernel may still be sending buffered data, so keep the slot until the client closes the connection.
             return with_timeout(STALL_TIMEOUT, socket.read_u8()).await.map(drop);
         }
         socket.write_all(format!("{headers}\r\n").as_bytes()).await?;

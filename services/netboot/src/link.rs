@@ -80,8 +80,9 @@ fn ip(address: &SockaddrStorage) -> Option<IpAddr> {
     address.as_sockaddr_in6().map(|v6| v6.ip().into())
 }
 
-/// Picks the interface and the IPv4 address to serve on. It prefers the node IP, and then any address that is not a
-/// /32. A /32 may be the control plane's virtual IP, which can move to another machine.
+/// Picks the interface and the IPv4 address to serve on. Among the interface's addresses, a node IP is preferred. The
+/// second choice is an address that is not a /32, because a /32 may be the control plane's virtual IP, which can move
+/// to another machine.
 fn choose(all: &[InterfaceAddress], name: Option<&str>, node_ips: &[IpAddr]) -> Option<(String, Ipv4Addr)> {
     let name = match name {
         Some(name) => name,

@@ -59,8 +59,10 @@ impl Image {
 }
 
 impl State {
-    /// Loads the clients from the status file of the previous run. They must survive a restart, because a booted
-    /// machine that waits for its configuration does not repeat the DHCP request from which we learned its address.
+    /// Loads the clients from the status file of the previous run.
+    ///
+    /// A client's IP address is learned from its DHCP request. A booted machine that waits for its configuration does
+    /// not repeat that request, so a restart of this service would lose the address if it were not restored.
     pub fn restore(path: &Path) -> State {
         let status: Status = serde_json::from_slice(&fs::read(path).unwrap_or_default()).unwrap_or_default();
         State { table: Mutex::new(Table { clients: status.clients, ..Table::default() }), ..State::default() }

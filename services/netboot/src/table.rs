@@ -83,6 +83,7 @@ impl Table {
         self.has_offer(&mac, peer).then_some(mac)
     }
 
+    /// Records that a client has downloaded the whole image.
     pub fn loaded(&mut self, mac: &str) {
         let client = self.entry(mac);
         client.progress = Progress::Loaded;
@@ -109,8 +110,8 @@ impl Table {
     }
 
     /// Evicts an eighth of the clients: first those in neither list, then those only in `known`, and last those in
-    /// `boot`. Within each group the oldest go first. Evicting many at once keeps a flood of requests from causing a
-    /// search for each packet.
+    /// `boot`. Within each group the oldest go first. Many clients are evicted at once, so that a flood of requests
+    /// does not make the server sort the whole table for each packet.
     fn evict(&mut self) {
         let mut ranked = Vec::new();
         for (mac, client) in &self.clients {

@@ -116,10 +116,13 @@ impl Pages {
         })
     }
 
-    /// Returns true if the component should be serving its pages on this machine. Otherwise it is not scraped.
+    /// Returns true if the component should be serving its pages on this machine. Only such components are scraped.
     pub fn is_expected(&self, component: &Component) -> bool {
-        let is_control_plane = self.control_plane.is_some();
-        (is_control_plane || !component.is_control_plane_only) && component.is_enabled()
+        let is_worker = self.control_plane.is_none();
+        if is_worker && component.is_control_plane_only {
+            return false;
+        }
+        component.is_enabled()
     }
 
     pub async fn read(&self, component: &Component, path: &str) -> Result<String, FetchError> {
@@ -162,8 +165,8 @@ pub async fn fetch(client: &web::Client, url: &str, limit: usize, timeout: Durat
             return Err(FetchError::Status(response.status()));
         }
         let mut body = Limited::new(response.into_body(), limit);
-        // Allocate once, since a large page would otherwise be copied several times. A false Content-Length does no
-        // harm, because memory that is never written to is not resident.
+        // Allocate once, so that a large page is not copied several times as the buffer grows. A Content-Length that
+        // is too high does no harm, because memory that is never written to is not resident.
         let mut page = Vec::with_capacity(body.size_hint().exact().unwrap_or(0) as usize);
         while let Some(frame) = body.frame().await {
             let cause = |error: Failure| {

@@ -29,8 +29,8 @@ pub struct Receiver {
 
 #[derive(Debug, thiserror::Error)]
 pub enum SendError {
-    /// The same request may succeed later. That includes wrong credentials and paths, since an administrator can
-    /// correct them while the data waits. `after` is the delay that the receiver has asked for.
+    /// The same request may succeed later. Wrong credentials and a wrong path count as retryable, since an
+    /// administrator can correct them while the data waits. `after` is the delay that the receiver has asked for.
     #[error("{reason}")]
     Retryable { reason: String, after: Option<Duration> },
     /// The receiver will never accept this body.

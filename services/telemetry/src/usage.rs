@@ -20,11 +20,11 @@ use crate::pages::{FetchError, KUBELET, Pages};
 const INTERVAL: Duration = Duration::from_secs(30);
 /// How long a reading is reused for further requests. This bounds the load that clients can cause.
 const MAX_READING_AGE: Duration = Duration::from_secs(1);
-/// No usage is reported over a window of fewer milliseconds.
+/// The minimum length of a window, in milliseconds. No usage is reported for a shorter window.
 const SHORTEST_WINDOW: i64 = 1000;
-/// A window of fewer milliseconds is used only if no reading is old enough for a longer window.
+/// The preferred minimum length of a window, in milliseconds. A shorter window is used only if no reading is this old.
 const PREFERRED_WINDOW: i64 = 5000;
-/// No usage is reported over a window of more milliseconds.
+/// The maximum length of a window, in milliseconds. No usage is reported for a longer window.
 const LONGEST_WINDOW: i64 = 75_000;
 /// If the wall clock and the monotonic clock drift apart by more than this many milliseconds, the wall clock has been
 /// stepped.

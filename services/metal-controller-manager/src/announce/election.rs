@@ -1,9 +1,10 @@
 //! Elects the machine that answers ARP and NDP for each load balancer address. This file does no I/O.
 //!
 //! Only the current announcer transmits: it claims its addresses every [`HEARTBEAT_INTERVAL`]. Other candidates listen,
-//! and take over an address that no better candidate has claimed for [`FAILOVER_TIMEOUT`]. This needs no membership
-//! list, yields an announcer on each side of a partition, and causes no traffic from standby machines. A candidate
-//! is better if it is healthy, and among equally healthy ones if it has the higher [`weight`] for the address.
+//! and take over an address that no better candidate has claimed for [`FAILOVER_TIMEOUT`]. This protocol needs no
+//! membership list, elects an announcer on each side of a partition, and causes no traffic from standby machines. A
+//! candidate is better if it is healthy, and among equally healthy ones if it has the higher [`weight`] for the
+//! address.
 //!
 //! ```text
 //! Standby ──no better claim for FAILOVER_TIMEOUT──▶ Announcing ──better claim──▶ Standby
@@ -45,7 +46,8 @@ pub enum Outcome {
 #[derive(Debug)]
 struct Candidacy {
     mac: Mac,
-    /// Takeover time, unless a better candidate claims the address first. `None` while we hold it.
+    /// The time at which this machine takes over the address, unless a better candidate claims it first. `None` while
+    /// this machine holds the address.
     takeover_at: Option<Instant>,
 }
 
@@ -141,7 +143,8 @@ fn delay(ip: IpAddr, mac: Mac) -> Duration {
     MAX_TAKEOVER_DELAY * ((u64::MAX - weight(ip, mac)) >> 48) as u32 / (1 << 16)
 }
 
-/// Rendezvous hashing: spreads addresses over the machines, and moves only a failed machine's addresses.
+/// Returns a machine's weight for an address, which is a hash of both. Electing the highest weight (rendezvous hashing)
+/// spreads the addresses over the machines, and moves only a failed machine's addresses.
 fn weight(ip: IpAddr, mac: Mac) -> u64 {
     // FNV-1a with MurmurHash3's finalizer, so that inputs that differ in the last bit get unrelated weights.
     let bytes = ip.to_string().into_bytes().into_iter().chain([b'|']).chain(mac);
@@ -177,7 +180,7 @@ mod tests {
     }
 
     impl Net {
-        /// Creates `count` machines, which all compete for the same addresses. `addresses` is their number.
+        /// Creates `count` machines that all compete for the same addresses. `addresses` is the number of addresses.
         fn new(count: u8, addresses: u8) -> Self {
             let start = Instant::now();
             let desired = |number| (0..addresses).map(|last| (ip(last), mac(number))).collect();

@@ -60,7 +60,8 @@ impl Binder {
         is_changed
     }
 
-    /// Chooses among the current interfaces for each address that needs it. Returns true if `bindings` has changed.
+    /// Chooses an interface for each new address, or for all addresses if the interfaces have changed. Returns true if
+    /// `bindings` has changed.
     pub fn bind(&mut self, interfaces: Vec<Interface>, bindings: &mut Bindings) -> bool {
         let mut pending = std::mem::take(&mut self.new);
         if interfaces != self.interfaces {
@@ -95,8 +96,8 @@ impl Binder {
     }
 }
 
-/// Selects the interface with the narrowest subnet that contains `ip`, as routing does. If no subnet does, it selects
-/// an interface with a default route, if possible for the IP family of `ip`.
+/// Selects the interface with the narrowest subnet that contains `ip`, as routing does. If no subnet contains `ip`, it
+/// selects an interface with a default route, if possible for the IP family of `ip`.
 ///
 /// Returns `None` for the address of a router, because announcing it would cut off the whole network segment.
 fn interface_for(ip: IpAddr, interfaces: &[Interface]) -> Option<&Interface> {

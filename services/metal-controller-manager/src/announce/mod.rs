@@ -87,8 +87,8 @@ pub async fn run(client: &Client, services_client: &Client, node_name: &str, shu
         () = watches::run(client, services_client, node_name, &announcer.servable) => {}
         () = controller.run(|job| announcer.reconcile(job)) => {}
     }
-    // Dropping the announcer closes the `candidate` channel, which tells the speaker to release its addresses. The
-    // speaker closes `is_announcing` when it is done.
+    // Dropping the announcer closes the `candidate` channel, which tells the speaker to release its addresses. The loop
+    // waits until the speaker has finished and has closed the `is_announcing` channel.
     drop(announcer);
     while is_announcing.changed().await.is_ok() {}
     Ok(())
@@ -136,7 +136,7 @@ impl Announcer {
         let mut changes = Vec::new();
         self.servable.send_if_modified(|servable| {
             changes = servable.take_changes();
-            // Report no modification, because that would trigger this job again.
+            // Do not notify the channel's receivers, because a notification would trigger this job again.
             false
         });
         let healthy = self.api_probe.is_reachable() && self.servable.borrow().is_node_ready();

@@ -14,7 +14,7 @@ use std::net::IpAddr;
 use controller::ObjectRef;
 use load_balancer_class::{Announcement, Family, LocalEndpoints, Node, Service, ServiceFamily};
 
-/// Reports whether an address can be served now. Consecutive changes of one address may have the same value.
+/// Reports whether an address can be served now. The same value may be reported for an address several times in a row.
 #[derive(Debug, PartialEq, Eq)]
 pub struct AddressChange {
     pub ip: IpAddr,

@@ -231,7 +231,8 @@ async fn serve(
 /// Keeps the interface in the solicited-node multicast groups of the addresses, to which NDP requests are sent. Returns
 /// when the `addresses` channel is closed.
 async fn join_groups(interface: u32, mut addresses: watch::Receiver<BTreeSet<IpAddr>>) {
-    // The groups own a socket, so they too must be dropped on a blocking thread if this task is aborted.
+    // `MulticastGroups` owns a socket, and closing a socket waits for the kernel. If this task is aborted, the value
+    // must therefore be dropped on a blocking thread.
     let mut held = BackgroundDrop(None::<MulticastGroups>);
     loop {
         let desired = addresses.borrow_and_update().clone();

@@ -82,8 +82,8 @@ async fn run(mut candidate: watch::Receiver<Candidate>, announcing: watch::Sende
             },
             Some(event) = events.recv() => speaker.receive(event),
             () = tokio::time::sleep_until(due.unwrap_or_else(Instant::now).into()), if due.is_some() => {
-                // If this thread was stalled, the sockets may hold unread claims. Yield to the tasks that read them,
-                // or the sender of those claims would be considered dead.
+                // If this thread was stalled, the sockets may hold unread claims. Yield to the tasks that read the
+                // sockets, so that a machine whose claims are only unread is not considered dead.
                 let now = Instant::now();
                 tokio::task::yield_now().await;
                 while let Ok(event) = events.try_recv() {
@@ -131,7 +131,7 @@ impl Speaker {
 
     async fn tick(&mut self, now: Instant) {
         let before = self.election.won();
-        // Applying the unchanged result replaces the failed sockets.
+        // The election result has not changed, but `apply_election` also replaces the sockets that have failed.
         if self.reopen_at.take_if(|at| *at <= now).is_some() {
             self.apply_election(&before);
         }

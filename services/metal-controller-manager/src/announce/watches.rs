@@ -17,8 +17,9 @@ use super::servable::Servable;
 /// The number of decoded EndpointSlices that may wait to be recorded.
 const SLICE_QUEUE_CAPACITY: usize = 16;
 
-/// Keeps `servable` up to date until the future is dropped. Services have a client of their own, because only workers
-/// watch them through the node's watch proxy. Nodes and EndpointSlices use that proxy wherever it runs.
+/// Keeps `servable` up to date until the future is dropped. Nodes and EndpointSlices are watched through the node's
+/// watch proxy on every machine that runs one. Services are watched through the proxy only on workers, so the caller
+/// passes a separate client for them.
 pub async fn run(client: &Client, services_client: &Client, node_name: &str, servable: &watch::Sender<Servable>) {
     let client = client.with_watch_proxy().with_node_view();
     let services =
@@ -65,7 +66,7 @@ async fn wait_until(servable: &watch::Sender<Servable>, condition: fn(&Servable)
 }
 
 /// Records all changes of an informer. Pending changes are recorded together, so that the controller never sees only a
-/// part of the initial list. That part could lack a Node or Service that makes an address unservable.
+/// part of the initial list. A partial list could lack a Node or Service that makes an address unservable.
 async fn record_changes<T: Object>(
     informer: Informer<T>,
     servable: &watch::Sender<Servable>,

@@ -92,7 +92,7 @@ impl AutoscalerApi {
         }
     }
 
-    /// Patches the Node and then the Machine's status, as far as `write` asks for it.
+    /// Patches the Node and then the Machine's status. Each step is skipped if `write` has no patch for it.
     ///
     /// Returns false if the status was not written because the Node has turned out to have pods.
     async fn write(&self, write: &Write) -> Result<bool, Error> {
@@ -113,8 +113,8 @@ impl AutoscalerApi {
                 self.events.send(subject, event.clone());
             }
         }
-        // Wait for the cache to show the new status. If this Machine is now waking, for example, the next pass must see
-        // that, or it might wake another one for the same pods.
+        // Wait for the cache to show the new status. For example, if the next pass did not see that this Machine is
+        // waking, it might wake a second Machine for the same pods.
         let old_version = &machine.metadata().resource_version;
         let has_changed = |cached: Option<&CachedMachine>| {
             cached.is_none_or(|cached| cached.metadata().resource_version != *old_version)
@@ -165,7 +165,8 @@ impl Drains {
 
     /// Starts a task for each node in `evictions` that has no running task, and aborts the tasks of all other nodes.
     pub fn update(&mut self, evictions: HashMap<Arc<str>, Vec<Arc<Pod>>>) {
-        // Finished tasks are removed too, so that the loop below can start new ones for their nodes.
+        // Keep only the tasks that are still needed and still running. The loop below replaces a finished task if its
+        // node still has pods to evict.
         self.tasks.retain(|node, task| evictions.contains_key(node) && task.try_join_next().is_none());
         for (node, pods) in evictions {
             let drain = self.tasks.entry(node).or_default();

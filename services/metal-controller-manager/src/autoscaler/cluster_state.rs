@@ -173,7 +173,7 @@ impl ClusterState {
     fn set_pod(&mut self, mut object: PodObject) -> Urgency {
         let drainability = Drainability::from(&object);
         // `Pod::read` keeps resource claims (in `unassigned`) only for a pod without a node. A simulated drain needs
-        // them to place the pod's replacement, so the node name is removed here and restored below.
+        // the claims to place the pod's replacement, so the node name is removed here and restored below.
         let node_name = std::mem::take(&mut object.spec.node_name);
         let mut pod = Pod::read(object, &mut self.specs);
         let scheduled_condition = pod.unassigned.as_mut().and_then(|unassigned| unassigned.scheduled_condition.take());
@@ -189,8 +189,9 @@ impl ClusterState {
             return Urgency::Routine;
         }
         let is_unschedulable = scheduled_condition.is_some_and(|condition| &*condition.reason == "Unschedulable");
-        // A pod is pending only if it is unschedulable, is not terminating, and does not belong to a DaemonSet.
-        if !is_unschedulable || pod.terminating || matches!(drainability, Drainability::Daemon(_)) {
+        let is_daemon = matches!(drainability, Drainability::Daemon(_));
+        let is_pending = is_unschedulable && !pod.terminating && !is_daemon;
+        if !is_pending {
             return Urgency::Routine;
         }
         self.facts.pending.insert(Arc::clone(&pod.uid), Arc::new(pod));

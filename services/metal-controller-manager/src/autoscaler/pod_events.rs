@@ -44,10 +44,12 @@ impl PodEventQueue {
         for pending in pending_pods {
             let last = previous.remove(&pending.pod.uid).filter(|event| now - event.at < REPEAT_INTERVAL);
             let has_recent_event = last.is_some();
-            // Every pod fits on a running node just before it is scheduled, so that change is not worth an Event.
-            let is_due = last
-                .as_ref()
-                .is_none_or(|event| event.status != pending.status && pending.status != ScaleUpStatus::FitsRunningNode);
+            let is_due = match &last {
+                None => true,
+                // Every pod changes to this status just before it is scheduled, which is not worth a new Event.
+                Some(_) if pending.status == ScaleUpStatus::FitsRunningNode => false,
+                Some(event) => event.status != pending.status,
+            };
             if let Some(event) = last {
                 self.sent.insert(Arc::clone(&pending.pod.uid), event);
             }

@@ -107,8 +107,8 @@ impl Scaler<'_> {
         if all_succeeded {
             return Ok(Action::Requeue(next_pass));
         }
-        // The error below causes a backoff of up to `MAX_RETRY_DELAY`. An earlier pass is queued separately, so that
-        // one Machine whose writes keep failing does not delay the deadlines of the others.
+        // The error below causes a backoff of up to `MAX_RETRY_DELAY`. If the plan needs a pass sooner, that pass is
+        // queued separately, so that one Machine whose writes keep failing does not delay the deadlines of the others.
         if next_pass < MAX_RETRY_DELAY {
             self.queue.add_after(All, next_pass);
         }
@@ -127,7 +127,8 @@ impl Scaler<'_> {
                 change = watches.next() => change.apply_to(&mut self.state.lock().cluster),
                 _ = machines.recv() => Urgency::Routine,
                 () = sleep_until(routine_pass), if has_routine_changes => {
-                    // The batched changes have waited long enough, unless another pass has moved the time meanwhile.
+                    // Start a pass for the batched changes by treating them as urgent. If a pass has run during the
+                    // sleep and has postponed `next_routine_pass`, keep waiting instead.
                     if self.state.lock().next_routine_pass > routine_pass { Urgency::Routine } else { Urgency::Urgent }
                 }
             };

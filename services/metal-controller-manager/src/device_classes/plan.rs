@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 
 use super::objects::ResourceSlice;
 
-/// The maximum number of DeviceClasses with a name in Corten's domain, including those that others have created. The
-/// limit keeps a compromised node from filling the store.
+/// The maximum number of DeviceClasses with a name in Corten's domain, including those that this controller has not
+/// created. The limit keeps a compromised node from filling the store.
 pub(super) const MAX_CLASSES: usize = 256;
 
 /// Collects the classes of all slices.

@@ -49,9 +49,9 @@ impl FleetApi {
 
     /// Returns the current content of the caches. `own_node` is the Node on which this process runs.
     ///
-    /// It fails if a cache has had to leave out an object, because the limits on repairs would then be computed
-    /// wrongly. Only invalid metadata causes this. A Machine or a pool with an unknown value in its spec or status is
-    /// still cached.
+    /// It fails if a cache has left out an object that could not be decoded, because the limits on repairs would be
+    /// wrong without that object. An object is left out only if its metadata is invalid. A Machine or a pool with an
+    /// unknown value in its spec or status is still cached.
     pub fn snapshot(&self, own_node: &str) -> Result<Snapshot, controller::Error> {
         let unreadable = [self.machines.unreadable(), self.pools.unreadable(), self.nodes.unreadable()].concat();
         if let Some((object, error)) = unreadable.first() {
@@ -150,7 +150,7 @@ fn taints_of_others(node: &Node) -> Vec<Value> {
     node.taints.iter().filter(|taint| TaintOwner::of(taint) != Some(TaintOwner::Ours)).cloned().collect()
 }
 
-/// Drops the large fields that the plan does not read before a Machine is cached.
+/// Prepares a Machine for the cache by dropping the large fields that the plan does not read.
 fn trim_machine(machine: &mut Machine) {
     if let Some(error) = &machine.decode_error {
         warn!(machine = machine.metadata.name, error, "leaving a Machine alone that this release cannot read");

@@ -19,7 +19,8 @@ use super::kinds::out_of_service_taint;
 const VOLUME_ATTACHMENTS: Resource =
     Resource::new("storage.k8s.io", "v1", "volumeattachments", "VolumeAttachment", false);
 const PAGE_SIZE: u32 = 250;
-/// The fields of [`Pod`] and [`VolumeAttachment`]. The client skips all others, since tenants can make pods very large.
+/// Selects the fields that [`Pod`] and [`VolumeAttachment`] read. The client skips all other fields of the response,
+/// since tenants can make pods very large.
 const ITEM_MASK: FieldMask = Only(&[
     (
         "metadata",
@@ -166,8 +167,8 @@ impl Pod {
 impl VolumeAttachment {
     /// Returns true if the server must stay off until this attachment is gone.
     ///
-    /// The attachments of pods that stay on the Node are never deleted. So if such a pod uses a claim, only attachments
-    /// that are already being deleted are awaited.
+    /// Some pods stay on the Node, and their attachments are never deleted. If any of those pods uses a claim, the
+    /// server therefore waits only for the attachments that are already being deleted.
     fn must_detach(&self, node: &str, remaining_pods_use_claims: bool) -> bool {
         self.spec.node_name == node && (!remaining_pods_use_claims || self.metadata.deletion_timestamp.is_some())
     }

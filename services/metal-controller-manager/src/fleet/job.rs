@@ -122,7 +122,8 @@ impl<S: Servers> Runner<S> {
         // Before a power-off, check the BMC's identity and the control plane's quorum. A plain power-on does no harm,
         // and needs neither check. A network boot can lead to an installation, so it gets both checks if the plan knows
         // which server the BMC should report.
-        if action != Action::On || (job.boots_from_network && job.identity.is_some()) {
+        let is_power_off = action != Action::On;
+        if is_power_off || (job.boots_from_network && job.identity.is_some()) {
             let current_identity = identity.clone()?;
             if job.identity != Some(current_identity) {
                 return Err(reason("Outdated", "the BMC reports another identity than before"));
@@ -151,8 +152,8 @@ impl<S: Servers> Runner<S> {
 
     /// Reads the Machine and its Node from the API server, and compares them with what the plan saw.
     ///
-    /// A controller that has lost its connection cannot tell so from its caches, which merely stop changing. These
-    /// direct reads fail instead, because they need an API server that has the store's quorum.
+    /// The caches do not reveal that the controller has lost its connection, because they merely stop changing. A
+    /// direct read does reveal it, because the read fails unless it reaches an API server that has the store's quorum.
     async fn is_up_to_date(&self, job: &Job) -> Result<bool, client::Error> {
         let planned = job.machine.as_ref();
         let name = &planned.metadata.name;

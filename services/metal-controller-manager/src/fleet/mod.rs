@@ -86,7 +86,8 @@ async fn reconcile<S: Servers>(api: &FleetApi, jobs: &Mutex<Jobs<S>>, node_name:
     let requests = stream::iter(writes).map(|write| api.write(write));
     let results: Vec<_> = requests.buffer_unordered(CONCURRENT_WRITES).collect().await;
     for result in results {
-        // Both of the ignored errors mean that the cache is stale. Its next update starts another pass.
+        // Ignore Conflict and AlreadyExists, which mean that a cache is stale. The cache's next update starts a new
+        // pass.
         if let Err(error) = result
             && !error.is_conflict()
             && !error.is_already_exists()

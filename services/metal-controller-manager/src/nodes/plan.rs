@@ -60,8 +60,8 @@ fn addresses(ips: &str, node_name: &str) -> Vec<NodeAddress> {
     addresses
 }
 
-/// Derives the provider ID from the firmware's system UUID, or else from the machine ID. The ID also has the name of
-/// the Node, because some vendors give a whole series of servers the same UUID.
+/// Derives the provider ID from the firmware's system UUID, or else from the machine ID. The provider ID ends in the
+/// name of the Node, because some vendors give a whole series of servers the same UUID.
 fn provider_id(node: &Node) -> Option<String> {
     let info = &node.status.node_info;
     let id = if info.system_uuid.is_empty() { &info.machine_id } else { &info.system_uuid };

@@ -9,8 +9,8 @@
 //! nevertheless keep it from giving out an address twice:
 //!
 //! - A [`Decision`] is made for one resource version of a Service, and is written with that version as a precondition.
-//! - A decision that needs a write stays in force, with its addresses reserved, until a later version arrives. By then
-//!   the write either shows in the Service or can no longer succeed.
+//! - A decision that needs a write stays in force, with its addresses reserved, until a later version of the Service
+//!   arrives. Either the later version contains the write, or the write's precondition can no longer be met.
 //!
 //! [`Service::is_assigned`] is true only if this allocator, and not another controller, has assigned the addresses.
 
@@ -161,8 +161,8 @@ impl<'p> Allocator<'p> {
         let current = service.addresses();
         // The current addresses that still satisfy the request.
         let wanted = request.as_ref().map(|request| request.wanted(&current)).unwrap_or_default();
-        // If another controller has assigned the current addresses, hold only those that the Service may keep. The
-        // others cannot cause a conflict, since our machines do not announce them on the network.
+        // If another controller has assigned the current addresses, mark only the wanted addresses as in use. An
+        // unwanted address from that controller cannot cause a conflict, since our machines do not announce it.
         let held = if service.is_assigned() { current } else { wanted.clone() };
         for &ip in &held {
             self.usage.hold(ip, &service, if wanted.contains(&ip) { Hold::Wanted } else { Hold::Unwanted });
@@ -181,7 +181,8 @@ impl<'p> Allocator<'p> {
         if let Some(waiting) = self.waiting.get(&WaitingFor::Address(resolved.ip)) {
             self.dirty.extend(waiting.iter().cloned());
         }
-        // Services that wait for the sharing key of the address's holders are woken only if they can join them.
+        // A waiting Service that has the same sharing key as the address's owner is marked as dirty only if it is now
+        // allowed to share the address.
         if let Some(shared) = &resolved.sharing_key
             && let Some(waiting) = self.waiting.get(&WaitingFor::SharingKey(shared.clone()))
         {
@@ -271,7 +272,8 @@ fn is_up_to_date(service: &Service, ips: &[IpAddr], pools: &[Pool]) -> bool {
     service.is_assigned() && service.addresses() == ips && service.bgp_message() == bgp_message(ips, pools)
 }
 
-/// Lists what could improve the result of [`Request::choose`]. The list is empty if the Service lacks nothing.
+/// Lists the changes that could give the Service an address that it lacks. `choice` is the result of
+/// [`Request::choose`]. The list is empty if the Service has got all the addresses that it requests.
 fn waiting_for<'p>(
     service: &Service,
     request: &Request<'p>,

@@ -46,8 +46,8 @@ const TAKEOVER_DELAY: Duration = Duration::from_secs(3);
 /// released.
 pub async fn run(client: &Client, pools: Option<&[Pool]>) {
     tokio::time::sleep(TAKEOVER_DELAY).await;
-    // Each leader starts with a list of its own, since an older cache could lack what the previous leader has assigned.
-    // The list includes all types, because a Service that is no longer a LoadBalancer must lose its conditions.
+    // Each new leader lists the Services afresh, since an older cache could lack the previous leader's assignments.
+    // Services of all types are watched, because a Service that is no longer a LoadBalancer must lose its conditions.
     let services = Informer::<Service>::builder(client).trim(trim).start();
     let queue = WorkQueue::new();
     let reconciler = Reconciler {

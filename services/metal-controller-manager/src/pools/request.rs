@@ -47,7 +47,8 @@ pub struct Request<'p> {
     pub pools: Vec<&'p Pool>,
     /// The entries of `spec.ipFamilies`, in order.
     pub families: Vec<Family>,
-    /// Whether the Service is rejected if one of its families has no free address. Otherwise that family is skipped.
+    /// Decides what happens if one of `families` has no free address. If true, the Service is rejected. If false, the
+    /// Service gets addresses of the remaining family only.
     requires_all_families: bool,
 }
 
@@ -117,8 +118,9 @@ impl<'p> Request<'p> {
         Ok(request)
     }
 
-    /// Selects from a Service's `current` addresses those that it would keep, ignoring conflicts with others. In
-    /// each family, these are the addresses in `named`, or else the first current address that is in `pools`.
+    /// Returns the `current` addresses of a Service that still satisfy its request. Conflicts with other Services are
+    /// not checked. In a family for which the Service names addresses, only the named addresses qualify. In a family
+    /// without named addresses, the first current address that is in `pools` qualifies.
     pub fn wanted(&self, current: &[IpAddr]) -> Vec<IpAddr> {
         let mut wanted = Vec::new();
         for &family in &self.families {

@@ -79,14 +79,15 @@ pub fn check_ports(service: &Service, is_taken: impl Fn(&ServicePort) -> bool) -
 
 /// Returns true if every node that serves `owner` can serve `service` too.
 fn has_compatible_backends(service: &Service, owner: &Service) -> bool {
-    // With `externalTrafficPolicy: Local`, only nodes with a pod serve a Service, so both must select the same pods.
-    // In the other cases, every node serves the owner, or the owner has no selector and its pods are unknown. Then
-    // `service` is safe only if every node serves it.
     if owner.is_local() && !owner.spec.selector.is_empty() {
+        // With `externalTrafficPolicy: Local`, only the nodes that run a Service's pods serve it. The two Services must
+        // therefore select the same pods.
         service.is_local()
             && service.metadata.namespace == owner.metadata.namespace
             && service.spec.selector == owner.spec.selector
     } else {
+        // Any node may serve the owner, because its policy is `Cluster` or because it has no selector that identifies
+        // its pods. Every node must therefore be able to serve `service`, which requires the policy `Cluster`.
         !service.is_local()
     }
 }

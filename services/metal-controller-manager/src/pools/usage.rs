@@ -179,8 +179,8 @@ impl Usage {
         }
         address.check_against_keepers(service)?;
         for (other_key, other) in &address.leaving {
-            // A leaving Service counts only if this allocator has assigned or reserved the address for it. An address
-            // from another controller is neither announced nor removed by us, so it would block others forever.
+            // Ignore a leaving Service that got the address from another controller. We neither announce nor remove
+            // that controller's addresses, so the leaving Service could block the address forever.
             let is_reserved = address.holders.get(other_key).is_some_and(|holder| holder.hold == Hold::Reserved);
             if *other_key != key && (other.is_assigned() || is_reserved) {
                 sharing::check_policies(service, other)?;

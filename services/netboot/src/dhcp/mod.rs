@@ -24,8 +24,8 @@ const MAX_REQUEST_BYTES: usize = 1500;
 #[derive(Debug, Clone, Copy)]
 pub enum Via<'a> {
     Broadcast,
-    /// Unicast to our address, from a DHCP relay. Only the listed relays are trusted; otherwise a pod could register
-    /// its own address as that of a new machine.
+    /// Unicast to our address, from a DHCP relay. The field lists the trusted relays. If any sender were trusted, a pod
+    /// could pose as a relay and register its own IP address as the address of a new machine.
     Relay(&'a [Ipv4Addr]),
     /// Unicast to port 4011, where PXE firmware asks again once it has an address.
     Pxe,

@@ -94,8 +94,10 @@ impl<'a> Request<'a> {
         Some(uuid.to_string())
     }
 
-    /// Encodes the reply. It omits option 43 (PXE vendor options), so a PXE client sends a second request to port 4011.
-    /// The option could save that request, but PXE does not require firmware to support the shorter exchange.
+    /// Encodes the reply.
+    ///
+    /// The reply omits option 43 (PXE vendor options), so a PXE client sends a second request to port 4011. Option 43
+    /// could tell the client to skip the second request, but PXE does not require firmware to support that shortcut.
     pub fn reply(&self, kind: MessageType, server_address: Ipv4Addr) -> Option<Vec<u8>> {
         let request = &self.message;
         let class = self.class()?;
@@ -123,7 +125,7 @@ impl<'a> Request<'a> {
         let mut bytes = reply.to_vec().ok()?;
         // Take off the End option, so that more options can be appended before it.
         let end = bytes.pop()?;
-        // Echo these options unchanged. The relay's option must be the last one (RFC 3046).
+        // Echo these options unchanged if the request has them. The relay's option must be the last one (RFC 3046).
         for code in [OptionCode::ClientMachineIdentifier, OptionCode::RelayAgentInformation] {
             let value = self.option(code);
             if let Ok(length @ 1..) = u8::try_from(value.len()) {

@@ -106,7 +106,8 @@ fn port_4011_answers_only_a_client_that_got_an_offer_and_replies_to_its_source_p
     // The client has not received an offer yet.
     assert_eq!(exchange(&mut table, &request, Via::Pxe, "10.9.0.7:4011"), None);
     broadcast(&mut table, MessageType::Discover, &[PXE, AMD64]).unwrap();
-    // The server overhears which address the client requests from the network's DHCP server, and then ignores others.
+    // The server overhears that the client requests 10.9.0.7 from the network's DHCP server. From then on, it ignores
+    // requests for this client that come from any other IP address.
     assert_eq!(broadcast(&mut table, MessageType::Request, &[PXE, AMD64, (REQUESTED_ADDRESS, &[10, 9, 0, 7])]), None);
     assert_eq!(exchange(&mut table, &request, Via::Pxe, "10.9.0.8:4011"), None);
     for peer in ["10.9.0.7:4011", "10.9.0.7:68"] {

@@ -16,7 +16,8 @@ use self::packet::{DATA, NOT_FOUND, Reply, Request, on_wire};
 use crate::link::Link;
 use crate::state::{Image, State, with_timeout};
 
-/// This exceeds the time after which firmware repeats its first ACK, so one lost ACK does not end the transfer.
+/// How long to wait for the client's first ACK. Firmware repeats its first ACK sooner than this, so one lost ACK does
+/// not end the transfer.
 const FIRST_ACK_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRANSMIT_TIMEOUT: Duration = Duration::from_millis(500);
 /// After an ACK for only a part of the window, how long to wait for an ACK of the rest.
@@ -65,7 +66,8 @@ impl Transfer {
     }
 
     /// Sends the first packet and returns the block number that the client acknowledges. The packet is never
-    /// retransmitted, because the request's source address may be forged.
+    /// retransmitted. The request's source address may be forged, and retransmissions would flood the real owner of
+    /// that address.
     async fn begin(&self) -> io::Result<u64> {
         // If there are no options to acknowledge, the first packet is block 1.
         let Some(options) = self.request.option_ack(self.image.size) else { return self.send_window(1..=1).await };
@@ -111,8 +113,9 @@ impl Transfer {
         }
         let last = *window.end();
         let mut number = self.receive_ack(window).await?;
-        // An ACK for a part of the window may only be the client's reaction to a duplicate block. Retransmitting at
-        // once would create more duplicates, so wait briefly for a later ACK.
+        // An ACK for a part of the window does not prove that a block was lost, because a client also sends one when it
+        // receives a duplicate block. Retransmitting at once would create more duplicates, so wait briefly for a later
+        // ACK.
         while number < last
             && let Ok(later) = tokio::time::timeout(REST_OF_WINDOW_TIMEOUT, self.receive_ack(number + 1..=last)).await
         {

@@ -93,15 +93,15 @@ impl Sample {
 }
 
 impl Facts<'_> {
-    /// Queries a metric of one scrape job. Filtering by job is necessary because a pod can give its own series any
-    /// name.
+    /// Queries a metric of one scrape job. Without the filter by job, a pod could raise alerts by exporting a metric
+    /// with the same name.
     fn query(&self, job: &str, name: &str, range: Option<Range>) -> Option<Vec<Series>> {
         let labels = [("job".to_owned(), vec![job.to_owned()])].into();
         (self.history)(&Query { name: name.to_owned(), labels, range, ..Query::default() })
     }
 
-    /// Returns the current values of a metric. Returns `None` unless the last scrape of each of the job's targets has
-    /// succeeded, since a series could otherwise be missing only because of a failed scrape.
+    /// Returns the current values of a metric. Returns `None` if the job has not been scraped, or if the last scrape of
+    /// any of its targets has failed. After a failed scrape, a missing series does not mean that a problem has gone.
     pub fn latest(&self, job: &str, name: &str) -> Option<Vec<Sample>> {
         let up = self.instant_query(job, "up")?;
         if up.is_empty() || up.iter().any(|target| target.value == 0.0) {
@@ -148,7 +148,7 @@ impl Facts<'_> {
 
     /// Returns by how much counters have grown in the last `minutes`.
     pub fn increase(&self, job: &str, name: &str, minutes: i64) -> Option<Vec<Sample>> {
-        // Usually the counters are all zero, and then nothing has to be read from disk.
+        // Counters that are all zero cannot have grown. This usual case needs no read of the history on disk.
         if self.latest(job, name)?.iter().all(|counter| counter.value == 0.0) {
             return Some(Vec::new());
         }

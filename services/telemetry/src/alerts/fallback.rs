@@ -54,7 +54,7 @@ async fn reconcile(alerts: &Alerts, client: &Client, state: &Mutex<State>) -> Re
     if !notification_log.is_empty() {
         alerts.notifier.send(notification_log, has_changed, now).await;
     } else if !before.is_empty() {
-        // The log has just become empty, so earlier failures to send no longer matter.
+        // The log has just become empty, so this node stops sending. Stop reporting its receivers as failing.
         alerts.notifier.clear_failures();
     }
     if notification_log.differs_from(&before) {
@@ -65,8 +65,8 @@ async fn reconcile(alerts: &Alerts, client: &Client, state: &Mutex<State>) -> Re
 
 /// Updates this node's notification log. Returns true if an alert has begun or ended.
 ///
-/// While the probe fails and `KubeAPIDown` fires, the log holds all alerts of this node. Otherwise the log holds only
-/// the alerts about an outage, such as `etcdNoLeader` and `KubeAPIDown` itself, which a leader never sends.
+/// While the probe fails and `KubeAPIDown` fires, the log holds all alerts of this node. At all other times, the log
+/// holds only the outage alerts `etcdNoLeader` and `KubeAPIDown`, which a leader never sends.
 fn plan(
     notification_log: &mut NotificationLog,
     sent_by_leader: &mut NotificationLog,

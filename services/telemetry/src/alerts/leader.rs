@@ -105,7 +105,7 @@ impl Leader<'_> {
         }
         let observed = Observed {
             nodes: if self.nodes.is_synced() { Some(self.nodes.list()) } else { None },
-            // The list's `left_out` has the nodes whose alerts the API server could not fetch.
+            // The keys of `AlertList::left_out` are the nodes whose alerts the API server could not fetch.
             unresponsive_nodes: listed.map(|list| list.left_out.keys().cloned().collect()),
             volumes: state.volumes.clone(),
             labeled_claims: state.labeled_claims.clone(),
@@ -182,7 +182,8 @@ fn merge(leader: &str, local: Vec<Alert>, listed: Option<AlertList>) -> (Vec<Ale
     };
     firing.retain(|alert| !is_local(alert));
     firing.extend(local);
-    // There is no leader during an outage of the API server or the store, so each node sends those alerts itself.
+    // The leader never sends the alerts about an outage of the API server or the store. There is no leader during an
+    // outage, so each node sends its own outage alerts.
     firing.retain(|alert| !rules::is_outage_alert(&alert.name));
     let is_unknown = move |alert: &Alert| {
         if is_local(alert) {

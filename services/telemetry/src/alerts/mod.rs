@@ -46,7 +46,8 @@ use tracker::Tracker;
 const INTERVAL: Duration = Duration::from_secs(30);
 /// The minimum time between two evaluations that are triggered by pod changes. A busy node has many such changes.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
-/// Stores the firing alerts. Otherwise a restart would resolve them all, and raise them again a few minutes later.
+/// The file that stores the firing alerts. Without it, a restart would resolve all alerts, and raise them again a few
+/// minutes later.
 const FIRING_FILE: &str = "firing.json";
 
 /// The state of alerting on this node.

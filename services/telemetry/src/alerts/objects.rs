@@ -92,7 +92,7 @@ pub async fn write_notification_log(client: &Client, notification_log: &Notifica
     let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": CONFIG_MAP}, "data": data});
     let patch = Patch::Merge(object.clone());
     if ignore_not_found(client.patch(CONFIGMAPS, Some(NAMESPACE), CONFIG_MAP, None, &patch)).await?.is_none() {
-        // Here NotFound would mean that the namespace does not exist.
+        // The ConfigMap does not exist, so create it. If its namespace does not exist either, nothing is written.
         ignore_not_found(client.create(CONFIGMAPS, Some(NAMESPACE), &object)).await?;
     }
     Ok(())
@@ -124,7 +124,7 @@ pub async fn list_volumes(client: &Client) -> Result<Vec<Volume>, Error> {
     let mut params = ListParams { limit: 100, ..ListParams::default() };
     let mut volumes = Vec::new();
     while let Some(page) = ignore_not_found(client.list(LocalVolume::RESOURCE, None, &params)).await? {
-        // An object that this release cannot read must not hide the alerts of the others.
+        // Skip a LocalVolume that this release cannot parse, so that the readable volumes still raise their alerts.
         let readable = page.items.iter().filter_map(|object| client::nulls::from_value(object).ok());
         volumes.extend(readable.filter_map(volume));
         if page.continue_token.is_empty() {

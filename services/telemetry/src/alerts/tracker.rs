@@ -14,8 +14,8 @@ use super::rules::Rule;
 
 /// The limit on the findings of one rule in one namespace. Any further ones are summarized in a single finding.
 const PER_NAMESPACE: usize = 10;
-/// After its finding has gone, an alert keeps firing for its rule's `hold`, but at most for this long. That keeps a
-/// value near the threshold from flapping.
+/// After its finding has gone, an alert keeps firing for its rule's `hold`, but at most for this long. The delay keeps
+/// the alert from flapping when a value hovers around the threshold.
 const MAX_KEEP_FIRING: Duration = Duration::from_mins(5);
 
 pub struct Tracker {
@@ -78,14 +78,14 @@ impl RuleState {
         let mut earlier = std::mem::take(&mut self.by_labels);
         for Finding { mut labels, description } in limit_per_namespace(findings) {
             labels.extend(common.clone());
-            // `since` is the wall-clock time that the alert displays. The time in `State` is monotonic.
-            let (state, since) = match earlier.remove(&labels) {
+            // `first_seen` is the wall-clock time that the alert displays. The time in `State` is monotonic.
+            let (state, first_seen) = match earlier.remove(&labels) {
                 Some(old) => (old.state, old.alert.since),
                 None => (State::Pending { since: now }, facts.now),
             };
             let state = match state {
                 State::Pending { since } if now - since < rule.hold => state,
-                _ => State::Firing { missing_since: None },
+                State::Pending { .. } | State::Firing { .. } => State::Firing { missing_since: None },
             };
             let alert = Alert {
                 name: rule.name.to_owned(),
@@ -93,7 +93,7 @@ impl RuleState {
                 remedy: expand_template(rule.remedy, &labels),
                 labels: labels.clone(),
                 description,
-                since,
+                since: first_seen,
             };
             self.by_labels.insert(labels, Tracked { alert, state });
         }

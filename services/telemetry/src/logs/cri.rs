@@ -18,7 +18,8 @@ pub const INFO: u8 = 6;
 pub struct Position {
     pub segment: u64,
     pub offset: u64,
-    /// For stdout and for stderr, how many of the following pieces belong to a line that has been returned already.
+    /// The number of upcoming pieces to skip, because they were joined into a line that has been returned already.
+    /// Index 0 counts the pieces of stdout, and index 1 those of stderr.
     joined: [u16; 2],
 }
 
@@ -109,7 +110,8 @@ pub fn scan(
     let mut time = window.default_time;
     let mut whole = Vec::new();
     while !rest.is_empty() {
-        // True if no later call can see more of the next line, so that it must be returned as it is.
+        // True if the next line must be returned even if it is incomplete, because no later call can see more of it.
+        // Either the file has ended for good, or the line starts at the beginning of a window of the maximum size.
         let is_last_chance = match window.after {
             AfterWindow::Nothing => true,
             AfterWindow::MoreThanFits => rest.len() == window.bytes.len(),
@@ -134,7 +136,8 @@ pub fn scan(
                 let (pieces, is_complete) = join(&entry, after, timestamps, &mut whole);
                 let is_overdue =
                     matches!(window.after, AfterWindow::NotYet { now, timeout } if now.abs_diff(entry.time) >= timeout);
-                if !(is_complete || is_last_chance || is_overdue) {
+                let can_be_returned = is_complete || is_last_chance || is_overdue;
+                if !can_be_returned {
                     return Stop::Unfinished;
                 }
                 if !take(&Entry { text: &whole, ..entry }) {

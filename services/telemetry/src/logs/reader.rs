@@ -77,8 +77,8 @@ impl Reader {
             let Some(segment) = segment else { return Ok(Progress::Done) };
             // Skip any lines that have been evicted meanwhile.
             *position = Position::at(segment.id, segment.start).max(*position);
-            // Writing has moved on to the next segment. In the mode `Follow`, late writes to this segment are awaited
-            // until `previous_complete_at`.
+            // A segment is superseded once writing has moved on to the next one. In `Follow` mode, the reader first
+            // waits for late writes to this segment, until the next segment's `previous_complete_at`.
             let is_superseded =
                 next.is_some_and(|next| self.mode == Mode::Snapshot || next.previous_complete_at <= Instant::now());
             // A segment is *released* when only the store still has a hard link to its file, which then no longer

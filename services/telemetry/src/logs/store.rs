@@ -38,7 +38,7 @@ pub const KERNEL: &str = "kernel";
 pub const AUDIT: &str = "audit";
 pub const POD_METADATA_FILE: &str = "pod.json";
 
-/// The writer of a stream. The kernel and the audit log count as services.
+/// The container or service whose log a stream holds. The kernel and the audit log count as services.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Origin {
     Container { namespace: String, pod: String, uid: String, container: String },
@@ -134,7 +134,7 @@ pub struct Stream {
     /// Changes whenever the stream may have new lines.
     pub version: Version,
     /// The generation at which the stream was added, or at which its pod's metadata last changed.
-    pub described: AtomicU64,
+    pub metadata_generation: AtomicU64,
 }
 
 impl Stream {
@@ -191,7 +191,7 @@ pub struct Store {
     root: Arc<Path>,
     index: Mutex<Index>,
     pub writes: WriteWatcher,
-    /// Notified after each round of the collector, in which versions or the generation may have changed.
+    /// Notifies readers after each round of the collector, which may have changed the generation or a stream's version.
     pub changes: watch::Sender<()>,
 }
 
@@ -250,7 +250,7 @@ impl Store {
             root: Arc::clone(&self.root),
             segments: Mutex::default(),
             version: Version::default(),
-            described: AtomicU64::new(index.generation),
+            metadata_generation: AtomicU64::new(index.generation),
         });
         index.streams.insert(Arc::clone(&stream.origin), Arc::clone(&stream));
         stream
@@ -271,10 +271,10 @@ impl Store {
     }
 
     /// Records that the pod metadata of a stream has changed, so that running queries check their selectors again.
-    pub fn mark_described(&self, stream: &Stream) {
+    pub fn mark_metadata_changed(&self, stream: &Stream) {
         let mut index = self.index.lock();
         index.generation += 1;
-        stream.described.store(index.generation, Ordering::SeqCst);
+        stream.metadata_generation.store(index.generation, Ordering::SeqCst);
     }
 
     /// Creates the stream's directory, and returns the ID for a new segment. An ID is the time in microseconds, and

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 
 pub const SECOND: i64 = 1_000_000_000;
 /// The length of a timestamp without its fraction and time zone.
-const WHOLE_SECONDS: usize = "2026-01-02T03:04:05".len();
+const WHOLE_SECONDS_LENGTH: usize = "2026-01-02T03:04:05".len();
 
 pub fn nanos(time: SystemTime) -> i64 {
     time.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_nanos().try_into().unwrap_or(i64::MAX))
@@ -27,7 +27,7 @@ pub struct TimestampCodec {
 
 impl TimestampCodec {
     pub fn parse(&mut self, text: &[u8]) -> Option<i64> {
-        let (whole, rest) = text.split_at_checked(WHOLE_SECONDS)?;
+        let (whole, rest) = text.split_at_checked(WHOLE_SECONDS_LENGTH)?;
         let fraction = fraction(rest);
         if let Some(fraction) = fraction
             && whole == self.text

@@ -36,7 +36,7 @@ pub fn write(root: &Path, page: &mut Page) {
     let devices = text.lines().filter_map(|line| DiskStat::from_line(line).ok());
     let disks = devices.filter(|device| is_disk(&device.name)).map(|disk| (disk.name.clone(), disk)).collect();
     write_devices(page, "device", FAMILIES, &disks);
-    arrays(&read(root, "proc/mdstat"), page);
+    write_arrays(&read(root, "proc/mdstat"), page);
 }
 
 /// Returns false for partitions, floppy drives, loop devices and RAM disks, as the node exporter's default filter does.
@@ -51,16 +51,18 @@ fn is_disk(name: &str) -> bool {
     !is_partition && !matches!(stem, "fd" | "loop" | "ram" | "zram")
 }
 
+/// A software RAID array.
 struct Array<'a> {
     name: &'a str,
+    /// The number of active disks that the array has when it is not degraded.
     required: usize,
     /// The number of member disks in each state.
     states: [(&'static str, usize); 3],
 }
 
-fn arrays(mdstat: &str, page: &mut Page) {
+fn write_arrays(mdstat: &str, page: &mut Page) {
     let pairs = mdstat.lines().zip(mdstat.lines().skip(1));
-    let arrays: Vec<Array<'_>> = pairs.filter_map(|(first, second)| array(first, second)).collect();
+    let arrays: Vec<Array<'_>> = pairs.filter_map(|(first, second)| parse_array(first, second)).collect();
     if arrays.is_empty() {
         return;
     }
@@ -77,7 +79,7 @@ fn arrays(mdstat: &str, page: &mut Page) {
 }
 
 /// Parses the two lines of an array, such as `md0 : active raid1 sdb[1](F) sda[0]` and `1024 blocks [2/1] [U_]`.
-fn array<'a>(first: &'a str, second: &str) -> Option<Array<'a>> {
+fn parse_array<'a>(first: &'a str, second: &str) -> Option<Array<'a>> {
     let (name, members) = first.split_once(" : ")?;
     if !name.starts_with("md") {
         return None;

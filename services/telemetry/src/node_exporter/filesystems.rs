@@ -52,7 +52,7 @@ impl HungMounts {
         usage: fn(&Path) -> nix::Result<Usage>,
         timeout: Duration,
     ) -> nix::Result<Usage> {
-        // Forget the calls that have returned since. Their results are out of date.
+        // Forget the calls that have returned after their timeout. Their results are out of date.
         self.0.retain(|_, measurement| measurement.try_recv() == Err(TryRecvError::Empty));
         if self.0.contains_key(path) {
             return Err(Errno::ETIMEDOUT);
@@ -109,7 +109,7 @@ fn write_sample(page: &mut Page, name: &str, mount: &Mounted, error: Option<Errn
 
 /// Selects the mounts to report. Of several mounts on one mount point, only the last and topmost can be measured.
 fn select(mounted: Vec<Mounted>) -> Vec<Mounted> {
-    let is_within = |path: &Path, tops: &[&str]| tops.iter().any(|top| path.starts_with(top));
+    let is_within = |path: &Path, roots: &[&str]| roots.iter().any(|root| path.starts_with(root));
     let mut topmost = BTreeMap::new();
     for mount in mounted {
         topmost.insert(mount.target.clone(), mount);

@@ -34,7 +34,8 @@ pub fn write(root: &Path, page: &mut Page) {
     uname(page);
 }
 
-/// Parses /proc/stat by hand, because `procfs` drops the CPU numbers. Those have gaps if some CPUs are offline.
+/// Writes the CPU times and the boot time. It parses /proc/stat by hand, because `procfs` drops the CPU numbers. A
+/// CPU's position in the list cannot replace its number, since offline CPUs are not listed.
 fn cpus(stat: &str, page: &mut Page) {
     const NAME: &str = "node_cpu_seconds_total";
     family(page, NAME, "Time of each processor in each mode.");

@@ -1,6 +1,6 @@
 //! The pods of this node, reduced to what scraping, log collection and alerts need to know about them.
 //!
-//! [`Pods`] is shared by those modules. It exists before there is a client for the API server, and stays empty if the
+//! All three share one [`Pods`]. It exists before there is a client for the API server, and stays empty if the
 //! process only ships logs. [`object`] converts the API's Pod objects.
 
 mod object;

@@ -3,9 +3,9 @@
 //! The backlog is a queue whose older part is in files and whose newer part is in memory. While the receiver keeps up,
 //! nothing is written to disk.
 //!
-//! A namespace may add requests only while it uses less disk space than is still free. The free space is the limit
-//! minus the usage of all namespaces. A single namespace thus gets at most half of the space, and cannot
-//! displace the samples of others. In the code, a namespace is called a *tenant*.
+//! A namespace may add requests only while its own disk usage is smaller than the backlog's free space, which is the
+//! size limit minus the usage of all namespaces. A single namespace thus gets at most half of the space, and cannot
+//! displace the samples of other namespaces. In the code, a namespace is called a *tenant*.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, DirBuilder, File};
@@ -20,9 +20,9 @@ use tsdb::frame;
 
 /// When the batches in memory exceed this size, they are moved to disk even if the receiver has not failed.
 const SPILL_BYTES: usize = 1 << 20;
-/// The batches in memory are also moved to disk when the oldest is this much older than a new batch.
+/// When a new batch is more than this much newer than the oldest batch in memory, all batches are moved to disk.
 const SPILL_MILLIS: i64 = 15_000;
-/// The limit on the batches in memory while the disk fails. Beyond it, the oldest are dropped.
+/// The size limit of the batches in memory while writes to the disk fail. Beyond it, the oldest batches are dropped.
 const MEMORY_BYTES: usize = 2 << 20;
 /// How often the file is synced. A power cut loses the batches that are unsynced or in memory: about a minute's worth.
 const SYNC_INTERVAL: Duration = Duration::from_secs(30);

@@ -46,7 +46,7 @@ pub struct RemoteWrite {
     external_labels: Labels,
     backlog_bytes: u64,
     runtime: Handle,
-    /// The receivers, by group and by the name of their backlog's directory.
+    /// The receivers. Each key is a receiver's group and the name of its backlog's directory.
     remotes: Mutex<BTreeMap<(Group, String), Remote>>,
     /// True if `remotes` is not empty. Async code reads this instead of locking `remotes`, because that lock is held
     /// during disk I/O.
@@ -152,8 +152,8 @@ impl RemoteWrite {
         }
         // The configured external labels are treated like the target's labels: they override the labels that were
         // scraped, so that no pod can pose as another cluster.
-        let all = self.external_labels.iter().chain(target).filter(|(_, value)| !value.is_empty());
-        let all: Labels = all.map(|(name, value)| (name.clone(), value.clone())).collect();
+        let labels = self.external_labels.iter().chain(target).filter(|(_, value)| !value.is_empty());
+        let labels: Labels = labels.map(|(name, value)| (name.clone(), value.clone())).collect();
         // A batch identifies its target and its tenant (the pod's namespace) by checksums.
         let mut checksum = crc32fast::Hasher::new();
         for value in target.values() {
@@ -162,10 +162,10 @@ impl RemoteWrite {
         let checksum = checksum.finalize();
         // The tenant 0 is reserved for the machine's own metrics, so a namespace gets at least 1.
         let tenant = target.get("namespace").map_or(0, |namespace| crc32fast::hash(namespace.as_bytes()).max(1));
-        // Each backlog assigns its own number.
+        // The number 0 is a placeholder. Each backlog assigns its own sequence number when the batch is pushed.
         let batch = |(samples, body)| Batch { number: 0, target: checksum, tenant, time, samples, body };
         let batches: Vec<_> =
-            request::encode(&all, time, samples, &mut previous_series).into_iter().map(batch).collect();
+            request::encode(&labels, time, samples, &mut previous_series).into_iter().map(batch).collect();
         if !samples.is_empty() {
             self.previous_series.lock().insert(target.clone(), previous_series);
         }

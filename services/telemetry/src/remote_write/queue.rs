@@ -159,8 +159,8 @@ impl Queue {
     }
 }
 
-/// Returns how many batches from the front can be sent concurrently. Two scrapes of the same target cannot, because
-/// receivers reject samples that arrive out of order.
+/// Returns how many batches from the front can be sent concurrently. Two scrapes of the same target must be sent one
+/// after the other, because receivers reject samples that arrive out of order.
 fn concurrent_prefix_len(batches: &[Batch]) -> usize {
     for (index, batch) in batches.iter().enumerate() {
         if batches[..index].iter().any(|earlier| earlier.target == batch.target && earlier.time != batch.time) {

@@ -90,7 +90,7 @@ impl Store {
 
 struct Fixture {
     store: watch::Sender<Store>,
-    /// Requests wait while a test holds this for writing.
+    /// The fake receiver answers no request while a test holds the write lock.
     gate: Arc<RwLock<()>>,
     settings: Settings,
     directory: tempfile::TempDir,
@@ -304,8 +304,10 @@ async fn receivers_are_independent_and_their_files_are_removed_with_them() {
     assert_eq!(fs::read_dir(fixture.directory.path()).unwrap().count(), 0);
 }
 
-/// The argument of [`Backlog::push`] that makes it write to disk at once.
-const RECEIVER_DOWN: bool = true;
+/// Pushes a batch as if the receiver were down, so that the backlog writes it to disk at once.
+fn push_to_disk(backlog: &mut Backlog, batch: Batch) {
+    backlog.push(batch, true);
+}
 
 /// Builds a batch with one sample and a body of this size.
 fn batch(bytes: usize) -> Batch {
@@ -320,7 +322,7 @@ fn a_restart_repeats_nothing_and_survives_a_torn_file() {
     let numbers = |backlog: &mut Backlog| backlog.oldest(9).iter().map(|batch| batch.number).collect::<Vec<_>>();
     let mut backlog = open();
     for _ in 0..5 {
-        backlog.push(batch(100), RECEIVER_DOWN);
+        push_to_disk(&mut backlog, batch(100));
     }
     // This acknowledges the batches 0 and 1.
     backlog.acknowledge(1);
@@ -331,7 +333,7 @@ fn a_restart_repeats_nothing_and_survives_a_torn_file() {
     // Simulate a power cut, which replaces the end of batch 4 with zeros. The next batch then reuses the number 4.
     fs::write(&path, [&whole[..whole.len() - 50], &[0; 4096]].concat()).unwrap();
     let mut backlog = open();
-    backlog.push(batch(100), RECEIVER_DOWN);
+    push_to_disk(&mut backlog, batch(100));
     // The new batch is pending too, but it is in a second file, and `oldest` returns only those of the first.
     assert_eq!((numbers(&mut backlog), backlog.pending_samples()), (vec![2, 3], 3));
     // Destroying the first file drops the batches 2 and 3.
@@ -349,7 +351,7 @@ fn a_namespace_with_many_samples_displaces_no_others_even_across_a_restart() {
         }
         // A tenant is a namespace, except that tenant 0 stands for the machine's own metrics.
         for (tenant, bytes) in [(0, 200), (1, 10_000), (2, 200)] {
-            backlog.push(Batch { tenant, ..batch(bytes) }, RECEIVER_DOWN);
+            push_to_disk(&mut backlog, Batch { tenant, ..batch(bytes) });
         }
     }
     let mut kept = [0; 3];
@@ -368,7 +370,7 @@ fn with_a_full_disk_the_newest_requests_wait_in_memory() {
     // Every write to the first file fails. The 2 MiB of memory hold four of the ten batches.
     std::os::unix::fs::symlink("/dev/full", directory.path().join(format!("{:020}", 0))).unwrap();
     for _ in 0..10 {
-        backlog.push(batch(512 << 10), RECEIVER_DOWN);
+        push_to_disk(&mut backlog, batch(512 << 10));
     }
     assert_eq!((backlog.dropped, backlog.pending_samples()), (6, 4));
     assert_eq!(backlog.oldest(1)[0].number, 6);

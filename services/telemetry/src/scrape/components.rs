@@ -97,7 +97,8 @@ async fn scrape_periodically(
         ticks.tick().await;
         let is_responsible = component.job != job::KUBE_STATE || is_leader.load(Ordering::Relaxed);
         let has_consumer = keep != Keep::Nothing || sinks.has_remote_write();
-        if !(is_responsible && has_consumer && pages.is_expected(component)) {
+        let should_scrape = is_responsible && has_consumer && pages.is_expected(component);
+        if !should_scrape {
             if last_scrape != LastScrape::None {
                 // The page was scraped until now, so mark its series as stale.
                 sinks.end(target.clone()).await;
@@ -109,7 +110,8 @@ async fn scrape_periodically(
         match sinks.record(target.clone(), page).await {
             Ok(_) => last_scrape = LastScrape::Succeeded,
             Err(error) => {
-                // Log only a failure that follows a success. That skips repeats, and a service that is still starting.
+                // Log only a failure that follows a success, so that neither repeated failures nor a service that is
+                // still starting cause warnings.
                 if last_scrape == LastScrape::Succeeded {
                     tracing::warn!(job = component.job, path, %error, "a scrape failed");
                 }

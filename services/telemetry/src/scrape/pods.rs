@@ -30,8 +30,8 @@ const CONCURRENCY: usize = 4;
 /// An Event is recorded after this many consecutive failures. The first failure is tolerated, because a new pod may not
 /// be listening yet.
 const FIRST_REPORTED_FAILURE: u32 = 2;
-/// The Event is repeated after this many scrapes, which take half an hour at 10 seconds each. Events expire after an
-/// hour.
+/// The Event is repeated after this many failed scrapes, because Events expire after an hour. With a scrape every 10
+/// seconds, it is repeated every half hour.
 const REPORT_INTERVAL: u32 = 180;
 
 #[derive(Debug, thiserror::Error)]
@@ -147,7 +147,8 @@ impl Scraper {
             let target = Target { sample_limit: Some(series_left.min(POD_SERIES)), ..scraped.target.clone() };
             let outcome = match page {
                 Ok(page) => self.sinks.record(target, page).await.map_err(|error| match error {
-                    // A limit below `POD_SERIES` was what remained of the namespace's limit.
+                    // The sample limit is below `POD_SERIES` only if the namespace has fewer series left, so the pod
+                    // has hit the namespace's limit and not its own.
                     ScrapeError::TooMany(limit) if limit < POD_SERIES => PodScrapeError::NamespaceLimit,
                     error => PodScrapeError::Scrape(error),
                 }),

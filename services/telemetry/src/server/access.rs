@@ -29,7 +29,7 @@ impl Access {
         Access { auth: DelegatedAuth::new(client, ttls), node }
     }
 
-    /// Succeeds if the request is allowed. Otherwise, the error is the response to send.
+    /// Succeeds if the request is allowed. The error holds the response to send to the client.
     pub async fn check(&self, request: &Parts, certificate: &ClientCertificate) -> Result<(), Box<Response>> {
         let user = self.auth.authenticate(certificate, bearer_token(&request.headers)).await;
         let user = user.ok_or_else(|| error_response(StatusCode::UNAUTHORIZED, "Unauthorized"))?;

@@ -13,6 +13,7 @@ use tokio::sync::{self, OwnedMutexGuard};
 /// tokio's mutex is fair: it is granted in the order in which tasks have asked for it.
 type Queue = sync::Mutex<()>;
 
+/// Queries with the same key wait in the same queue before they join the shared queue.
 #[derive(PartialEq, Eq, Hash)]
 struct Key {
     has_range: bool,

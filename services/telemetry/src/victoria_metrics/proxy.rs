@@ -1,6 +1,7 @@
 //! A reverse proxy to this machine's VictoriaMetrics, for remote write and for Grafana's queries.
 //!
-//! Only listed paths are forwarded, because others would let a client delete series or fill the disk.
+//! Only an allowlist of paths is forwarded, because VictoriaMetrics also has paths that would let a client delete
+//! series or fill the disk.
 
 use std::sync::LazyLock;
 use std::time::Duration;

@@ -1,7 +1,8 @@
 //! Discovers the control-plane nodes, and sends metrics to their VictoriaMetrics servers with Prometheus remote write.
 //!
-//! The control planes are the Endpoints of the Service `kubernetes`. Nodes may get that object but not watch it, so the
-//! object is polled.
+//! The addresses of the control planes come from the Endpoints of the Service `kubernetes`. Nodes may get that object
+//! but not watch it, so the object is polled.
+//!
 //! The addresses are also stored in a file, so that samples are still sent, and queued samples are kept, if the process
 //! starts while the API server is down.
 

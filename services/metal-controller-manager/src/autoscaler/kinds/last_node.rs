@@ -112,8 +112,8 @@ impl RecordedNode {
     /// Returns true if the new Node offers everything that the recorded one did. Extended resources and labels are
     /// compared by name. ResourceSlices, CSI drivers and storage capacities are only counted.
     ///
-    /// Device and storage drivers register some time after a Node becomes Ready. If the record were dropped before
-    /// then, the pods that need those drivers would wake a second Machine.
+    /// Device and storage drivers register some time after a Node becomes Ready. If the record were dropped before the
+    /// drivers have registered, the pods that need those drivers would wake a second Machine.
     pub fn is_matched_by(&self, new: &Node, resources: &NodeResources<'_>) -> bool {
         let csi_drivers = resources.csi_node.map_or(0, |csi_node| csi_node.spec.drivers.len());
         self.node.allocatable.scalar_resources.keys().all(|name| new.allocatable.get(name) > 0)

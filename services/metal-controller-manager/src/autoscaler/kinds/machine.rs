@@ -75,7 +75,8 @@ impl CachedMachine {
         if machine.provisioning_step() == Some(ProvisioningStep::Failed) {
             return Err(reason("CannotWake", "its provisioning has failed"));
         }
-        // The condition PowerControl confirms that the BMC works, so it is not required with Wake-on-LAN.
+        // The condition PowerControl confirms that the BMC works. A server that is woken by Wake-on-LAN does not need
+        // that condition.
         let required: &[&str] =
             if machine.uses_wake_on_lan() { &["Identified"] } else { &["Identified", "PowerControl"] };
         match required.iter().find(|condition| !self.has_condition(condition)) {

@@ -15,7 +15,7 @@ pub use node::{CANDIDATE, NodeDetails, TO_BE_DELETED};
 /// A multimap from keys, such as the names of nodes or namespaces, to values. Each value belongs to one Kubernetes
 /// object, can be listed under several keys, and is replaced or removed by that object's UID.
 pub struct Index<T> {
-    /// The inner maps are keyed by the objects' UIDs.
+    /// Maps a key, and then an object's UID, to that object's value.
     by_key: BTreeMap<String, BTreeMap<Box<str>, T>>,
     keys_by_uid: HashMap<Box<str>, Vec<String>>,
 }

@@ -137,11 +137,11 @@ pub fn check_pod(pass: &Pass<'_>, context: &MachineContext<'_>, pod: &Pod) -> Re
     match (budgets.next(), budgets.next()) {
         // The eviction API rejects a pod that several PodDisruptionBudgets select.
         (_, Some(_)) => Err(blocked_by_pod(pod, "NotEnoughPdb", "has several disruption budgets")),
-        // An exhausted budget does not stop a drain in progress, because the drain's own evictions use it up.
+        // An exhausted budget does not stop a drain in progress, because the drain's own evictions use up the budget.
         (Some(budget), None) if budget.disruptions_allowed <= 0 && !context.is_draining() => {
             Err(blocked_by_pod(pod, "NotEnoughPdb", "has a budget that allows no disruption"))
         }
-        // Pods in kube-system may need a budget as permission to evict them.
+        // A pod in kube-system may be evicted only if it has a budget or is annotated as safe to evict.
         (None, None) if matches!(drainability, Some(Drainability::Movable { needs_budget: true, .. })) => {
             Err(blocked_by_pod(pod, "UnmovableKubeSystemPod", "has no disruption budget"))
         }

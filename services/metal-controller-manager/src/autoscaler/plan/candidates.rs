@@ -128,8 +128,9 @@ impl ScaleUpCandidates {
         contexts: &[MachineContext<'_>],
         simulation: &mut Simulation<'_>,
     ) -> BTreeSet<usize> {
-        // A Node whose drain was cancelled (its Machine is `Kept` again) may still have the drain's taint. This pass is
-        // going to remove the taint unless the Machine is paused, so the simulation removes it too.
+        // After a drain has been cancelled, the Machine is `Kept` again, but its Node may still have the drain's taint.
+        // This pass will remove the taint from the real Node unless the Machine is paused, so remove it from the
+        // simulated node in advance.
         for context in contexts {
             let is_kept = context.state() == ScalingState::Kept && context.pool.is_some();
             if let Some(node) = context.node
@@ -143,7 +144,7 @@ impl ScaleUpCandidates {
         let mut slots = BTreeSet::new();
         for (context, info) in contexts.iter().zip(&self.nodes) {
             let is_waking = context.state() == ScalingState::Waking;
-            // A waking Machine is only expected if it has a Node already, or can really be powered on.
+            // Count on a waking Machine's capacity only if the Machine has a Node already, or can be powered on.
             if is_waking && (context.node.is_some() || context.machine.check_can_wake().is_ok()) {
                 slots.insert(add_to_simulation(pass, simulation, info));
             }

@@ -102,8 +102,8 @@ impl<'a> MachineContext<'a> {
             Some(last_node) if machine.object.should_sleep() => context.follow_sleep(pass, last_node),
             // A Machine that has a recorded Node but should not sleep has been woken.
             Some(last_node) => context.follow_wake_up(pass, cache, last_node),
-            // Without a recorded Node, the Machine cannot be asleep or waking, so such a state is out of date. A
-            // Machine without an autoscaling pool is reset from any state, because it must not be drained either.
+            // Reset the state to Kept in two cases. A Machine without an autoscaling pool must not be drained. And a
+            // Machine without a recorded Node cannot be asleep or waking, so a state that says so is out of date.
             None if context.pool.is_none() || !context.is_awake() => context.reset(),
             None => {}
         }
@@ -138,12 +138,13 @@ impl<'a> MachineContext<'a> {
     /// Handles a Machine that has been woken, until its Node is back or [`WAKE_TIMEOUT`] has passed.
     fn follow_wake_up(&mut self, pass: &Pass<'_>, cache: &Cache, last_node: &RecordedNode) {
         let machine = self.machine;
-        // The Machine stays in the state Waking, with its current message, unless it has timed out. The timeout is also
-        // read from the status, so that a new leader does not start to wait again.
-        if !machine.has_reason(WAKE_TIMED_OUT) && self.state() != ScalingState::WakeTimedOut {
+        // The Machine stays in the state Waking, with its current message, unless an earlier pass has found that it
+        // timed out. The status is checked as well as the state in memory, so that a new leader does not wait again.
+        let timed_out_earlier = machine.has_reason(WAKE_TIMED_OUT) || self.state() == ScalingState::WakeTimedOut;
+        if !timed_out_earlier {
             self.wake(machine.status().map_or("", |status| &status.message));
         }
-        // Any state other than Waking means that an earlier pass has found the timeout.
+        // If the state is not Waking at this point, an earlier pass has found the timeout.
         let has_timed_out = self.state() != ScalingState::Waking || pass.has_elapsed(self.observed.since, WAKE_TIMEOUT);
         let has_all_resources =
             |node: &NodeDetails| last_node.is_matched_by(&node.node, &pass.facts.node_resources(cache, machine.name()));

@@ -104,7 +104,8 @@ pub struct Pass<'a> {
 }
 
 impl Pass<'_> {
-    /// Returns true if `duration` has passed since `since`. Otherwise it schedules a pass for that deadline.
+    /// Returns true if `duration` has passed since `since`. If the deadline is still in the future, this method also
+    /// schedules a pass for that time.
     fn has_elapsed(&self, since: Instant, duration: Duration) -> bool {
         let deadline = since + duration;
         if deadline > self.snapshot.now {

@@ -102,10 +102,11 @@ pub fn find_unneeded(
     }
 }
 
-/// Returns the candidates in the order in which they are tried, and sets all other Machines of the pools to Kept.
+/// Returns the candidates in the order in which they are tried. An awake Machine of an autoscaled pool that is not a
+/// candidate is set to Kept.
 ///
-/// Machines that are already draining or unneeded keep their place at the front. Otherwise two Machines could keep
-/// resetting each other's `sleepAfter`. The other Machines follow, the least utilized first.
+/// Machines that are already draining or unneeded keep their place at the front. If they could lose their place, two
+/// Machines could keep restarting each other's `sleepAfter` timer. The Kept Machines follow, the least utilized first.
 fn ranked_candidates(pass: &Pass<'_>, contexts: &mut [MachineContext<'_>], cache: &Cache) -> Vec<Candidate> {
     let mut ranked = Vec::new();
     for (context_index, context) in contexts.iter_mut().enumerate() {

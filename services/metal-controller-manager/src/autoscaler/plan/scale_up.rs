@@ -67,7 +67,7 @@ pub fn place_pending_pods(
     let mut packing = Packing { nodes, running_count, candidates };
     let over_budget = ScaleUpStatus::NotTriggered(OVER_BUDGET_MESSAGE.into());
     for replicas in unplaced.chunk_by(|a, b| are_interchangeable(a, b)) {
-        // This initial value is never reported. It only lets the first replica be placed.
+        // This initial value is never reported. Any value but `NotTriggered` makes the loop try the first replica.
         let mut status = ScaleUpStatus::FitsRunningNode;
         let mut previous_position = 0;
         for &pod in replicas {

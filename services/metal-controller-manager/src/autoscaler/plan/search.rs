@@ -57,8 +57,8 @@ pub enum Nodes<'a> {
     /// [`NodeCapacity::index`] is a slot in the scheduler's cache.
     InCache,
     /// [`NodeCapacity::index`] is an index into this list of Machines that could be woken. These Machines are kept out
-    /// of the cache. There, each would count as an empty topology domain, and topology spread constraints would then
-    /// reject all other nodes.
+    /// of the cache. If they were in the cache, each would count as an empty topology domain, so topology spread
+    /// constraints would reject the nodes that already run the workload.
     Candidates(&'a [NodeInfo]),
 }
 
@@ -179,7 +179,7 @@ impl<'a> NodeSearch<'a> {
         let mut groups = if is_in_cache { self.cache_groups.borrow_mut() } else { self.candidate_groups.borrow_mut() };
         let grouping = groups.for_pod(pod);
         let requests = &pod.spec.requests;
-        // Check the first extended resource, except those of a DeviceClass, which nodes do not list as allocatable.
+        // The quick check below covers one extended resource. Skip DeviceClass resources, which nodes do not list.
         let extended = requests.scalar_resources.iter().find(|(name, _)| cache.devices.class_of(name).is_none());
         let (extended_name, extended_amount) = extended.map_or(("", 0), |(name, amount)| (&**name, *amount));
         let mut rejections_by_group: Vec<Option<Rejection>> = Vec::new();

@@ -39,16 +39,16 @@ pub fn for_machine(snapshot: &Snapshot, context: &MachineContext<'_>) -> Option<
     let machine = context.machine;
     let is_paused = machine.object.spec.paused;
     // If a running Machine is in no autoscaled pool, the autoscaler removes its own taints and `status.autoscaler`.
-    // That field is what `machine.status()` returns, and what the next two comments call the status.
     let is_unmanaged = context.pool.is_none() && context.is_awake();
     let is_tainted = context.node.is_some_and(|node| node.has_taint(CANDIDATE) || node.has_taint(TO_BE_DELETED));
-    // The status is written before the first taint and removed after the last one, so a status shows that the taints
-    // belong to this autoscaler. The value of the taints is checked too, because a Machine that is deleted and created
-    // again loses its status.
+    // `machine.status()` returns `status.autoscaler`. That field is written before the first taint and removed after
+    // the last one, so its presence shows that the taints belong to this autoscaler. A Machine that is deleted and
+    // created again loses the field, so the taints are also recognized by their value.
     let owns_taints = machine.status().is_some() || context.node.is_some_and(has_own_taint);
-    // An unmanaged Machine gets no write if there is nothing to remove. It also gets none while it is paused and
-    // tainted, because its Node must not be changed then, and the status must stay for as long as the taints do.
-    if is_unmanaged && (!owns_taints || (is_paused && is_tainted)) {
+    // The Node of a paused Machine must not be changed, and `status.autoscaler` must stay for as long as the taints do.
+    let must_postpone_cleanup = is_paused && is_tainted;
+    let has_nothing_to_clean_up = !owns_taints;
+    if is_unmanaged && (has_nothing_to_clean_up || must_postpone_cleanup) {
         return None;
     }
     let needs_restoring = context.needs_restoring();
@@ -78,8 +78,8 @@ pub fn for_machine(snapshot: &Snapshot, context: &MachineContext<'_>) -> Option<
         && (needs_restoring || !is_paused)
     {
         let taints = desired_taints(context, node);
-        // These status changes are only correct if the cached Node is current. The Node patch is then sent even if it
-        // changes nothing, because its resource version detects a stale Node.
+        // In these three cases, the status patch is correct only if the cached Node is current. So the Node is patched
+        // even if nothing changes, because that patch fails if the cached resource version is stale.
         let needs_current_node = is_unmanaged || needs_restoring || goes_to_sleep;
         if needs_current_node || taints != node.taints {
             let metadata = json!({"resourceVersion": node.resource_version, "labels": labels_to_add(context, node)});

@@ -32,7 +32,8 @@ pub struct MachineContext<'a> {
     pub observed: &'a ObservedState,
     /// The condition Identified. It is `Ok` if the Machine and its Node are clearly the same server.
     pub identified: Result<Reason, Reason>,
-    /// The condition PowerControl. It is `Ok` if the BMC answers, belongs to this server, and can be believed.
+    /// The condition PowerControl. It is `Ok` if the BMC answers, belongs to this server, and is not contradicted by
+    /// the Node (see `is_bmc_contradicted`).
     pub power_control: Result<(), Reason>,
     /// True if the BMC has reported Off while the Node stayed Ready, and has not reported On since.
     pub is_bmc_contradicted: bool,
@@ -128,7 +129,8 @@ impl<'a> MachineContext<'a> {
         self.observed.time_since_last_action(self.snapshot.now) >= SETTLE_TIME
     }
 
-    /// Checks that the Machine, its Node and its BMC are the same server, and that the BMC can be believed.
+    /// Checks that the Machine, its Node and its BMC are the same server, and that the Node does not contradict the
+    /// power state that the BMC reports.
     pub fn verify_identity(&self) -> Result<(), Reason> {
         self.identified.clone()?;
         self.power_control.clone()
@@ -148,9 +150,9 @@ impl<'a> MachineContext<'a> {
             return Err(blocker.clone());
         }
         self.may_power_off()?;
-        // The grace period (`repair.after`) starts again whenever a repair was blocked. Otherwise the last nodes to
-        // return from a large outage would be powered off as soon as the pool is back within `maxUnhealthy`. A server
-        // that this repair has already powered off needs no grace period.
+        // The grace period (`repair.after`) starts again whenever a repair was blocked. If it kept running, the last
+        // nodes to return from a large outage would be powered off as soon as the pool is back within `maxUnhealthy`. A
+        // server that this repair has already powered off needs no grace period.
         let grace_period = self.repair_policy().map_or(Duration::MAX, |policy| policy.after);
         let is_powered_off = self.bmc_reports(Power::Off)
             && matches!(self.machine.operation_step(), Some(OperationStep::PoweringOff | OperationStep::Fenced));

@@ -38,10 +38,11 @@ fn has_unhandled_erase_request(context: &MachineContext<'_>) -> bool {
 
 /// Decides whether to begin an operation, for a Machine for which [`is_wanted`] is true.
 pub fn begin(context: &MachineContext<'_>) -> Result<Decision, Reason> {
-    // Any decision other than `Wait` means that the server is off, or may be off because it has only Wake-on-LAN.
-    if power_on_if_off(context)? != Decision::Wait {
-        // The power reading must be fresh. If the server has started since then, a power-on does nothing, and the
-        // server would miss the power cycle that an erase request needs.
+    // `power_on_if_off` sends nothing itself. It returns `Wait` unless the server is off or has only Wake-on-LAN.
+    let may_be_off = power_on_if_off(context)? != Decision::Wait;
+    if may_be_off {
+        // The power reading must be fresh. If the server has started since the reading, a power-on does nothing, and
+        // the server would miss the power cycle that an erase request needs.
         if !context.has_fresh_reading() {
             return Ok(Decision::Wait);
         }
@@ -59,9 +60,8 @@ pub fn begin(context: &MachineContext<'_>) -> Result<Decision, Reason> {
 /// Decides how to continue an operation that has reached `step`.
 pub fn advance(context: &MachineContext<'_>, step: OperationStep) -> Result<Decision, Reason> {
     if step == OperationStep::PoweringOff {
-        // Stop powering off if the installation is no longer wanted, the erase request is withdrawn, or the server is
-        // off already.
-        if !is_wanted(context) || !context.machine.has_pending_erase_request() || context.bmc_reports(Power::Off) {
+        let is_erase_still_wanted = is_wanted(context) && context.machine.has_pending_erase_request();
+        if !is_erase_still_wanted || context.bmc_reports(Power::Off) {
             return Ok(end_power_off(context));
         }
         context.may_power_off()?;

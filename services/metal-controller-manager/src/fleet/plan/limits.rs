@@ -50,7 +50,8 @@ pub struct Limits<'a> {
     snapshot: &'a Snapshot,
     /// All Nodes, by name.
     pub nodes: HashMap<&'a str, &'a Arc<Node>>,
-    /// The control-plane machines by name. The address is `None` for a machine that cannot be relied on to stay up.
+    /// Maps the name of each control-plane machine to its address. The address is `None` for a machine that cannot be
+    /// relied on to stay up.
     control_plane: BTreeMap<&'a str, Option<IpAddr>>,
     pools: BTreeMap<&'a str, HealthCount>,
     cluster: HealthCount,
@@ -69,8 +70,8 @@ impl<'a> Limits<'a> {
         let mut cluster = HealthCount::default();
         for machine in &snapshot.machines {
             let name = machine.metadata.name.as_str();
-            // Deleting a Node does not remove the machine from the members of the store (the replicated database), so a
-            // Machine without a Node counts too.
+            // A control-plane Machine counts towards the size of the control plane even if it has no Node, because
+            // deleting a Node does not remove the machine from the members of the store (the replicated database).
             if machine.status.fleet.control_plane || control_plane.contains_key(name) {
                 let address = control_plane.entry(name).or_default();
                 // A Machine in an operation, such as a repair, may go down at any time.
@@ -97,7 +98,8 @@ impl<'a> Limits<'a> {
 
     /// Checks that a majority of the control plane remains without the named machine.
     ///
-    /// This applies to repairs too, because the store member of a machine whose Node is unready may still be voting.
+    /// Even the repair of an unready Node needs this check, because the store member of a machine whose Node is unready
+    /// may still be voting.
     pub fn quorum_without(&self, name: &str) -> Result<Quorum, Reason> {
         if !self.control_plane.contains_key(name) {
             return Ok(Quorum::default());

@@ -195,8 +195,8 @@ fn write_for(
     if status != machine.status.fleet {
         return Some(Write::MachineStatus(Arc::clone(machine), Box::new(status), events));
     }
-    // A server that has joined without being provisioned by the cluster is accepted only after its status records the
-    // Node. Otherwise it would look like a new server that is to be installed.
+    // Set `spec.accepted` for a server that has joined without being provisioned by the cluster. This waits until the
+    // status records the Node, because an accepted Machine without a Node looks like a new server to install.
     if status.node_name.is_some() && !machine.spec.accepted {
         return Some(Write::MachineSpec(Arc::clone(machine), json!({"accepted": true})));
     }

@@ -20,7 +20,7 @@ use crate::fleet::reason::Reason;
 const COMMAND_INTERVAL: Duration = Duration::from_secs(30);
 /// The time between Wake-on-LAN packets, which a server ignores until its shutdown has finished.
 const WAKE_PACKET_INTERVAL: Duration = Duration::from_secs(5);
-/// An older reading is not used to confirm that a server is off.
+/// A reading that is older than this is not used to confirm that a server is off.
 const MAX_READING_AGE: Duration = Duration::from_secs(15);
 
 /// The reason for a BMC that rejects the credentials.
@@ -144,8 +144,8 @@ impl ObservedState {
             self.node_state = Some(node_state);
             self.node_state_since = Some(now);
         }
-        // When the Node's health becomes Unknown, the kubelet's last message is overwritten. The flag then keeps its
-        // previous value.
+        // When the Node's health becomes Unknown, the kubelet's last message in the Ready condition is overwritten. So
+        // `has_seen_shutdown` keeps its previous value while the health is Unknown.
         if node.is_none_or(|node| node.health != Health::Unknown) {
             self.has_seen_shutdown = node.is_some_and(|node| node.is_shutting_down);
         }
@@ -220,7 +220,8 @@ impl ObservedState {
         let Some(last) = self.last_command else { return true };
         let is_wake_packet = machine.uses_wake_on_lan() && machine.is_waking();
         let interval = if is_wake_packet { WAKE_PACKET_INTERVAL } else { COMMAND_INTERVAL };
-        now - last.at >= interval || (last.action != action && last.action != Action::On)
+        let is_rate_limited = last.action == action || last.action == Action::On;
+        if is_rate_limited { now - last.at >= interval } else { true }
     }
 
     /// Returns true if it is time to poll the BMC. Polling is needed because BMCs have no common way to send

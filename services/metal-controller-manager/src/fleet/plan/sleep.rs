@@ -27,7 +27,7 @@ pub fn is_wanted(context: &MachineContext<'_>) -> bool {
 }
 
 /// Begins an operation for a server with a Ready Node. The server must either use Wake-on-LAN, or have a verified BMC
-/// that correctly reports it as on. Otherwise it might be impossible to start it again.
+/// that correctly reports it as on. Any other server might be impossible to start again.
 pub fn begin(context: &MachineContext<'_>) -> Result<Decision, Reason> {
     // A Wake-on-LAN server has no BMC to read, so its identity check fails with the reason `WAKE_ON_LAN`. This is the
     // normal result for such a server, and does not prevent sleep.
@@ -68,7 +68,7 @@ fn shutting_down(context: &MachineContext<'_>, step: OperationStep, node: &Node)
     if !node.is_shutdown_requested {
         return Ok(Decision::RequestShutdown);
     }
-    // The evacuation is complete once all pods and volume attachments have left the Node.
+    // The evacuation is complete once the Node has no pods left that a drain would remove.
     let evacuation = context.observed.evacuation();
     let has_stopped_reporting = node.health == Health::Unknown;
     let seems_off = if context.machine.uses_wake_on_lan() {
@@ -86,7 +86,7 @@ fn shutting_down(context: &MachineContext<'_>, step: OperationStep, node: &Node)
         // An old reading of the power state is not reliable enough to delete the Node.
         return Ok(if context.has_fresh_reading() { Decision::DeleteNode } else { Decision::Wait });
     }
-    // Give the shutdown time to finish, unless the step PoweringOff has already given up on it.
+    // Give the shutdown time to finish, unless the operation has already moved on to cutting the power.
     let is_cutting_power = step == OperationStep::PoweringOff && !context.is_node_ready();
     if !is_cutting_power && !context.step_and_readiness_unchanged_for(SETTLE_TIME) {
         return Ok(Decision::Wait);

@@ -101,8 +101,8 @@ fn blocking_reason(context: &MachineContext<'_>, decision: &Result<Decision, Rea
             }
             Some(reason("NotConfirmed", format!("the BMC has not carried out the power command {action:?}")))
         }
-        // Report if the server was started without being set to boot from the network. That may explain why machined
-        // does not find the server.
+        // Report if the server was started without being set to boot from the network. The missing override may explain
+        // why machined does not find the server.
         Ok(_) => command_error.filter(|error| error.name == NO_NETWORK_BOOT).cloned(),
     }
 }

@@ -29,7 +29,7 @@ use super::{install, sleep};
 use crate::fleet::kinds::{Health, TaintOwner};
 use crate::fleet::reason::{Reason, reason};
 
-/// A repair that is needed within this time after the previous operation counts as a retry, and towards
+/// A repair that is needed within this time after the previous operation is a retry, which counts towards
 /// `repair.retries`.
 const RETRY_WINDOW: Duration = Duration::from_secs(3600);
 /// The time within which a change of a Node is expected to appear in the cache.
@@ -121,8 +121,8 @@ fn idle(context: &MachineContext<'_>) -> Result<Decision, Reason> {
     };
     // A repair that has used up its retries is not begun again.
     let repair = if has_failed(Cause::Repair) { Ok(Decision::Wait) } else { begin_repair(context) };
-    // The autoscaler still waits for a server whose Sleep operation was replaced, for example by an Install operation
-    // that the administrator then called off by removing `spec.erase`.
+    // A server can miss its wake-up if its Sleep operation was replaced, for example by an Install operation that the
+    // administrator called off by removing `spec.erase`. The autoscaler is still waiting for that server.
     let has_missed_wake_up = machine.should_wake() && context.node.is_none() && !machine.is_provisioning();
     let has_failed_to_wake = has_failed(Cause::Sleep) && !sleep::is_wanted(context);
     let should_be_on = machine.spec.power == PowerPolicy::On || has_missed_wake_up || has_failed_to_wake;
@@ -142,7 +142,8 @@ fn begin_repair(context: &MachineContext<'_>) -> Result<Decision, Reason> {
         return Ok(Decision::Wait);
     }
     context.may_repair()?;
-    // The count continues if the server has not come back from the last operation, or has failed again soon after it.
+    // The count of repair attempts continues if the server has not come back from the last operation, or has failed
+    // again soon after it.
     let earlier_attempts = match &context.machine.status.fleet.last_operation {
         Some(last) if last.step == OperationStep::PoweringOn => last.attempts,
         Some(last) if context.snapshot.is_recent(&last.since, RETRY_WINDOW) => last.attempts,
@@ -248,8 +249,8 @@ fn wait_until_overdue(context: &MachineContext<'_>, overdue: Reason) -> Result<D
 /// Taints the Node of a server that is off, and keeps the server off until the Node is *evacuated*: its pods and
 /// VolumeAttachments are gone.
 fn fenced(context: &MachineContext<'_>) -> Result<Decision, Reason> {
-    // The Node has no taint yet. Confirm the power-off once more before adding it, because the step may have been
-    // recorded by an earlier leader.
+    // The Node has no taint yet. Confirm the power-off once more before adding the taint, because the step may have
+    // been recorded by an earlier leader.
     if context.node.is_some_and(|node| node.out_of_service.is_none()) {
         let decision = ensure_powered_off(context, Decision::AddTaint)?;
         // The Node may have the taint although the cache does not show it yet. Its pods are then being moved, and the

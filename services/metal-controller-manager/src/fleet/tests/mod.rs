@@ -167,8 +167,8 @@ async fn a_running_server_is_not_tainted(cluster: &Cluster) {
     wait_until_back(cluster, 5).await;
 }
 
-/// One of the three Machines that fail has a value which only a later release knows. That Machine must still count as
-/// unhealthy.
+/// Three servers fail, which exceeds [`MAX_UNHEALTHY`]. The controller cannot parse the Machine of one of them, because
+/// its `spec.power` has a value from a later release. The unreadable Machine must count as unhealthy nevertheless.
 async fn a_large_outage_stops_repairs(cluster: &Cluster) {
     let rack = start(cluster).await;
     // A later release replaces the CustomResourceDefinition, and adds the value "Later" for `spec.power`.
@@ -208,8 +208,8 @@ async fn the_quorum_survives_requests_to_power_off(cluster: &Cluster) {
     cluster.wait_until("the other one is off", || asleep_server() == Some(second)).await;
 }
 
-/// Server 1 hangs, but its Node stays Ready at first. The controller can learn of the failure only by probing the API
-/// server on server 1, which it must do before it powers off server 2.
+/// Server 2 is asked to power off just after server 1 has hung, while the Node of server 1 is still Ready. To notice
+/// that the power-off would cost the quorum, the controller must first probe the API server on server 1.
 async fn the_quorum_survives_an_unnoticed_failure(cluster: &Cluster) {
     let rack = start(cluster).await;
     let is_verified = || {

@@ -42,7 +42,8 @@ fn service(name: &str, spec: &Value, annotations: &Value, has: &[&str]) -> Arc<V
     }
     let ingress: Vec<Value> = has.iter().map(|ip| json!({"ip": ip})).collect();
     if !ingress.is_empty() {
-        service["status"] = json!({"conditions": [{"type": ASSIGNED_CONDITION, "status": "True"}], "loadBalancer": {"ingress": ingress}});
+        let conditions = json!([{"type": ASSIGNED_CONDITION, "status": "True"}]);
+        service["status"] = json!({"conditions": conditions, "loadBalancer": {"ingress": ingress}});
     }
     Arc::new(service)
 }
@@ -134,14 +135,14 @@ fn invalid_initial_state_is_repaired() {
     let former = service("1", &json!({"type": "ClusterIP"}), &json!({}), &["192.0.2.0"]);
     assert_eq!(decide(&[former], &pool), ["1 -"]);
     // Builds a Service whose address has come from another controller, so it lacks this allocator's condition.
-    let unmarked = |ip: &str, spec: Value| {
+    let inherited = |ip: &str, spec: Value| {
         let mut service = (*service("1", &spec, &json!({}), &[ip])).clone();
         service["status"]["conditions"] = json!([{"type": "Other", "status": "True"}]);
         Arc::new(service)
     };
-    assert_eq!(decide(&[unmarked("192.0.2.2", json!({}))], &pool), ["1 192.0.2.2"], "an existing address is recorded");
+    assert_eq!(decide(&[inherited("192.0.2.2", json!({}))], &pool), ["1 192.0.2.2"], "an existing address is recorded");
     // An address from another controller is not released, even if the Service is not a load balancer.
-    assert!(decide(&[unmarked("192.0.2.2", json!({"type": "ClusterIP"}))], &pool).is_empty());
+    assert!(decide(&[inherited("192.0.2.2", json!({"type": "ClusterIP"}))], &pool).is_empty());
     // A Service of another load balancer class is left alone.
     let foreign = service("1", &json!({"loadBalancerClass": "example.com/x"}), &json!({}), &["192.0.2.0"]);
     assert!(decide(&[foreign], &pool).is_empty());
@@ -246,7 +247,7 @@ fn described(name: &str, words: &str) -> Arc<Value> {
     Arc::new(object)
 }
 
-/// Returns the decisions for the Services 1, 2 and so on, which are given in the words of [`described`].
+/// Builds the Services 1, 2 and so on by passing each string to [`described`], and returns the decisions for them.
 fn outcome(services: &[&str]) -> String {
     let services: Vec<_> = (1..).zip(services).map(|(digit, words)| described(&format!("{digit}"), words)).collect();
     decide(&services, &["a=192.0.2.1-192.0.2.9", "b=198.51.100.1"]).join(" | ")
@@ -300,7 +301,8 @@ fn a_sharing_key_selects_the_address_and_the_earlier_holder_keeps_it() {
         // A Service that requests a specific address is served first.
         (["key=k TCP/53", "key=k UDP/53 wants=192.0.2.5"], "2 192.0.2.5 | 1 192.0.2.5"),
         (["", "wants=192.0.2.1"], "2 192.0.2.1 | 1 192.0.2.2"),
-        // Both have the address. If they can no longer share it, Service 1 moves, because it got the address later.
+        // Both Services already have the address. If they can no longer share it, Service 1 moves, because it got the
+        // address later.
         (["key=k TCP/80 has=192.0.2.5 since=9", "key=k TCP/53 has=192.0.2.5 since=8"], ""),
         (["key=k TCP/53 has=192.0.2.5 since=9", "key=k TCP/53 has=192.0.2.5 since=8"], "1 192.0.2.1"),
         (["key=k has=192.0.2.5 since=9", "has=192.0.2.5 since=8"], "1 192.0.2.1"),

@@ -68,8 +68,8 @@ impl Notifier {
         }
     }
 
-    /// Sends all alerts if that is due. Even an empty list is sent, so that a wrong address is noticed before the first
-    /// real alert.
+    /// Sends all alerts to an Alertmanager if they have changed, if the last attempt has failed, or if [`RESEND`] has
+    /// passed. Even an empty list is sent, so that a wrong address is noticed before the first real alert.
     async fn to_alertmanager(
         &self,
         destination: &Destination,

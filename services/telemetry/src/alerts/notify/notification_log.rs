@@ -9,7 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use telemetry_api::alerts::Alert;
 
-/// The log must fit into the 1 MiB of a ConfigMap, even if each entry has an alert of [`MAX_ALERT_BYTES`].
+/// The maximum number of entries. It is chosen so that the log fits into the 1 MiB of a ConfigMap, even if each entry
+/// has an alert of [`MAX_ALERT_BYTES`].
 const MAX_ENTRIES: usize = 400;
 /// An alert whose JSON is larger than this is not recorded.
 const MAX_ALERT_BYTES: usize = 1800;
@@ -17,9 +18,9 @@ const MAX_ALERT_BYTES: usize = 1800;
 const REPEAT_INTERVAL: i64 = 4 * 3600;
 /// How long a resolved alert is still sent to Alertmanagers. An Alertmanager that is unreachable for this whole time
 /// lets the alert expire instead.
-const RESOLVED_KEPT: i64 = 5 * 60;
+const RESOLVED_RETENTION: i64 = 5 * 60;
 /// How long a resolved alert is kept for a webhook that has not accepted the message yet.
-const UNDELIVERED_KEPT: i64 = 24 * 3600;
+const UNDELIVERED_RETENTION: i64 = 24 * 3600;
 const FNV_OFFSET_BASIS: u64 = 0xCBF2_9CE4_8422_2325;
 const FNV_PRIME: u64 = 0x100_0000_01B3;
 
@@ -109,9 +110,10 @@ impl NotificationLog {
             }
         }
         self.0.retain(|_, entry| {
-            let kept = if entry.notified_at.is_empty() { RESOLVED_KEPT } else { UNDELIVERED_KEPT };
+            // A webhook stays in `notified_at` until it has accepted the message that the alert is resolved.
+            let retention = if entry.notified_at.is_empty() { RESOLVED_RETENTION } else { UNDELIVERED_RETENTION };
             // Use the absolute difference, so that entries also expire after the clock has been set back.
-            entry.resolved.is_none_or(|time| (now - time).abs() < kept)
+            entry.resolved.is_none_or(|time| (now - time).abs() < retention)
         });
         // The most severe alerts come first, and so get any free space.
         firing.sort_by_key(|alert| alert.severity);

@@ -46,9 +46,9 @@ pub fn pressure(facts: &Facts) -> Findings {
 
 /// Finds ready nodes whose `telemetry` does not respond. A node that is not ready has an alert already.
 pub fn silent(facts: &Facts) -> Findings {
-    let silent = facts.observed.unresponsive_nodes.as_ref()?;
+    let unresponsive = facts.observed.unresponsive_nodes.as_ref()?;
     each_node(facts, |node| {
-        let is_silent = node.has_condition("Ready") && silent.contains(&node.metadata.name);
+        let is_silent = node.has_condition("Ready") && unresponsive.contains(&node.metadata.name);
         is_silent.then(|| "is ready, but its telemetry does not answer, so its alerts are not known".to_owned())
     })
 }
@@ -106,7 +106,9 @@ pub fn overdue_backups(facts: &Facts) -> Findings {
 /// Finds the claims whose label asks for backups, but for which no backup is attempted. This rule iterates over claims
 /// instead of LocalVolumes, so it also covers a claim that has no LocalVolume.
 pub fn unscheduled_backups(facts: &Facts) -> Findings {
+    // machined reports this metric only if the cluster has a backup schedule.
     let has_schedule = !facts.latest(MACHINED, "corten_volume_backups_due_timestamp_seconds")?.is_empty();
+    // The volumes that have scheduled backups, by their claim. Only those volumes have `last_backup_or_creation`.
     let mut scheduled = HashMap::new();
     for volume in facts.observed.volumes.as_ref()?.iter().filter(|volume| volume.last_backup_or_creation.is_some()) {
         scheduled.insert((&volume.namespace, &volume.claim), volume);

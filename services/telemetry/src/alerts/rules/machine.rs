@@ -12,7 +12,7 @@ use telemetry_api::job::{KUBELET, MACHINED, NODE, TELEMETRY};
 
 use crate::alerts::facts::{Facts, Finding, Findings, Sample, findings_for, percent};
 
-/// The minutes over which restarts and losses are counted.
+/// The number of minutes over which restarts of services, and lost samples and log lines, are counted.
 const WINDOW: i64 = 10;
 
 pub fn memory(facts: &Facts) -> Findings {
@@ -45,8 +45,8 @@ fn when_zero(facts: &Facts, name: &str, description: &str) -> Findings {
     findings_for(facts.latest(MACHINED, name), &[], |state| (state.value == 0.0).then(|| description.to_owned()))
 }
 
-/// Finds the certificate that expires first, if that is within 90 days. `cortenctl health` uses the same threshold. A
-/// certificate gets that close to its expiry only if its renewal has been failing for a month.
+/// Reports the certificate that expires first, if it expires within 90 days. `cortenctl health` uses the same
+/// threshold. A certificate comes within 90 days of its expiry only if its renewal has been failing for a month.
 pub fn certificates(facts: &Facts) -> Findings {
     let all = facts.latest(MACHINED, "corten_certificate_expiration_timestamp_seconds")?;
     let first = all.into_iter().min_by(|a, b| a.value.total_cmp(&b.value));

@@ -221,8 +221,8 @@ pub static CLUSTER_RULES: &[Rule] = &[
     ),
 ];
 
-/// Returns true for the alerts about an outage of the API server or the store. There is no leader during such an
-/// outage, so the node that raises them always sends them itself.
+/// Returns true for the alerts about an outage of the API server or the store. There is no leader during an outage, so
+/// an outage alert is always sent by the node that raises it.
 pub fn is_outage_alert(name: &str) -> bool {
     [API_DOWN, NO_LEADER].contains(&name)
 }

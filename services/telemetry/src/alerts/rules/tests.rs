@@ -66,7 +66,9 @@ fn check(found: &str, expected: &str) {
 /// The expiry times lie just beyond and just within the thresholds: 93 and 81 days after [`NOW`] for a certificate, and
 /// 370 and 359 days for a CA. The rules run on the node `a`.
 ///
-/// Only the healthy store member with the lowest name reports `etcdMembersDown`, so `a` leaves that to a member `0`.
+/// Only the healthy store member with the lowest name reports `etcdMembersDown`. In the case that has a healthy member
+/// named `0`, the node `a` therefore reports nothing.
+///
 /// The block `kubernetes-pods` shows that a pod cannot raise an alert by exporting the metrics of another job.
 const CURRENT_VALUE_CASES: &str = r#"
 node-exporter {mountpoint="/var"}

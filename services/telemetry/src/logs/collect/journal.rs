@@ -99,11 +99,11 @@ impl Journal {
         last
     }
 
-    /// Makes the segments before `id` eligible for eviction. Callers spare the segment with the last line, because that
-    /// line holds the position at which copying resumes.
+    /// Makes the segments before `id` eligible for eviction. The segment with the journal's last line must not be among
+    /// them, because the last line holds the position at which copying resumes.
     fn release_before(&self, id: u64) {
         for segment in self.stream.segments().iter().filter(|segment| segment.id < id && segment.released.is_none()) {
-            // A segment counts as released, and thus as eligible, once its field `released` is set.
+            // Retention evicts only the segments whose field `released` is set.
             let released = self.stream.path(segment.id).metadata().ok().map(|metadata| Released::of(&metadata));
             self.stream.update(segment.id, |segment| segment.released = released);
         }

@@ -23,13 +23,13 @@ const ROTATION_GRACE_PERIOD: Duration = Duration::from_millis(500);
 pub struct Links {
     /// The kubelet's directory of pod logs.
     root: PathBuf,
-    /// For each stream ID, the version of the pod whose metadata has been stored.
-    described: HashMap<u64, Weak<Pod>>,
+    /// Maps the ID of a stream to the version of its pod from which the stored metadata was taken.
+    stored_pods: HashMap<u64, Weak<Pod>>,
 }
 
 impl Links {
     pub fn new(root: PathBuf) -> Self {
-        Links { root, described: HashMap::new() }
+        Links { root, stored_pods: HashMap::new() }
     }
 
     /// Links new files, and marks those that the kubelet has removed as released. It also adds each directory to
@@ -66,9 +66,9 @@ impl Links {
     }
 
     /// Stores the labels and owners of the current pods next to their logs, for queries after the pods are gone.
-    pub fn describe(&mut self, store: &Store, pods: &Pods) -> io::Result<()> {
+    pub fn store_pod_metadata(&mut self, store: &Store, pods: &Pods) -> io::Result<()> {
         // Forget the pod versions that have been replaced or deleted.
-        self.described.retain(|_, pod| pod.strong_count() > 0);
+        self.stored_pods.retain(|_, pod| pod.strong_count() > 0);
         for stream in store.streams() {
             let Origin::Container { uid, .. } = &*stream.origin else { continue };
             let Some(pod) = pods.get(uid) else { continue };
@@ -76,18 +76,18 @@ impl Links {
                 continue;
             }
             // Each version of a pod has its own `Arc`, so equal pointers mean that this version is already stored.
-            if self.described.get(&stream.id).is_some_and(|known| known.ptr_eq(&Arc::downgrade(&pod))) {
+            if self.stored_pods.get(&stream.id).is_some_and(|known| known.ptr_eq(&Arc::downgrade(&pod))) {
                 continue;
             }
-            let description =
+            let metadata =
                 PodMetadata { labels: pod.labels.clone(), owner: pod.owner.clone(), workload: pod.workload.clone() };
-            let text = serde_json::to_vec(&description)?;
+            let text = serde_json::to_vec(&metadata)?;
             let path = stream.directory().join(POD_METADATA_FILE);
             if !std::fs::read(&path).is_ok_and(|written| written == text) {
                 write_atomic(&path, &text, WriteOptions::PRIVATE).map_err(with_path(&path))?;
-                store.mark_described(&stream);
+                store.mark_metadata_changed(&stream);
             }
-            self.described.insert(stream.id, Arc::downgrade(&pod));
+            self.stored_pods.insert(stream.id, Arc::downgrade(&pod));
         }
         Ok(())
     }
@@ -112,7 +112,8 @@ fn release_removed_files(store: &Store, present_inodes: &HashSet<u64>) {
     for stream in store.streams().iter().filter(|stream| matches!(*stream.origin, Origin::Container { .. })) {
         for segment in stream.segments().into_iter().filter(is_missing) {
             match stream.path(segment.id).metadata() {
-                // The kubelet still has a link. A listing can miss a file that is being renamed.
+                // The kubelet still has its link, so the file was not removed. The directory listing can miss a file
+                // that is being renamed.
                 Ok(metadata) if metadata.nlink() > 1 => {}
                 Ok(metadata) => stream.update(segment.id, |known| known.released = Some(Released::of(&metadata))),
                 // The store's own link cannot be read, so forget the segment.

@@ -69,7 +69,7 @@ struct Round {
     /// Look for log files that have been created, rotated or removed.
     scans: bool,
     /// Store the metadata of pods that have changed.
-    describes: bool,
+    stores_pod_metadata: bool,
     /// Apply the retention limits.
     sweeps: bool,
 }
@@ -124,18 +124,18 @@ impl Collector {
         let mut next_sweep = Instant::now();
         loop {
             let mut round = Round::default();
-            // If lines remain to be copied, start the next round at once. After a failure, wait for an event instead.
-            let is_behind = !self.has_failed
-                && (self.services.iter().any(ServiceLog::is_behind)
-                    || self.kernel.as_ref().is_some_and(KernelLog::is_behind));
+            let has_lines_to_copy = self.services.iter().any(ServiceLog::is_behind)
+                || self.kernel.as_ref().is_some_and(KernelLog::is_behind);
+            // After a failure, wait for an event or the next sweep instead of retrying in a tight loop.
+            let starts_at_once = has_lines_to_copy && !self.has_failed;
             tokio::select! {
                 // Directory changes come first, so that a short-lived pod's file is linked before it is deleted.
                 biased;
                 changed = self.directories.changed() => { changed?; round.scans = true }
-                Ok(()) = pods.changed() => round.describes = true,
+                Ok(()) = pods.changed() => round.stores_pod_metadata = true,
                 written = self.store.writes.next() => written?,
                 Ok(()) = kernel_readable(self.kernel.as_mut()) => {}
-                () = std::future::ready(()), if is_behind => {}
+                () = std::future::ready(()), if starts_at_once => {}
                 // It is time to apply retention. After a failure, the round also scans, which retries the failed work.
                 () = sleep_until(next_sweep) => round.scans = self.has_failed,
             }
@@ -167,11 +167,12 @@ impl Collector {
         if round.scans {
             outcomes.push(self.links.scan(store, &self.directories));
         }
-        if round.scans || round.describes {
-            outcomes.push(self.links.describe(store, &self.pods));
+        if round.scans || round.stores_pod_metadata {
+            outcomes.push(self.links.store_pod_metadata(store, &self.pods));
         }
         for service in &mut self.services {
-            // Also copy after a change of the directory, because a rotation does not count as a write to the file.
+            // A rotation changes the directory without writing to the file, so `is_behind` does not notice it. A round
+            // that scans therefore always copies.
             if round.scans || service.is_behind() {
                 outcomes.push(service.copy(store));
             }
@@ -183,9 +184,12 @@ impl Collector {
             outcomes.push(retention::sweep(store, self.retention, &self.destinations));
         }
         let failure = outcomes.into_iter().find_map(Result::err);
-        self.has_failed = failure.is_some() || (self.has_failed && !round.scans);
         if let Some(error) = failure {
+            self.has_failed = true;
             self.warning.warn(format_args!("some lines cannot be kept or shipped for now: {error}"));
+        } else if round.scans {
+            // Only a round that scans retries all the work that may have failed.
+            self.has_failed = false;
         }
         // Wake the queries, and the tasks that ship logs to external destinations.
         store.changes.send_replace(());

@@ -3,9 +3,9 @@
 //! A *stream* is the log of one container or service, and each of its files is a *segment*. The limits cover only
 //! *released* segments, which are complete files to which the store holds the only link.
 //!
-//! The age limit removes an expired segment once all shipping destinations have received it. The size limit evicts from
-//! the *tenant* that uses the most space, even lines that have not been shipped. Each namespace is a tenant, all
-//! services together are another, and so is the audit log.
+//! The age limit removes an expired segment once all shipping destinations have received it. The size limit evicts the
+//! lines of the *tenant* that uses the most space, even if they have not been shipped. There is one tenant for each
+//! namespace, one for all services together, and one for the audit log.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -24,8 +24,10 @@ use crate::logs::shipping::Destination;
 use crate::logs::store::{Segment, Store, Stream};
 use crate::logs::time;
 
-/// A stream's *charge* is the size with which it counts against the size limit. Even a tiny stream is charged the limit
-/// divided by this number, so at most this many streams are kept. That bounds the memory that the store needs.
+/// The maximum number of streams whose released segments are kept, which bounds the memory that the store needs.
+///
+/// A stream's *charge* is the size with which it counts against the size limit. The maximum is enforced by charging
+/// even a tiny stream the size limit divided by this number.
 const MAX_STREAMS: u64 = 2000;
 /// A stream is never charged less than this: the disk blocks of its directories, its pod's metadata and one file.
 const MIN_CHARGE: u64 = 16 << 10;
@@ -33,7 +35,8 @@ const MIN_CHARGE: u64 = 16 << 10;
 const PRESSURE_PERCENT: u64 = 15;
 /// Additional free space to leave, for what is written between two sweeps.
 const MARGIN: u64 = 256 << 20;
-/// This many bytes are kept even on a full disk, because the last lines of evicted pods are most valuable then.
+/// Disk pressure never lowers the size limit below this many bytes. A full disk makes the kubelet evict pods, and the
+/// last lines of those pods are especially valuable.
 const MIN_SIZE_LIMIT: u64 = 16 << 20;
 
 /// Applies both limits once. Without a `retention`, lines are kept only until they have been shipped. Blocks.
@@ -142,9 +145,13 @@ fn allocate(usages: &[StreamUsage<'_>], limit: u64) -> Vec<u64> {
         let largest = candidates.max_by_key(|index| (charge(kept[*index]), Reverse(usages[*index].time)));
         let Some(index) = largest else { break };
         let bytes = kept[index];
-        // Take at most an eighth at a time, since another stream may then be the largest. A stream of the minimum
-        // charge is removed entirely, because shrinking it would not lower its charge.
-        kept[index] = if bytes <= min_charge { 0 } else { (bytes - excess.min(bytes / 8)).max(min_charge) };
+        kept[index] = if bytes <= min_charge {
+            // Shrinking this stream would not lower its charge, so remove it entirely.
+            0
+        } else {
+            // Take at most an eighth at a time, since a different stream may be the largest after this step.
+            (bytes - excess.min(bytes / 8)).max(min_charge)
+        };
         *total -= charge(bytes) - charge(kept[index]);
     }
     kept

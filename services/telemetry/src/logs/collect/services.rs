@@ -72,7 +72,8 @@ impl ServiceLog {
 
     /// Opens the rotated files and the current one, oldest first.
     fn files(&self) -> Vec<LogFile> {
-        // Open the current file first. If it is rotated meanwhile, it is then found twice instead of missed.
+        // Open the current file before listing the rotated files, so that a rotation in between cannot hide it. After
+        // a rotation, the listing contains the opened file again, and `is_older` cuts the listing off at that file.
         let current = open(&self.path);
         let rotated = entries(self.path.parent().unwrap_or(&self.path)).filter(|(name, _)| is_rotated(name, self.name));
         let mut paths: Vec<_> = rotated.map(|(_, entry)| entry.path()).collect();
@@ -103,7 +104,8 @@ impl ServiceLog {
 
     /// Returns true if everything has been copied, and false if the limit on reads was reached.
     fn copy_files(&mut self, store: &Store) -> io::Result<bool> {
-        // List the rotated files only if copying does not simply continue in the current file.
+        // Usually copying continues in the current file. The rotated files are listed only if there is no saved
+        // position, or if the position is in a different file.
         let mut files = Vec::from_iter(open(&self.path));
         if self.index_of_file_being_copied(&files).is_none() {
             files = self.files();

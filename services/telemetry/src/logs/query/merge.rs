@@ -43,8 +43,8 @@ pub struct Merge {
     has_begun: bool,
     /// For a query with `tail`, the inputs whose starting positions have not been found yet.
     tails: Vec<(u64, Tail)>,
-    /// The number of merged lines to skip, so that only the last `tail` lines are sent. Each input contributes its own
-    /// last lines, so this is the number of lines after all starting positions, minus `tail`.
+    /// The number of merged lines to skip, so that only the last `tail` lines are sent. Each input contributes up to
+    /// `tail` lines, so the merge can produce too many. The surplus is the total of all contributions, minus `tail`.
     surplus: i64,
 }
 
@@ -52,8 +52,8 @@ struct Input {
     stream: Arc<Stream>,
     position: Position,
     end: Position,
-    /// The stream's version, which changes when it is written, at the start of this round. `None` makes the next round
-    /// read the stream again in any case.
+    /// The version that the stream had at the start of this round. Each write changes the stream's version, which makes
+    /// the next round read the stream again. `None` makes the next round read the stream even without a write.
     version: Option<u64>,
 }
 
@@ -138,7 +138,8 @@ impl Merge {
         if !self.heap.is_empty() {
             return Progress::More;
         }
-        // If lines were evicted after they were counted, the rest of the surplus must not swallow new lines.
+        // Some surplus is left if lines were evicted after they were counted. Reset it, so that the next round does not
+        // skip new lines.
         self.surplus = 0;
         if self.inputs.values().all(|input| input.version.is_some()) { Progress::Done } else { Progress::Soon }
     }
@@ -149,10 +150,10 @@ impl Merge {
         if let Some(streams) = self.store.streams_since(&mut self.generation) {
             let present: HashSet<_> = streams.iter().map(|stream| stream.id).collect();
             self.inputs.retain(|id, _| present.contains(id));
-            // Only streams that are new, or whose pod metadata has changed, can have become selected. `described` is
-            // the store's generation at the latest of these events.
+            // A stream can begin to match the query only if the stream is new or if its pod's metadata has changed.
+            // Both events set `metadata_generation` to the store's current generation.
             for stream in streams {
-                let has_changed = stream.described.load(Ordering::SeqCst) > previous_generation;
+                let has_changed = stream.metadata_generation.load(Ordering::SeqCst) > previous_generation;
                 if has_changed && !self.inputs.contains_key(&stream.id) && self.selects(&stream) {
                     let position = self.query.since.map(|since| first_after(&stream, since)).unwrap_or_default();
                     self.inputs.insert(stream.id, Input { stream, position, end: position, version: None });
@@ -162,7 +163,7 @@ impl Merge {
         for (id, input) in &mut self.inputs {
             let version = Some(input.stream.version.get());
             if input.version != version {
-                // Without an inotify watch on the file, the version would not change, so polling is needed.
+                // If the file cannot be watched with inotify, writes do not change the version, so the query must poll.
                 let must_poll = self.query.follow && !self.store.watch(&input.stream);
                 input.version = if must_poll { None } else { version };
                 input.end = input.stream.end();

@@ -78,15 +78,15 @@ impl Queries {
     fn admit(&self, namespace: Option<String>) -> Result<Arc<Queue>, QueryError> {
         let mut queues = self.queues.lock();
         queues.retain(|_, queue| queue.strong_count() > 0);
-        // The lower limit does not apply to cluster-wide queries, so tenants cannot lock administrators out.
+        // Cluster-wide queries are exempt from `BUSY_THRESHOLD`, so that tenants cannot lock administrators out.
         let is_busy = namespace.is_some() && queues.values().map(Weak::strong_count).sum::<usize>() >= BUSY_THRESHOLD;
-        let own = queues.entry(namespace).or_default();
+        let slot = queues.entry(namespace).or_default();
         let limit = if is_busy { 1 } else { MAX_QUERIES_PER_NAMESPACE };
-        if own.strong_count() >= limit {
+        if slot.strong_count() >= limit {
             return Err(QueryError::TooMany);
         }
-        let queue = own.upgrade().unwrap_or_default();
-        *own = Arc::downgrade(&queue);
+        let queue = slot.upgrade().unwrap_or_default();
+        *slot = Arc::downgrade(&queue);
         Ok(queue)
     }
 }
@@ -122,8 +122,8 @@ impl QueryResponse {
             let step = move || {
                 let mut lines = Vec::new();
                 let progress = merge.step(&mut lines);
-                // Release both on this thread, so that they are held until the step ends even if the client
-                // disconnects.
+                // Release the lock and the permit on this thread, so that they are held until the step ends even if
+                // the client disconnects.
                 drop((namespace_guard, worker_permit));
                 (merge, lines, progress)
             };

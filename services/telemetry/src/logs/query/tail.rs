@@ -11,8 +11,9 @@ use crate::logs::store::Stream;
 
 /// The assumed length of a line in bytes, for the first attempt.
 const USUAL_LINE: u64 = 128;
-/// A part can begin in the middle of one long line of stdout and one of stderr. Two extra lines are required, so that
-/// such fragments are never among the last N.
+/// The container runtime stores a long line in several pieces, so the counted part can begin in the middle of one line
+/// of stdout and one line of stderr. The search requires two extra lines, so that these two incomplete lines are never
+/// among the last N.
 const EXTRA_LINES: usize = 2;
 
 pub struct Tail {
@@ -69,8 +70,8 @@ impl Tail {
                     self.attempt = None;
                     self.bytes = self.bytes.saturating_mul(4);
                 }
-                // An error is ignored here, because the query meets it again when it reads the lines, and reports it
-                // then.
+                // There are enough lines, the search has reached `first`, or the read has failed. A read error is
+                // ignored here, because the query reports it when it reads the same lines again.
                 _ => return Some((*start, *lines)),
             }
         }

@@ -84,7 +84,8 @@ impl Encoding {
                 fields + r#","time":""#
             })),
             LogFormat::Syslog => SharedFields::Syslog(syslog::SharedFields::new(&self.node, origin, labels)),
-            // The UID separates pods of the same name. Otherwise Loki could reject the older pod's backlog as too old.
+            // The UID gives pods of the same name separate Loki streams. If they shared a stream, Loki could reject the
+            // older pod's backlog as too old.
             LogFormat::Loki => {
                 SharedFields::Loki(object([Some(("node", &self.node)), uid.map(|uid| ("pod_uid", uid))]))
             }
@@ -237,8 +238,11 @@ mod tests {
     /// 1970-01-01T00:16:40.123456789Z, in nanoseconds.
     const TIME: i64 = 1_000_123_456_789;
 
-    const OCTET_COUNTING: bool = true;
-    const NO_OCTET_COUNTING: bool = false;
+    #[derive(PartialEq)]
+    enum Framing {
+        Newline,
+        OctetCounting,
+    }
 
     /// The container `app` of the pod `shop/web-0`, whose UID is `u1`.
     fn pod() -> Origin {
@@ -246,7 +250,8 @@ mod tests {
     }
 
     /// Encodes streams on the node `n1`. Containers write to stderr, and services log with severity 4 (warning).
-    fn encode(format: LogFormat, octet_counting: bool, labels: Labels, streams: &[(Origin, &[&[u8]])]) -> Vec<u8> {
+    fn encode(format: LogFormat, framing: Framing, labels: Labels, streams: &[(Origin, &[&[u8]])]) -> Vec<u8> {
+        let octet_counting = framing == Framing::OctetCounting;
         let destination = LogDestination { endpoint: Endpoint::default(), format, sources: Vec::new(), octet_counting };
         let mut batch = Batch::new(Arc::new(Encoding::new(&destination, "n1", &labels)));
         for (origin, texts) in streams {
@@ -263,16 +268,16 @@ mod tests {
     }
 
     /// Encodes a line that needs escaping, an empty stream, and two equal lines. The external label `pod` is reserved.
-    fn sample(format: LogFormat, octet_counting: bool) -> Vec<u8> {
+    fn sample(format: LogFormat, framing: Framing) -> Vec<u8> {
         let labels = Labels::from([("site".into(), "a\"]".into()), ("pod".into(), "not this".into())]);
         let streams: [(_, &[&[u8]]); 3] =
             [(pod(), &[b"a\0\"\xff"]), (pod(), &[]), (Origin::Service("kubelet".into()), &[b"b", b"b"])];
-        encode(format, octet_counting, labels, &streams)
+        encode(format, framing, labels, &streams)
     }
 
     #[test]
     fn json_lines_have_the_time_origin_labels_and_text() {
-        let text = String::from_utf8(sample(LogFormat::JsonLines, NO_OCTET_COUNTING)).unwrap();
+        let text = String::from_utf8(sample(LogFormat::JsonLines, Framing::Newline)).unwrap();
         let records: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
         let time = "1970-01-01T00:16:40.123456789Z";
         let service = json!({"time": time, "host": "n1", "service": "kubelet", "site": "a\"]", "msg": "b"});
@@ -288,22 +293,22 @@ mod tests {
             container=\"app\" site=\"a\\\"\\]\"] a \"\u{fffd}";
         let service =
             r#"<28>1 1970-01-01T00:16:40.123456Z n1 kubelet - - [corten@32473 service="kubelet" site="a\"\]"] b"#;
-        let text = |uses_octet_counting| String::from_utf8(sample(LogFormat::Syslog, uses_octet_counting)).unwrap();
-        assert_eq!(text(NO_OCTET_COUNTING), format!("{pod}\n{service}\n{service}\n"));
+        let text = |framing| String::from_utf8(sample(LogFormat::Syslog, framing)).unwrap();
+        assert_eq!(text(Framing::Newline), format!("{pod}\n{service}\n{service}\n"));
         assert_eq!(
-            text(OCTET_COUNTING),
+            text(Framing::OctetCounting),
             [pod, service, service].map(|message| format!("{} {message}", message.len())).concat()
         );
         // The fourth field, APP-NAME, is limited to 48 characters.
         let long = Origin::container("a_b_c", &"x".repeat(63)).unwrap();
         let message =
-            String::from_utf8(encode(LogFormat::Syslog, NO_OCTET_COUNTING, Labels::new(), &[(long, &[b""])])).unwrap();
+            String::from_utf8(encode(LogFormat::Syslog, Framing::Newline, Labels::new(), &[(long, &[b""])])).unwrap();
         assert_eq!(message.split(' ').nth(3).unwrap().len(), 48);
     }
 
     #[test]
     fn loki_gets_distinct_timestamps_and_a_limited_number_of_labels() {
-        let body: Value = serde_json::from_slice(&sample(LogFormat::Loki, NO_OCTET_COUNTING)).unwrap();
+        let body: Value = serde_json::from_slice(&sample(LogFormat::Loki, Framing::Newline)).unwrap();
         let pod_labels = json!({"node": "n1", "namespace": "shop", "pod": "web-0", "pod_uid": "u1", "container": "app",
             "site": "a\"]"});
         let want = json!({"streams": [
@@ -314,7 +319,7 @@ mod tests {
         assert_eq!(body, want);
         let many = (0..20).map(|index| (format!("l{index}"), "v".into())).collect();
         let body: Value =
-            serde_json::from_slice(&encode(LogFormat::Loki, NO_OCTET_COUNTING, many, &[(pod(), &[b""])])).unwrap();
+            serde_json::from_slice(&encode(LogFormat::Loki, Framing::Newline, many, &[(pod(), &[b""])])).unwrap();
         // The pod's five labels and nine external labels remain.
         assert_eq!(body["streams"][0]["stream"].as_object().unwrap().len(), 14);
     }
@@ -344,7 +349,7 @@ mod tests {
 
     #[test]
     fn otlp_has_the_attributes_that_loki_indexes() {
-        let request = sample(LogFormat::Otlp, NO_OCTET_COUNTING);
+        let request = sample(LogFormat::Otlp, Framing::Newline);
         let texts = |path: &[u32]| String::from_utf8(at(&request, path).join(&b' ')).unwrap();
         let pod = "service.name service.instance.id k8s.namespace.name k8s.pod.name k8s.pod.uid k8s.container.name";
         let service = "service.name service.instance.id";
@@ -368,7 +373,8 @@ mod tests {
         for (format, limit) in [(LogFormat::JsonLines, 8000), (LogFormat::Syslog, 8000), (LogFormat::Loki, 250_200)] {
             // The first text has multi-byte characters, and the second grows when it is escaped.
             for text in ["é".repeat(130_000), "\x01".repeat(260_000)] {
-                let length = encode(format, OCTET_COUNTING, Labels::new(), &[(pod(), &[text.as_bytes()])]).len();
+                let length =
+                    encode(format, Framing::OctetCounting, Labels::new(), &[(pod(), &[text.as_bytes()])]).len();
                 assert!((limit - 300..=limit).contains(&length), "{format:?}: {length}");
             }
         }

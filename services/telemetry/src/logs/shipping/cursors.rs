@@ -23,7 +23,8 @@ pub struct Cursor {
     sent_at_checkpoint: Position,
     /// Everything before this has arrived. Sending resumes here after a restart or a broken connection.
     pub confirmed: Position,
-    /// The value of the stream's write counter up to which everything has been sent. `None` forces another read.
+    /// The value that the stream's write counter had when the stream was last sent to its end. The stream is read
+    /// again when the counter differs from this value, or if this is `None`.
     pub version: Option<u64>,
     /// The number of the last batch that included this stream, for round-robin scheduling.
     pub last_batch: u64,
@@ -53,6 +54,7 @@ pub struct Saved {
 #[derive(Debug)]
 pub struct Cursors {
     sources: Vec<LogSource>,
+    /// Maps the ID of a stream to its cursor.
     pub by_stream: HashMap<u64, Cursor>,
     /// The store's change counter at the time when the set of streams was last refreshed.
     generation: u64,

@@ -110,7 +110,7 @@ impl Shipper {
             if progress == Progress::More {
                 continue;
             }
-            // `Progress::Soon` asks for another read after a short delay. Otherwise only a checkpoint needs a timer.
+            // Wake up for the next checkpoint, or earlier if `Progress::Soon` asks for another read after a delay.
             let mut wake_at = self.checkpoint;
             if progress == Progress::Soon {
                 let poll_at = Instant::now() + POLL_DELAY;
@@ -187,13 +187,13 @@ impl Shipper {
         }
     }
 
-    /// Rewinds to the confirmed positions, and waits for the backoff or for `after`, whichever is longer.
-    async fn retry(&mut self, reason: &str, after: Option<Duration>) {
+    /// Rewinds to the confirmed positions, and waits for the backoff or for `retry_after`, whichever is longer.
+    async fn retry(&mut self, reason: &str, retry_after: Option<Duration>) {
         self.destination.cursors.lock().rewind();
         self.destination.counts.failures.fetch_add(1, Ordering::Relaxed);
         let name = &self.destination.name;
         self.failures.warn(format_args!("cannot send to {name}: {reason}; the lines stay on disk for a retry"));
-        sleep(self.backoff.next_delay().max(after.unwrap_or_default())).await;
+        sleep(self.backoff.next_delay().max(retry_after.unwrap_or_default())).await;
     }
 
     async fn save(&mut self) {

@@ -113,8 +113,8 @@ impl Transport {
 
     /// Returns `None` when the peer closes the connection, or the error when the connection fails.
     ///
-    /// The first write after the peer has closed still succeeds, so without this check its lines would be lost. The
-    /// future never resolves while there is no connection.
+    /// The first write to a connection that the peer has closed succeeds, so without this check the lines in that
+    /// write would be lost. The future never resolves while there is no connection.
     pub async fn peer_closed(&mut self) -> Option<io::Error> {
         let Transport::Socket { connection: Some(connection), .. } = self else { return std::future::pending().await };
         let mut ignored = [0; 512];

@@ -157,8 +157,8 @@ async fn a_tenant_cannot_use_up_the_queries_of_others() {
     assert_eq!(held.len(), 16);
     // Twenty more namespaces try to open twenty queries each.
     held.extend((0..400).filter_map(|index| open(&format!("n{}", index / 20))));
-    // Seven of them get 16 each, which makes 128, and the other 13 get one each, which makes 141. Both a new namespace
-    // and a query without a namespace are still admitted.
+    // Seven of the twenty get 16 each, which makes 128 together with `greedy`. The other 13 get one each, which makes
+    // 141. A query of a new namespace and a query without a namespace are both admitted even then.
     assert!(held.len() < 150 && open("modest").is_some() && service.logs.query(Query::default()).is_ok());
     held.clear();
     assert!(open("greedy").is_some());

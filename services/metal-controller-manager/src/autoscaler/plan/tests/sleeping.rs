@@ -175,8 +175,8 @@ fn a_tenth_of_the_machines_drain_at_once_and_give_up_if_no_shutdown_begins() {
         cluster.add(&format!("m{number}"));
     }
     cluster.after(0);
-    // A tenth of 29 rounds down to two Machines. They reach each reason after the given number of further seconds, and
-    // give up when no shutdown has begun within 600 seconds.
+    // A tenth of 29 rounds down to two Machines. Each row advances the clock, and names the reason that those two
+    // Machines must have afterwards. The scale-down fails because no shutdown begins within 600 seconds.
     for (seconds, reason) in [(60, "Draining"), (2, "Asleep"), (599, "Asleep"), (1, "ScaleDownFailed")] {
         cluster.after(seconds);
         assert_eq!(cluster.reasons().matches(reason).count(), 2, "{}", cluster.reasons());

@@ -34,7 +34,7 @@ fn pods_wake_the_smallest_machines_that_fit_and_no_more() {
         // A pod needs a priority of at least -10 to wake a Machine.
         (1, "1", json!({"spec": {"priority": -10}}), "small"),
         (1, "1", json!({"spec": {"priority": -11}}), "its priority is below -10"),
-        // Pods that are not marked as unschedulable and DaemonSet pods are ignored.
+        // A pod is ignored if it is not marked as unschedulable, or if it belongs to a DaemonSet.
         (1, "1", json!({"status": null}), ""),
         (1, "1", json!({"metadata": {"ownerReferences": [{"kind": "DaemonSet", "controller": true}]}}), ""),
     ] {
@@ -211,7 +211,8 @@ fn a_pod_that_does_not_fit_after_all_causes_no_cycle() {
     let mut cluster = Cluster::new(&["a"]).after_scale_down();
     cluster.pod("p", "", "3", &PLAIN);
     cluster.expect(0, "Waking");
-    // The new Node is too small for the pod. The Machine stays on, or the pod would wake it again and again.
+    // The new Node is too small for the pod. The Machine stays on, because the pod would wake it again each time it
+    // went to sleep.
     cluster.node("a", json!({"status": {"allocatable": {"cpu": "2"}}}));
     cluster.expect(60, "PodsExpected");
     cluster.state.apply(Update::Pod(Box::new(deleted("p"))));

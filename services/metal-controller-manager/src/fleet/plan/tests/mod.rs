@@ -91,7 +91,7 @@ fn an_unready_node_is_fenced_and_returns() {
 #[test]
 fn a_repair_that_is_unsafe_or_over_a_limit_is_blocked_with_a_reason() {
     // Each row is a change that prevents the repair, and the expected reason of Blocked. The second argument of `pool`
-    // is `maxUnhealthy`, which is otherwise 25%. The controller runs on server 0, and 6 is another worker.
+    // is `maxUnhealthy`, which is 25% in the default pool. The controller runs on server 0, and 6 is another worker.
     let table: &[(Change, &str)] = &[
         (|world| world.api.pools.clear(), "NoPolicy"),
         (|world| world.api.pools.push(pool("other", json!(1))), "SeveralPools"),

@@ -104,7 +104,7 @@ impl Server {
         if node.health == Health::Unknown {
             node.is_shutting_down = false;
         }
-        // The rest only happens if the kubelet has just reported.
+        // Only the kubelet makes the changes below, so skip them unless it has just sent a heartbeat.
         if self.heartbeat != time {
             return;
         }

@@ -118,8 +118,8 @@ fn check(world: &World) {
     for (index, server) in world.servers.iter().enumerate() {
         let machine = &world.api.machines[index];
         let (node, status) = (&world.api.nodes[index], &machine.status.fleet);
-        // IPMI reports no MAC addresses, so a server with IPMI and the shared UUID cannot be identified.
-        // Wake-on-LAN cannot switch a server off, so it does not count as control either.
+        // IPMI reports no MAC addresses, so a server with IPMI and the shared UUID cannot be identified. A server that
+        // has only Wake-on-LAN cannot be switched off.
         let is_controllable = matches!(server.bmc, BmcBehavior::Normal | BmcBehavior::Slow)
             && !(index >= 900 && server.has_ipmi)
             && !machine.uses_wake_on_lan();
@@ -132,7 +132,7 @@ fn check(world: &World) {
                 // The last operation began because `spec.power` was set to Off. That operation must have ended, because
                 // with no Node to wait for, it succeeds as soon as the server is on again.
                 _ if machine.operation_cause() == Some(Cause::Request) => machine.active_operation().is_none(),
-                // Otherwise, only a server that started the simulation without a Node may lack one.
+                // In all remaining cases, a server may lack a Node only if it started the simulation without one.
                 _ => NEW.contains(&index),
             }
         } else {

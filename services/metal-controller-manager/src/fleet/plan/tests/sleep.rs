@@ -59,7 +59,8 @@ fn sleep_does_not_wait_for_unknown_health_and_waking_does_not_wait_for_a_bmc_rea
     world.run(1);
     world.set_sleep(WORKER, false);
     world.pass();
-    // A reading of the BMC is in progress. The first plan replaces it with a power-on, and the second sends nothing.
+    // Pretend that a job is still reading the BMC. The first call of `plan` must replace that job with a power-on
+    // command, and the second call must not send the command again.
     for observed in world.observed.values_mut() {
         observed.has_job = true;
     }
@@ -110,7 +111,7 @@ fn a_server_that_cannot_wake_or_is_not_drained_stays_on() {
     ];
     for (prepare, blocked) in table {
         let mut world = drained(prepare);
-        // The change is applied again, because `drained` sets `is_to_be_deleted` after it.
+        // Apply the change again, because `drained` ends by setting `is_to_be_deleted`, which undoes the last row.
         prepare(&mut world);
         expect(&mut world, WORKER, "", blocked);
     }

@@ -110,10 +110,10 @@ impl World {
         Arc::make_mut(&mut self.api.nodes[index])
     }
 
-    /// Gives the Machine and the Node at `index` the SMBIOS UUID of the server `with`.
-    pub fn share_uuid(&mut self, index: usize, with: usize) {
-        self.machine(index).spec.uuid = Some(uuid(with));
-        self.node(index).uuid = Some(uuid(with));
+    /// Gives the Machine and the Node at `index` the SMBIOS UUID of the server at `other_index`.
+    pub fn share_uuid(&mut self, index: usize, other_index: usize) {
+        self.machine(index).spec.uuid = Some(uuid(other_index));
+        self.node(index).uuid = Some(uuid(other_index));
     }
 
     /// Returns [`Self::api`] without the Nodes that have been deleted.
@@ -256,8 +256,9 @@ impl World {
             _ if has_ipmi => Ok(Identity { uuids, macs: Vec::new() }),
             _ => Ok(Identity { uuids, macs: vec![mac(target)] }),
         };
-        // A job can check that the Node is evacuated, meaning that its pods are gone. Before sleep, any workload
-        // counts. Otherwise only a pod that has survived the out-of-service taint does.
+        // A job can check that the Node is evacuated, meaning that its pods are gone. If the server is going to sleep,
+        // any workload fails the check. In any other operation, only a pod that has survived the out-of-service taint
+        // fails the check.
         let has_pods = if job.machine.operation_cause() == Some(Cause::Sleep) { has_workload } else { has_stuck_pod };
         let evacuation = match (job.checks_evacuation, has_pods) {
             (false, _) => Evacuation::NotChecked,
