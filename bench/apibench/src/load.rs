@@ -184,6 +184,8 @@ pub async fn fan_out(server: &Arc<Endpoint>, namespace: &str, watchers: usize, o
         let ready = ready.clone();
         tasks.spawn(async move { watch(&server, &path, objects, begun, ready).await });
     }
+    // The channel closes once every watcher has either reported or failed.
+    drop(ready);
     for _ in 0..watchers {
         all_ready.recv().await.context("a watcher failed")?;
     }
@@ -215,6 +217,7 @@ async fn watch(
     let mut connection = Connection::open(server).await?;
     let mut body = connection.watch(path).await?;
     ready.send(()).await?;
+    drop(ready);
     let mut latencies = Vec::new();
     let mut bytes = 0;
     let mut unparsed = Vec::new();

@@ -183,7 +183,7 @@ async fn shares(rig: &Rig, request: &str, expected: &str) -> Vec<String> {
         // A word that is expected in 0% of the outcomes must never occur.
         let margin = if percent == 0 { 0 } else { 13 * REQUESTS_PER_PERCENT };
         let is_within_margin = found.abs_diff(percent * REQUESTS_PER_PERCENT) <= margin;
-        let reported = if is_within_margin { percent } else { found / REQUESTS_PER_PERCENT };
+        let reported = if is_within_margin { percent } else { found.div_ceil(REQUESTS_PER_PERCENT) };
         format!("{word}={reported}")
     };
     expected.split(' ').map(measure).collect()

@@ -19,7 +19,7 @@ const PAGE: usize = 3;
 
 type Objects = Arc<Mutex<BTreeMap<String, Bytes>>>;
 
-/// Starts the server and returns its address. It corrupts every object whose key contains the word `rotten`.
+/// Starts the server and returns its address. It corrupts every pack and manifest whose key contains the word `rotten`.
 pub(super) async fn serve() -> String {
     let (listener, address) = listen().await;
     let routes = axum::Router::new().route("/backups/", get(list)).route("/backups/{*key}", any(object));
@@ -62,7 +62,10 @@ async fn object(
         Method::PUT if headers["content-md5"] != STANDARD.encode(Md5::digest(&body)) => {
             return Err(StatusCode::BAD_REQUEST);
         }
-        Method::PUT if key.contains("rotten") => objects.insert(key, vec![0; body.len()].into()),
+        // The origin is spared, so that a backup without packs gets as far as its manifest.
+        Method::PUT if key.contains("rotten") && !key.contains(".from.") => {
+            objects.insert(key, vec![0; body.len()].into())
+        }
         Method::PUT => objects.insert(key, body),
         _ => objects.remove(&key),
     };
