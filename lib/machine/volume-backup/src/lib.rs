@@ -24,7 +24,8 @@
 //!   object cannot be read under another name. The fingerprint is the start of `HMAC(encryption_key, "fingerprint")`.
 //!   Names and sizes are not hidden.
 //!
-//! # Increments A backup reads all data of the image, and compares keyed hashes of its blocks with those in a local
+//! # Incremental backups
+//! A backup reads all data of the image, and compares keyed hashes of its blocks with those in a local
 //! index file, which takes 0.4 % of the data's size. The index is only a cache. An index record is used only if its
 //! checksum is valid, and a pack is reused only if the bucket lists the pack with the expected size. All other data is
 //! uploaded again. The same checks let a backup reuse the packs that an interrupted attempt has already uploaded.

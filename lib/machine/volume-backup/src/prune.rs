@@ -34,8 +34,8 @@ impl Repository {
             self.bucket.delete(&manifest::name(id)).await?;
         }
         // Delete the metadata objects (claim templates and pins) that belong to no kept backup. Besides those of the
-        // expired backups, this removes leftovers from failed backups and from earlier releases, which pruned only the
-        // manifest.
+        // expired backups, this removes leftovers from failed backups and from earlier releases, whose pruning ignores
+        // these objects.
         for object in objects.iter().filter(|object| object.kind != Kind::Manifest && !kept.contains(&&object.id)) {
             self.bucket.delete(&object.name()).await?;
         }

@@ -92,8 +92,8 @@ pub(super) fn boot_image(paths: &Paths, disks: &[Disk]) -> Result<Option<Uki>, E
     read_image(&image.path).map(Some)
 }
 
-/// Copies the Secure Boot keys to the ESP, if the running image has any. Firmware in setup mode enrolls them from
-/// there.
+/// Copies the Secure Boot keys to the ESP, if the running image has any. The boot loader enrolls them from there if
+/// the firmware is in setup mode.
 fn copy_keys(paths: &Paths, mounted: &Mounted) -> Result<(), Error> {
     for name in esp::KEYS {
         let source = paths.at(esp::KEYS_SOURCE).join(name);

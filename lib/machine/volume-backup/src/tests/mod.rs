@@ -250,7 +250,7 @@ async fn a_backup_fails_if_the_server_corrupts_an_object() {
     let mut volume = Volume::new().await;
     volume.settings.s3.authority = server::serve().await;
     volume.repository = Repository::new(&volume.settings).unwrap();
-    // The test server corrupts every object with `rotten` in its name. The second attempt must not reuse the corrupt
+    // The test server corrupts packs and manifests named `rotten`. The second attempt must not reuse the corrupt
     // pack of the first. The third attempt backs up an empty volume. It uploads no packs, so the corruption is first
     // noticed in an object below `manifests/`.
     let rotten = BackupId { claim: "rotten".to_owned(), ..id(1) };

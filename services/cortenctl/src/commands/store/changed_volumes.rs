@@ -52,8 +52,8 @@ fn describe(volume: &Volume, since: Timestamp) -> Option<String> {
     let has_new_owner = is_later(&record.generation_time);
     let is_deleted = !volume.deletion_time.is_empty();
     let change = match &record.replaced_by {
-        // The volume is newer than the snapshot, but it is already deleted or has no claim, so the restore does not
-        // affect it.
+        // The volume is newer than the snapshot, but it is already deleted or has no claim, so it will not have to
+        // be bound after the restore.
         _ if is_new && (is_deleted || record.released) => return None,
         _ if is_new => "was created since, and will have to be bound to its claim".to_owned(),
         Some(successor) if has_new_owner => format!("was replaced since by {successor}, and no pod will get it"),

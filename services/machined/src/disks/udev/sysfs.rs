@@ -73,8 +73,8 @@ fn disk(directory: &Path) -> Option<Disk> {
     facts.set("ID_PATH", &path);
     facts.link("by-path", &path);
     // Without udev, programs remove their device-mapper and loop devices without waiting for readers. The removal would
-    // fail if machined had the device open. machined therefore opens neither device-mapper devices nor the loop devices
-    // of the local storage driver.
+    // fail if machined had the device open. The contents of device-mapper devices, and of the loop devices of the
+    // local storage driver, are therefore not examined.
     let is_of_local_storage = || text(directory, "loop/backing_file").contains("/local-storage/");
     let may_be_removed = whole.name.starts_with("dm-") || is_of_local_storage();
     Some(Disk {

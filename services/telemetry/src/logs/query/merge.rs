@@ -43,8 +43,9 @@ pub struct Merge {
     has_begun: bool,
     /// For a query with `tail`, the inputs whose starting positions have not been found yet.
     tails: Vec<(u64, Tail)>,
-    /// The number of merged lines to skip, so that only the last `tail` lines are sent. Each input contributes up to
-    /// `tail` lines, so the merge can produce too many. The surplus is the total of all contributions, minus `tail`.
+    /// The number of merged lines to skip, so that only the last `tail` lines are sent. Each input contributes at
+    /// least its own last `tail` lines, or all its lines if it has fewer. The surplus is the total of all
+    /// contributions, minus `tail`.
     surplus: i64,
 }
 
