@@ -191,10 +191,12 @@ pub fn has_tasks_to_spare() -> bool {
     process_ids().is_some_and(|(available, all)| all - available < all.min(threads.unwrap_or(all)) / 2)
 }
 
-/// Returns the size of the file system that contains `path`, in bytes.
+/// Returns the size of the file system that contains the kubelet's root directory, in bytes.
 #[expect(clippy::disallowed_methods, reason = "runs before the kubelet serves anything")]
-fn disk_capacity(path: &Path) -> Option<u128> {
-    let stat = statvfs(path).ok()?;
+fn disk_capacity(root: &Path) -> Option<u128> {
+    // For the root itself, statvfs(3) reports the limit of the pods' quota, which falls with each local volume. Running
+    // pods could then fail their admission after a restart. `init` exempts this directory from the quota.
+    let stat = statvfs(&root.join("pod-resources")).or_else(|_| statvfs(root)).ok()?;
     Some(u128::from(stat.blocks()) * u128::from(stat.fragment_size()))
 }
 

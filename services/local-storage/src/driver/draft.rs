@@ -122,10 +122,15 @@ impl Drop for Draft {
         if !self.is_committed {
             // Truncating frees the space at once. XFS would free the blocks of a removed file only later.
             let _ = self.file.set_len(0);
+            let store = self.driver.store(&self.record.layout.disk);
+            // An update of the quota that is under way has measured the draft's blocks, and must still find the draft.
+            let _admission = store.as_ref().map(|store| store.admission.lock());
             self.driver.state.lock().drafts.remove(self.work.path());
             // Raise the quota to return the draft's space to pods. If this fails, the next measurement of the disk
             // updates the quota.
-            let _ = self.driver.store(&self.record.layout.disk).and_then(|store| self.driver.update_quota(store));
+            if let Ok(store) = &store {
+                let _ = self.driver.update_quota(store);
+            }
         }
     }
 }

@@ -35,12 +35,14 @@ impl Quota {
 
     /// Returns the limit for a disk of `total` bytes, of which `unpromised` are free and not promised to any image.
     pub fn target_limit(self, total: u64, unpromised: u64) -> u64 {
-        let target = (self.used + unpromised).saturating_sub(reserve(total) + ALLOWANCE);
-        // At boot, `init` allows `ROOM_TO_START` more bytes even on a full disk, so that services can start. Never
+        // Files that share their blocks are each charged in full, so the sum can exceed the disk. As in `init`, the
+        // limit stays below the disk's size, because `read` could not see a higher one.
+        let usable = (self.used + unpromised).min(total / 100 * 99);
+        let target = usable.saturating_sub(reserve(total) + ALLOWANCE);
+        // At boot, `init` allows up to `ROOM_TO_START` more bytes on a full disk, so that services can start. Never
         // lower the limit so far that less than this room remains.
         let target = target.max(self.limit.min(self.used + ROOM_TO_START));
-        // Small differences are ignored. The kubelet reports the limit as the Node's capacity, which should not change
-        // with every line that is written to a log.
+        // Small differences are ignored, so that the limit does not change with every write of the store.
         if target.abs_diff(self.limit) < reserve(total) / 8 { self.limit } else { target }
     }
 }
@@ -52,7 +54,7 @@ pub fn set_limit(store: &Store, bytes: u64) -> Result<(), Error> {
 
 /// Takes `bytes` away from the project. Does nothing on a disk without the quota.
 pub fn lower_limit(store: &Store, bytes: u64) -> Result<(), Error> {
-    if store.has_quota() {
+    if store.has_quota() && bytes > 0 {
         set_limit(store, Quota::read(store)?.limit.saturating_sub(bytes))?;
     }
     Ok(())
@@ -80,6 +82,7 @@ mod tests {
             ("a small change", 9336, 0, 9880, 9336),
             ("3,000 promised", 9336, 1000, 5900, 6336),
             ("the volumes deleted again", 6336, 1000, 8900, 9336),
+            ("sparse volumes that share their blocks", 9336, 8000, 5900, 9336),
             ("a full disk after a boot", 6416, 6400, 500, 6416),
             ("a boot that knew nothing of the promises", 9336, 6400, 500, 6416),
         ] {

@@ -24,6 +24,8 @@ use super::{Driver, quota};
 /// How often the free space is polled, since no event reports a change. The cushion must be large enough to absorb the
 /// volume's writes between two polls.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// How far the file system's own bookkeeping may let the free space drift from the rest of the quota.
+const QUOTA_SLACK_BYTES: u64 = 16 << 20;
 
 /// Takes a temporary snapshot of a volume. Dropping the draft removes it. This does blocking I/O.
 pub fn snapshot(driver: &Arc<Driver>, volume: &Volume) -> Result<(Draft, SpaceCheck), Error> {
@@ -81,36 +83,33 @@ enum Verdict {
 /// the free space below which the kubelet evicts pods.
 fn decide(spare: Option<u64>, quota_free: Option<u64>, threshold: u64) -> Verdict {
     let Some(spare) = spare else { return Verdict::GiveUp };
-    let excess = quota_free.unwrap_or(0).saturating_sub(spare);
-    if excess == 0 {
-        Verdict::Keep
-    } else if spare < threshold {
-        // Lowering the quota would leave pods only `spare` bytes, which would make the kubelet evict them.
+    let Some(quota_free) = quota_free else { return Verdict::Keep };
+    // Once the quota has been lowered, the two amounts are about equal and fall together.
+    let takes_room_of_pods = spare < quota_free + QUOTA_SLACK_BYTES;
+    if takes_room_of_pods && spare < threshold {
+        // Pods have at most `spare` bytes while the snapshot exists, which would make the kubelet evict them.
         Verdict::GiveUp
+    } else if spare >= quota_free {
+        Verdict::Keep
     } else {
-        Verdict::LowerQuota(excess)
+        Verdict::LowerQuota(quota_free - spare)
     }
 }
 
 impl SpaceCheck {
-    /// Checks the disk's free space, and erases volumes in the trash if there is too little. If that is not enough,
-    /// fails with [`Error::SnapshotGivenUp`], and the caller must drop the snapshot. This does blocking I/O.
+    /// Checks the disk's free space. If there is too little, fails with [`Error::SnapshotGivenUp`], and the caller must
+    /// drop the snapshot. This does blocking I/O, but waits for no other operation of the driver.
     pub fn run(&self, driver: &Driver) -> Result<(), Error> {
         let Some(floor) = self.floor else { return Ok(()) };
         let store = driver.store(&self.disk)?;
-        loop {
-            match floor.judge(driver, store)? {
-                Verdict::Keep => return Ok(()),
-                Verdict::LowerQuota(bytes) => {
-                    let _admission = store.admission.lock();
-                    return quota::lower_limit(store, bytes);
-                }
-                Verdict::GiveUp => {
-                    if !driver.purge_oldest(store)? {
-                        return Err(Error::SnapshotGivenUp(self.disk.clone()));
-                    }
-                }
-            }
+        match floor.judge(driver, store)? {
+            Verdict::Keep => Ok(()),
+            Verdict::LowerQuota(bytes) => match store.admission.try_lock() {
+                Some(_admission) => quota::lower_limit(store, bytes),
+                // The next check tries again.
+                None => Ok(()),
+            },
+            Verdict::GiveUp => Err(Error::SnapshotGivenUp(self.disk.clone())),
         }
     }
 
@@ -139,19 +138,24 @@ impl Floor {
 
 #[cfg(test)]
 mod tests {
+    use disk_layout::MIB;
+
     use super::*;
 
     #[test]
     fn a_temporary_snapshot_yields_to_volumes_and_to_pods() {
+        // All sizes are in MiB.
         let threshold = 100;
         for (case, spare, quota_free, expected) in [
             ("below the floor", None, None, Verdict::GiveUp),
             ("no quota", Some(1), None, Verdict::Keep),
-            ("pods cannot reach the floor", Some(50), Some(50), Verdict::Keep),
-            ("pods could reach the floor", Some(300), Some(350), Verdict::LowerQuota(50)),
+            ("pods have filled their own quota", Some(90), Some(10), Verdict::Keep),
+            ("pods could reach the floor", Some(300), Some(350), Verdict::LowerQuota(50 * MIB)),
             ("a lower quota would evict pods", Some(90), Some(140), Verdict::GiveUp),
+            ("the lowered quota is running out", Some(90), Some(90), Verdict::GiveUp),
         ] {
-            assert_eq!(decide(spare, quota_free, threshold), expected, "{case}");
+            let bytes = |mebibytes: u64| mebibytes * MIB;
+            assert_eq!(decide(spare.map(bytes), quota_free.map(bytes), bytes(threshold)), expected, "{case}");
         }
     }
 }

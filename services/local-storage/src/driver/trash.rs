@@ -20,7 +20,7 @@ use super::capacity::STAT_BLOCK_BYTES;
 use super::error::{At as _, Error};
 use super::store::Store;
 use super::volume::Volume;
-use super::{Driver, Entry, MAX_RECORDS, fault};
+use super::{Driver, Entry, MAX_RECORDS, fault, image, quota};
 
 /// How often the free space is checked while the trash holds anything. Deleted volumes must be erased before the
 /// kubelet, which checks every ten seconds, starts to evict pods.
@@ -92,10 +92,17 @@ impl Driver {
             let _admission = store.admission.lock();
             let taken = driver.take_from_trash(&id, |from| fs::rename(from, &dir).at(from))?;
             let (record, ()) = taken.ok_or_else(not_found)?;
+            let is_reserved = record.layout.is_reserved();
             driver.state.lock().entries.insert((Kind::Volume, id.clone()), Entry { record, is_staged: false });
             info!(id, "took a volume out of the trash");
             driver.notify();
-            sync_parent(&dir).at(&dir)
+            sync_parent(&dir).at(&dir)?;
+            // The volume's promise of space applies again. It is not admitted anew, because its data must come back
+            // even if the disk is short of space.
+            if is_reserved {
+                quota::exempt(store, &dir.join(image::FILE))?;
+            }
+            driver.update_quota(store)
         })
         .await
     }

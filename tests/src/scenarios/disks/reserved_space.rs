@@ -34,6 +34,8 @@ fn steps(lab: &Lab<'_>) -> Result<()> {
     let context = lab.0;
     lab.start(&[critical(neighbour("lasting")), neighbour("evictable")])?;
     let room = pod_room(context)?;
+    let capacity = || context.kubectl("get nodes -o jsonpath={.items[0].status.capacity.ephemeral-storage}");
+    let first_capacity = capacity()?;
     lab.apply(&[volumes::claim("data", None, &format!("{VOLUME_MIB}Mi"))])?;
     lab.start(&[critical(pod("writer", "data"))])?;
     context.kubectl(OVERWRITE)?;
@@ -51,6 +53,7 @@ fn steps(lab: &Lab<'_>) -> Result<()> {
         context.kubectl("wait --for=condition=Ready pods --all --timeout=10s")
     })?;
     expect_pod_room(lab, room - 2 * VOLUME_MIB * MIB)?;
+    ensure!(capacity()? == first_capacity, "the Node's capacity is no longer {first_capacity}");
 
     println!("  the volume is overwritten on a full disk");
     context.kubectl("exec lasting -- /test-web node fill /data 600")?;

@@ -38,6 +38,7 @@ use crate::machine::events::Kind;
 use crate::machine::reports::Backup;
 use crate::machine::{Machine, Paths};
 use crate::subsystems::membership;
+use crate::subsystems::services::args::STORE_DATA;
 use take::Snapshot;
 pub(crate) use take::{Chunks, take};
 
@@ -182,7 +183,7 @@ impl Job<'_> {
             {
                 let past = times.iter().filter(|old| **old < time);
                 let old: Vec<String> = past.map(|old| plan::name(self.cluster, *old)).collect();
-                quota::enforce(&paths.at(path), &old, snapshot.bytes)
+                quota::enforce(&paths.at(path), &paths.at(STORE_DATA), &old, snapshot.bytes)
                     .await
                     .map_err(|e| Error::Destination(e.into()))?;
             }

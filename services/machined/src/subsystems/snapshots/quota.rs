@@ -14,14 +14,19 @@ const HEADROOM_BYTES: u64 = 1 << 30;
 
 /// Frees space for a new snapshot of `bytes` by deleting as many of the `old` ones as needed. `old` lists their names,
 /// oldest first. Deletes nothing if the space would still be insufficient.
-pub(super) async fn enforce(directory: &Path, old: &[String], bytes: u64) -> io::Result<()> {
+///
+/// `store_data` is the store's data directory.
+pub(super) async fn enforce(directory: &Path, store_data: &Path, old: &[String], bytes: u64) -> io::Result<()> {
     tokio::fs::create_dir_all(directory).await?;
     let mut sizes = Vec::new();
     for name in old {
         sizes.push(tokio::fs::symlink_metadata(directory.join(name)).await?.len());
     }
     let disk = crate::host::blocking::statvfs(directory.to_owned()).await?;
-    let total = disk.blocks() * disk.fragment_size();
+    // The store's directory is exempt from the pods' quota, so it shows the size of the whole disk. It is
+    // missing for a moment during a restore.
+    let whole_disk = crate::host::blocking::statvfs(store_data.to_owned()).await.unwrap_or(disk);
+    let total = whole_disk.blocks() * whole_disk.fragment_size();
     // This leaves out the file system's reserved blocks, which are for the store.
     let available = disk.blocks_available() * disk.fragment_size();
     let count = surplus(total, available, &sizes, bytes).ok_or_else(|| {
@@ -82,7 +87,13 @@ mod tests {
         for name in &old {
             std::fs::write(directory.path().join(name), "x").unwrap();
         }
-        assert!(enforce(directory.path(), &old, 1 << 60).await.unwrap_err().to_string().contains("too little room"));
+        assert!(
+            enforce(directory.path(), directory.path(), &old, 1 << 60)
+                .await
+                .unwrap_err()
+                .to_string()
+                .contains("too little room")
+        );
         assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 2);
     }
 }
