@@ -52,7 +52,10 @@ impl Plugin for VolumeZone {
 fn matches_topology(volume: &Labels, node: &Labels) -> bool {
     let matches = |key: &&str| {
         let Some(zones) = label(volume, key) else { return true };
-        label(node, key).is_some_and(|zone| zones.split("__").any(|z| z == zone))
+        // A volume's beta label also matches the node's stable one, but not the other way round.
+        let stable_key = key.replace("failure-domain.beta.", "topology.");
+        let node_zone = label(node, key).or_else(|| label(node, &stable_key));
+        node_zone.is_some_and(|zone| zones.split("__").any(|z| z == zone))
     };
     let node_has_topology = TOPOLOGY_LABELS.iter().any(|key| node.contains_key(*key));
     !node_has_topology || TOPOLOGY_LABELS.iter().all(matches)
@@ -66,7 +69,11 @@ mod tests {
     #[test]
     fn volumes_match_nodes_by_zone() {
         let zone = "topology.kubernetes.io/zone";
+        let beta_zone = "failure-domain.beta.kubernetes.io/zone";
         for (volume, node, expected) in [
+            (json!({beta_zone: "a"}), json!({zone: "a"}), true),
+            (json!({beta_zone: "a"}), json!({zone: "b"}), false),
+            (json!({zone: "a"}), json!({beta_zone: "a"}), false),
             (json!({zone: "a"}), json!({zone: "a"}), true),
             (json!({zone: "a__b"}), json!({zone: "b"}), true),
             (json!({zone: "a"}), json!({zone: "b"}), false),
