@@ -18,28 +18,28 @@ const ACCOUNTS: Resource = Resource::new("", "v1", "serviceaccounts", "ServiceAc
 const BINDINGS: Resource =
     Resource::new("rbac.authorization.k8s.io", "v1", "clusterrolebindings", "ClusterRoleBinding", false);
 
-/// Runs `apibench` with `arguments`. If `peer` names the directory of upstream's API server, the two servers alternate
-/// for `rounds` rounds, and the median ratios are printed. Otherwise Corten's server is measured once.
-pub async fn run(corten: &Path, peer: Option<&Path>, rounds: usize, arguments: &[String]) -> Result<()> {
+/// Runs `apibench` with `arguments`. If `upstream` names the directory of upstream's API server, the two servers
+/// alternate for `rounds` rounds, and the median ratios are printed. Otherwise Corten's server is measured once.
+pub async fn run(corten: &Path, upstream: Option<&Path>, rounds: usize, arguments: &[String]) -> Result<()> {
     // For each row of `apibench`: its name, and per round the ratios (Corten to upstream) of rate and of CPU cost.
     let mut ratios: Vec<(String, Vec<[f64; 2]>)> = Vec::new();
     for _ in 0..rounds {
-        let ours = measured(&Stack::start_api(corten, &[], &[]).await?, arguments).await?;
-        let Some(peer) = peer else { return Ok(()) };
-        let theirs = measured(&Stack::start_api_on(Store::Etcd, peer, &[], &[]).await?, arguments).await?;
+        let ours = measure(&Stack::start_api(corten, &[], &[]).await?, arguments).await?;
+        let Some(upstream) = upstream else { return Ok(()) };
+        let theirs = measure(&Stack::start_api_on(Store::Etcd, upstream, &[], &[]).await?, arguments).await?;
         for (name, [rate, cost]) in ours {
             let Some((_, [their_rate, their_cost])) = theirs.iter().find(|(other, _)| *other == name) else { continue };
             let ratio = [rate / their_rate, cost / their_cost];
             match ratios.iter_mut().find(|(other, _)| *other == name) {
-                Some((_, seen)) => seen.push(ratio),
+                Some((_, per_round)) => per_round.push(ratio),
                 None => ratios.push((name, vec![ratio])),
             }
         }
     }
     println!("{:<28}{:>12}{:>12}", "ours to theirs", "rate", "cpu");
-    for (name, seen) in ratios {
+    for (name, per_round) in ratios {
         // Column 0 of the ratios is the rate, and column 1 is the CPU cost.
-        println!("{name:<28}{:>12.2}{:>12.2}", median(&seen, 0), median(&seen, 1));
+        println!("{name:<28}{:>12.2}{:>12.2}", median(&per_round, 0), median(&per_round, 1));
     }
     Ok(())
 }
@@ -52,7 +52,7 @@ pub fn median(rows: &[[f64; 2]], column: usize) -> f64 {
 }
 
 /// Runs `apibench` as a cluster administrator, prints its output and returns each row's name, rate and CPU cost.
-pub async fn measured(stack: &Stack, arguments: &[String]) -> Result<Vec<(String, [f64; 2])>> {
+pub async fn measure(stack: &Stack, arguments: &[String]) -> Result<Vec<(String, [f64; 2])>> {
     let client = stack.client()?;
     let account = json!({"metadata": {"name": "bench", "namespace": NAMESPACE}});
     client.create(ACCOUNTS, Some(NAMESPACE), &account).await?;
@@ -73,11 +73,11 @@ pub async fn measured(stack: &Stack, arguments: &[String]) -> Result<Vec<(String
     let text = String::from_utf8_lossy(&output.stdout);
     println!("{text}");
     ensure!(output.status.success(), "apibench: {}", output.status);
-    Ok(text.lines().filter_map(row).collect())
+    Ok(text.lines().filter_map(parse_row).collect())
 }
 
 /// Parses a row: a name of up to 28 characters, rate, two latencies, megabytes and CPU cost.
-fn row(line: &str) -> Option<(String, [f64; 2])> {
+fn parse_row(line: &str) -> Option<(String, [f64; 2])> {
     let (name, figures) = line.split_at_checked(28)?;
     let figures: Vec<f64> = figures.split_whitespace().map(str::parse).collect::<Result<_, _>>().ok()?;
     let [rate, _, _, _, cost] = figures.try_into().ok()?;
@@ -86,7 +86,7 @@ fn row(line: &str) -> Option<(String, [f64; 2])> {
 
 #[cfg(test)]
 mod tests {
-    use super::{median, row};
+    use super::{median, parse_row};
 
     #[test]
     fn medians() {
@@ -98,9 +98,9 @@ mod tests {
     #[test]
     fn rows() {
         let line = format!("{:<28}{:>12}{:>12}{:>12}{:>12}{:>12}", "GET by name", 100, 0.5, 1.0, 2.5, 57);
-        assert_eq!(row(&line), Some(("GET by name".to_owned(), [100.0, 57.0])));
+        assert_eq!(parse_row(&line), Some(("GET by name".to_owned(), [100.0, 57.0])));
         for other in ["resident at the end: 100 kB", "", "                              rate/s"] {
-            assert_eq!(row(other), None, "{other}");
+            assert_eq!(parse_row(other), None, "{other}");
         }
     }
 }

@@ -73,7 +73,9 @@ fn boot(artifacts: &Artifacts, hardware: &Hardware) -> Result<Times> {
 
 /// Reads the kernel's uptime in seconds from init's first console line, such as `[  3555 ms] init: ...`.
 fn first_uptime(console: &str) -> Option<f64> {
-    let milliseconds: f64 = console.split_once(" ms] init: ")?.0.rsplit('[').next()?.trim().parse().ok()?;
+    let (before_unit, _) = console.split_once(" ms] init: ")?;
+    let number = before_unit.rsplit('[').next()?;
+    let milliseconds: f64 = number.trim().parse().ok()?;
     Some(milliseconds / 1000.0)
 }
 
@@ -81,6 +83,9 @@ fn first_uptime(console: &str) -> Option<f64> {
 fn boot_peer(program: &Path) -> Result<f64> {
     let progress = output(Command::new(program).args(["up", "--name", CLUSTER]));
     output(Command::new(program).args(["down", "--name", CLUSTER]))?;
-    let seconds = |line: &str| line.split_once(" s  all nodes are Ready")?.0.trim().parse().ok();
+    let seconds = |line: &str| {
+        let (number, _) = line.split_once(" s  all nodes are Ready")?;
+        number.trim().parse().ok()
+    };
     progress?.lines().rev().find_map(seconds).context("the peer printed no time")
 }

@@ -120,7 +120,7 @@ fn builds(options: &Options) -> Result<[Build; 2]> {
 fn requests(runtime: &Runtime, build: &Build) -> Result<Figures> {
     let stack = runtime.block_on(Stack::start_api(&build.corten, &[], &[]))?;
     let meter = Meter::of_stack(&stack)?;
-    let rows = runtime.block_on(api::measured(&stack, &APIBENCH.map(str::to_owned)))?;
+    let rows = runtime.block_on(api::measure(&stack, &APIBENCH.map(str::to_owned)))?;
     let costs = rows.into_iter().map(|(name, [_rate, cost])| (format!("processor µs for {name}"), cost));
     Ok(meter.read()?.into_iter().chain(costs).collect())
 }
@@ -172,18 +172,35 @@ fn revision(context: &Context) -> Result<f64> {
     Ok(list["metadata"]["resourceVersion"].as_str().unwrap_or_default().parse()?)
 }
 
-/// Measures the CPU time and memory of processes. Each entry has a process's name, its directory in /proc, and the CPU
-/// seconds that the process had used when the meter was created.
-struct Meter(Vec<(String, PathBuf, f64)>);
+/// Measures the CPU time and memory of processes.
+struct Meter {
+    processes: Vec<Process>,
+}
+
+struct Process {
+    name: String,
+    /// The process's directory in /proc.
+    folder: PathBuf,
+    /// The CPU time that the process had used when the meter was created.
+    initial_cpu_seconds: f64,
+}
 
 impl Meter {
     fn new(processes: impl IntoIterator<Item = (String, PathBuf)>) -> Self {
-        Self(processes.into_iter().map(|(name, folder)| (name, folder.clone(), cpu_seconds(folder))).collect())
+        let mut measured = Vec::new();
+        for (name, folder) in processes {
+            let initial_cpu_seconds = cpu_seconds(&folder);
+            measured.push(Process { name, folder, initial_cpu_seconds });
+        }
+        Self { processes: measured }
     }
 
     fn of_stack(stack: &Stack) -> Result<Self> {
-        let process = |(name, _): (&str, f64)| Ok((name.to_owned(), format!("/proc/{}", stack.pid(name)?).into()));
-        Ok(Self::new(stack.cpu_usage().into_iter().map(process).collect::<Result<Vec<_>>>()?))
+        let mut processes = Vec::new();
+        for (name, _) in stack.cpu_usage() {
+            processes.push((name.to_owned(), PathBuf::from(format!("/proc/{}", stack.pid(name)?))));
+        }
+        Ok(Self::new(processes))
     }
 
     /// Measures those processes of the node that run the program `corten`.
@@ -197,16 +214,17 @@ impl Meter {
             }
         }
         let meter = Self::new(processes);
-        ensure!(!meter.0.is_empty(), "the node's services were not found");
+        ensure!(!meter.processes.is_empty(), "the node's services were not found");
         Ok(meter)
     }
 
     /// Returns the CPU time since the meter was created and the anonymous memory, per process and in total.
     fn read(&self) -> Result<Figures> {
         let mut sums = BTreeMap::new();
-        for (name, folder, before) in &self.0 {
+        for Process { name, folder, initial_cpu_seconds } in &self.processes {
             let [_, anonymous, _] = memory_mb_at(folder).with_context(|| format!("{name} has ended"))?;
-            for (unit, value) in [("processor s", cpu_seconds(folder) - before), ("anonymous MB", anonymous)] {
+            let used_cpu_seconds = cpu_seconds(folder) - initial_cpu_seconds;
+            for (unit, value) in [("processor s", used_cpu_seconds), ("anonymous MB", anonymous)] {
                 for figure in [unit.to_owned(), format!("{unit} of {name}")] {
                     *sums.entry(figure).or_default() += value;
                 }

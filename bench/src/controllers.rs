@@ -14,7 +14,7 @@ use tests::support::hollow;
 use tests::support::stack::Stack;
 
 /// Simulated delay from binding to Running.
-pub const START: Duration = Duration::from_millis(200);
+pub const POD_START_DELAY: Duration = Duration::from_millis(200);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const TIMEOUT: Duration = Duration::from_secs(900);
 pub const NAMESPACE: &str = "bench";
@@ -24,7 +24,7 @@ const SETTLING_TIME: Duration = Duration::from_secs(5);
 /// Scales `deployments` Deployments to a total of `pods` pods, then to zero.
 pub async fn run(corten: &Path, nodes: usize, pods: usize, deployments: usize) -> Result<()> {
     let mut stack = Stack::start_api(corten, &[], &[]).await?;
-    let hollow_nodes = hollow::start_with_controllers(&mut stack, nodes, START).await?;
+    let hollow_nodes = hollow::start_with_controllers(&mut stack, nodes, POD_START_DELAY).await?;
     let client = stack.client()?;
     // The label multiplies the namespace's resource limits (see `docs/budgets.md`) by 100.
     let metadata = json!({"name": NAMESPACE, "labels": {(node_services::budget::LABEL): "100"}});
@@ -33,19 +33,19 @@ pub async fn run(corten: &Path, nodes: usize, pods: usize, deployments: usize) -
     println!("{nodes} nodes, {pods} pods of {deployments} Deployments");
     report(&stack, "idle");
     let begun = Instant::now();
-    let each = pods / deployments;
+    let replicas = pods / deployments;
     for number in 0..deployments {
-        client.create(DEPLOYMENTS, Some(NAMESPACE), &deployment(number, each)).await?;
+        client.create(DEPLOYMENTS, Some(NAMESPACE), &deployment(number, replicas)).await?;
     }
-    until_available(&client, each * deployments, begun).await?;
+    until_available(&client, replicas * deployments, begun).await?;
     println!("  all available after {:.1} s", begun.elapsed().as_secs_f64());
     report(&stack, "with all of them");
     tokio::time::sleep(SETTLING_TIME).await;
     report(&stack, "and at rest");
     let begun = Instant::now();
     for number in 0..deployments {
-        let none = Patch::Merge(json!({"spec": {"replicas": 0}}));
-        client.patch(DEPLOYMENTS, Some(NAMESPACE), &format!("web-{number}"), None, &none).await?;
+        let scale_to_zero = Patch::Merge(json!({"spec": {"replicas": 0}}));
+        client.patch(DEPLOYMENTS, Some(NAMESPACE), &format!("web-{number}"), None, &scale_to_zero).await?;
     }
     until_available(&client, 0, begun).await?;
     println!("  none left after {:.1} s", begun.elapsed().as_secs_f64());

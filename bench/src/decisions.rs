@@ -20,12 +20,11 @@ pub fn run(shape: &Shape, sizes: &Sizes) -> Result<()> {
     }
     simulator.schedule((0..before).map(|n| pod("before", n, shape.before_pod))).map_err(failed)?;
     let result = simulator.schedule((0..measured).map(|n| pod("measured", n, shape.pod))).map_err(failed)?;
+    // `decisions` holds the duration of each scheduling decision.
     let total: Duration = result.decisions.iter().sum();
     let mut sorted = result.decisions.clone();
     sorted.sort();
-    let percentile =
-        |percent: usize| sorted.get((sorted.len() * percent / 100).min(sorted.len().saturating_sub(1))).copied();
-    let micros = |d: Option<Duration>| d.unwrap_or_default().as_micros();
+    let percentile_micros = |percent: usize| sorted.get(sorted.len() * percent / 100).map_or(0, Duration::as_micros);
     #[expect(clippy::cast_precision_loss, reason = "a rate for people")]
     let rate = measured as f64 / total.as_secs_f64();
     // The columns are the shape, the three sizes, pods per second, the median and 99th percentile in microseconds, the
@@ -33,8 +32,8 @@ pub fn run(shape: &Shape, sizes: &Sizes) -> Result<()> {
     println!(
         "{:<38} {nodes:>6} {before:>6} {measured:>7} {rate:>10.0} {:>8} {:>8} {:>8} {:>8.0}x {:>6} {:>9}",
         shape.name,
-        micros(percentile(50)),
-        micros(percentile(99)),
+        percentile_micros(50),
+        percentile_micros(99),
         result.unschedulable,
         rate / shape.floor.max(1.0),
         tests::support::stack::resident_mib(std::process::id()),

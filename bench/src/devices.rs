@@ -152,6 +152,17 @@ fn hot_plug(lab: &Lab<'_>, rounds: usize) -> Result<()> {
     Ok(())
 }
 
+/// The parts of one pod's startup time, in milliseconds.
+struct StartTimes {
+    /// From the binding until the pod is Running.
+    on_node: f64,
+    scheduling: f64,
+    /// The part of `on_node` that is not spent in the container runtime.
+    outside_runtime: f64,
+    /// The time in each of the container runtime's operations in [`STARTING`].
+    in_runtime: [f64; 3],
+}
+
 /// Starts pods without a device, with an extended resource and with a claim. The kinds alternate, so that variations in
 /// the host's speed affect all of them equally.
 fn pod_starts(lab: &Lab<'_>, rounds: usize) -> Result<()> {
@@ -178,7 +189,7 @@ fn pod_starts(lab: &Lab<'_>, rounds: usize) -> Result<()> {
             let outside_runtime = on_node - sandbox - create - start;
             let scheduling = whole - on_node;
             if round > 0 {
-                times.push([on_node, scheduling, outside_runtime, sandbox, create, start]);
+                times.push(StartTimes { on_node, scheduling, outside_runtime, in_runtime: [sandbox, create, start] });
             }
             lab.delete_pods()?;
             lab.expect_offer(CLASS, RESOURCE, GPUS as usize)?;
@@ -186,19 +197,22 @@ fn pod_starts(lab: &Lab<'_>, rounds: usize) -> Result<()> {
     }
     let [plain, by_resource, by_claim] = times;
     for (what, times) in [("an extended resource", by_resource), ("a claim", by_claim)] {
-        // `added` returns the extra time compared with a pod without a device, and the standard error. `part` is an
-        // index into the times of a round: 0 is `on_node`, 1 is `scheduling`, 2 is `outside_runtime`, and 3 to 5 are
-        // the container runtime's operations in `STARTING`.
-        let added = |part: usize| trimmed_mean(times.iter().zip(&plain).map(|(a, b)| a[part] - b[part]).collect());
-        let [(on_node, error), (scheduling, _), (own, own_error)] = [0, 1, 2].map(added);
+        // Returns how much longer one part of the startup takes than without a device, and the standard error.
+        let added = |part: &dyn Fn(&StartTimes) -> f64| {
+            trimmed_mean(times.iter().zip(&plain).map(|(with, without)| part(with) - part(without)).collect())
+        };
+        let (on_node, error) = added(&|start| start.on_node);
+        let (scheduling, _) = added(&|start| start.scheduling);
+        let (own, own_error) = added(&|start| start.outside_runtime);
         line(&format!("{what} adds to a start, ms"), on_node, TARGET_ALLOCATION_MS);
         println!("    standard error {error:.1} ms; in addition, scheduling takes {scheduling:.1} ms longer");
         println!("    {own:.1} ± {own_error:.1} ms of the added time is spent outside the container runtime");
-        for (operation, (time, error)) in STARTING.iter().zip([3, 4, 5].map(added)) {
+        for (index, operation) in STARTING.iter().enumerate() {
+            let (time, error) = added(&|start| start.in_runtime[index]);
             println!("    {time:.1} ± {error:.1} ms is spent in {operation}");
         }
     }
-    let usual = median(plain.iter().map(|[on_node, ..]| *on_node).collect());
+    let usual = median(plain.iter().map(|start| start.on_node).collect());
     println!("    without a device, a start takes {usual:.1} ms from the binding to Running");
     Ok(())
 }

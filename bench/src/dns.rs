@@ -27,8 +27,8 @@ use crate::api::median;
 const BURSTS: [usize; 2] = [1, 32];
 /// Number of measurements per server, of which the median is reported, because the speed of the host varies over time.
 const ROUNDS: usize = 11;
-/// The number of distinct names that each workload cycles through. It must fit in one byte, because [`load`] matches a
-/// response to its query by the low byte of the DNS message ID.
+/// The number of distinct names that each workload cycles through. It must fit in one byte, because [`send_queries`]
+/// matches a response to its query by the low byte of the DNS message ID.
 const NAMES: usize = 100;
 /// Number of distinct names that are queried to fill the cache before memory is measured.
 const FILLING_NAMES: usize = 10_000;
@@ -104,17 +104,19 @@ fn compare(ours: &Server, theirs: &Server, options: &Options) -> Result<()> {
     };
     println!("{:<44}{:>10}{:>10}{:>8}   target", "", "ours", "CoreDNS", "ratio");
     for (workload, burst) in WORKLOADS.into_iter().flat_map(|workload| BURSTS.map(|burst| (workload, burst))) {
-        let mut our = Vec::new();
-        let mut their = Vec::new();
+        let mut our_results = Vec::new();
+        let mut their_results = Vec::new();
         for _ in 0..ROUNDS {
-            our.push(ours.measure(workload, options.queries, burst)?);
-            their.push(theirs.measure(workload, options.queries, burst)?);
+            our_results.push(ours.measure(workload, options.queries, burst)?);
+            their_results.push(theirs.measure(workload, options.queries, burst)?);
         }
         let (title, ..) = workload;
         println!("{title}, {burst} at a time");
         // Columns 0 and 1 are the two results of `Server::measure`.
-        row("  answers per second of processor time", median(&our, 0), median(&their, 0), "at least 5");
-        row("  p99, µs", median(&our, 1), median(&their, 1), "at most 0.5");
+        let [our_rate, our_p99] = [median(&our_results, 0), median(&our_results, 1)];
+        let [their_rate, their_p99] = [median(&their_results, 0), median(&their_results, 1)];
+        row("  answers per second of processor time", our_rate, their_rate, "at least 5");
+        row("  p99, µs", our_p99, their_p99, "at most 0.5");
     }
     std::thread::sleep(SETTLING.saturating_sub(start.elapsed()));
     let [our_pss, our_anonymous, our_rss] = ours.memory()?;
@@ -160,11 +162,11 @@ impl Server {
     fn measure(&self, (title, pattern, code): Workload, count: usize, burst: usize) -> Result<[f64; 2]> {
         let clock = nix::time::clock_getcpuclockid(Pid::from_raw(self.child.id().try_into()?))?;
         let queries = queries(pattern)?;
-        let try_all_names = || Ok(load(self.port, &queries, code, NAMES, 1).ok());
+        let try_all_names = || Ok(send_queries(self.port, &queries, code, NAMES, 1).ok());
         let log = || format!("{title}: {}", fs::read_to_string(&self.log).unwrap_or_default());
         Deadline::after(SETTLING).until("correct answers", try_all_names).with_context(log)?;
         let before = Duration::from(clock.now()?);
-        let mut times = load(self.port, &queries, code, count, burst).with_context(log)?;
+        let mut times = send_queries(self.port, &queries, code, count, burst).with_context(log)?;
         let used = Duration::from(clock.now()?) - before;
         times.sort_unstable();
         let p99 = times.get(times.len() * 99 / 100).context("no queries")?;
@@ -174,10 +176,10 @@ impl Server {
     /// Fills the cache, runs each workload once, and returns the PSS, anonymous memory and RSS in MB.
     fn memory(&self) -> Result<[f64; 3]> {
         for round in 0..FILLING_NAMES / NAMES {
-            load(self.port, &queries(&format!("www{round}.example#.org."))?, 0, NAMES, 1)?;
+            send_queries(self.port, &queries(&format!("www{round}.example#.org."))?, 0, NAMES, 1)?;
         }
         for (_, pattern, code) in WORKLOADS {
-            load(self.port, &queries(pattern)?, code, NAMES, 1)?;
+            send_queries(self.port, &queries(pattern)?, code, NAMES, 1)?;
         }
         memory_mb(self.child.id())
     }
@@ -197,7 +199,7 @@ fn queries(pattern: &str) -> Result<Vec<Vec<u8>>> {
 
 /// Sends at least `count` queries in bursts, checks each response, and returns their latencies. A response must have
 /// the response code `code`, with one answer for NOERROR (0) and none otherwise.
-fn load(port: u16, queries: &[Vec<u8>], code: u8, count: usize, burst: usize) -> Result<Vec<Duration>> {
+fn send_queries(port: u16, queries: &[Vec<u8>], code: u8, count: usize, burst: usize) -> Result<Vec<Duration>> {
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
     socket.connect((Ipv4Addr::LOCALHOST, port))?;
     socket.set_read_timeout(Some(TIMEOUT))?;

@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
-use crate::controllers::{NAMESPACE, START, deployment, report, until_available};
+use crate::controllers::{NAMESPACE, POD_START_DELAY, deployment, report, until_available};
 
 /// Interval between progress lines.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
@@ -57,15 +57,14 @@ async fn start(corten: &Path, nodes: usize) -> Result<(Stack, Client)> {
 pub async fn churn(corten: &Path, nodes: usize, rate: u32, length: Duration, lifetime: Duration) -> Result<()> {
     let (stack, client) = start(corten, nodes).await?;
     let mut tasks = JoinSet::new();
-    // `START` is the time that a hollow node takes to report a pod as running.
-    tasks.spawn(hollow::live(stack.client()?, nodes, START));
+    tasks.spawn(hollow::live(stack.client()?, nodes, POD_START_DELAY));
     let (sender, mut deltas) = mpsc::channel(256);
     // Watch the pods that are bound to a node.
     tasks.spawn(follow(stack.client()?, PODS, "spec.nodeName!=", sender, |delta: Delta<Bound>| delta));
     println!("{nodes} nodes, {rate} pods in a second for {} s, each lives {} s", length.as_secs(), lifetime.as_secs());
     println!(
         "  from creation until a pod is seen Running, which includes {} ms of a hollow kubelet",
-        START.as_millis()
+        POD_START_DELAY.as_millis()
     );
     let failed = Arc::new(AtomicUsize::new(0));
     // The creation times of the pods that are not running yet, by name.
@@ -116,8 +115,8 @@ async fn create_and_delete(client: Client, name: String, lifetime: Duration, fai
                      "spec": {"containers": [container]}});
     let created = client.create(PODS, Some(NAMESPACE), &pod).await;
     tokio::time::sleep(lifetime).await;
-    let gone = client.delete(PODS, Some(NAMESPACE), &name, &DeleteParams::default()).await;
-    for error in [created.err(), gone.err()].into_iter().flatten() {
+    let deleted = client.delete(PODS, Some(NAMESPACE), &name, &DeleteParams::default()).await;
+    for error in [created.err(), deleted.err()].into_iter().flatten() {
         eprintln!("{name}: {error}");
         failed.fetch_add(1, Ordering::Relaxed);
     }
@@ -186,7 +185,8 @@ pub async fn loss(corten: &Path, nodes: usize, pods: usize, percent: usize) -> R
     let (stack, client) = start(corten, nodes).await?;
     // The number of nodes that the simulation treats as failed.
     let lost = Arc::new(AtomicUsize::new(0));
-    let hollow_nodes = tokio::spawn(hollow::simulate_with_failures(stack.client()?, nodes, START, Arc::clone(&lost)));
+    let hollow_nodes =
+        tokio::spawn(hollow::simulate_with_failures(stack.client()?, nodes, POD_START_DELAY, Arc::clone(&lost)));
     // This is the Deployment `web-0`. Its short tolerations replace the default of five minutes before eviction.
     let mut desired = deployment(0, pods);
     let tolerations = ["not-ready", "unreachable"].map(|condition| {
@@ -202,9 +202,9 @@ pub async fn loss(corten: &Path, nodes: usize, pods: usize, percent: usize) -> R
     lost.store(dead, Ordering::Relaxed);
     let begun = Instant::now();
     println!("{dead} nodes die");
-    let (done, ended) = oneshot::channel();
-    let watching = tokio::spawn(watch(stack.client()?, dead, pods, begun, done));
-    let outcome = tokio::time::timeout(RECOVERY_TIMEOUT, ended).await;
+    let (done, recovered) = oneshot::channel();
+    let watching = tokio::spawn(watch_recovery(stack.client()?, dead, pods, begun, done));
+    let outcome = tokio::time::timeout(RECOVERY_TIMEOUT, recovered).await;
     watching.abort();
     hollow_nodes.abort();
     report(&stack, "after the loss");
@@ -214,20 +214,20 @@ pub async fn loss(corten: &Path, nodes: usize, pods: usize, percent: usize) -> R
 }
 
 /// Prints progress, and signals `done` once all failed nodes are tainted and the Deployment has recovered.
-async fn watch(client: Client, dead: usize, pods: usize, begun: Instant, done: oneshot::Sender<()>) {
+async fn watch_recovery(client: Client, dead: usize, pods: usize, begun: Instant, done: oneshot::Sender<()>) {
     let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
     loop {
         ticks.tick().await;
-        let Ok(all) = client.list(NODES, None, &ListParams::default()).await else { continue };
+        let Ok(nodes) = client.list(NODES, None, &ListParams::default()).await else { continue };
         let tainted = |effect: &str| {
             let has_taint = |node: &&Value| {
                 let mut taints = node["spec"]["taints"].as_array().into_iter().flatten();
                 taints.any(|t| t["key"] == "node.kubernetes.io/unreachable" && t["effect"] == effect)
             };
-            all.items.iter().filter(has_taint).count()
+            nodes.items.iter().filter(has_taint).count()
         };
-        let Ok(found) = client.get(DEPLOYMENTS, Some(NAMESPACE), "web-0").await else { continue };
-        let available = found["status"]["availableReplicas"].as_u64().unwrap_or(0);
+        let Ok(workload) = client.get(DEPLOYMENTS, Some(NAMESPACE), "web-0").await else { continue };
+        let available = workload["status"]["availableReplicas"].as_u64().unwrap_or(0);
         let no_schedule = tainted("NoSchedule");
         let no_execute = tainted("NoExecute");
         println!(

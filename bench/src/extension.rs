@@ -33,13 +33,13 @@ const ADMISSION: &str = "/apis/admissionregistration.k8s.io/v1";
 
 #[derive(clap::Args)]
 pub struct Options {
-    /// Directory with upstream's kube-apiserver to compare with; it runs on etcd.
+    /// Directory with the upstream kube-apiserver to compare against. That server is run with etcd as its store.
     #[arg(long)]
     peer: PathBuf,
     /// Number of requests per measurement.
     #[arg(long, default_value_t = 5000)]
     requests: usize,
-    /// Number of instances for the memory figure, spread over the definitions of `--crds`.
+    /// Number of custom resources to create for the memory measurement, spread over the definitions in `--crds`.
     #[arg(long, default_value_t = 1000)]
     instances: usize,
     /// Directory with published CustomResourceDefinitions; by default a few of our own.

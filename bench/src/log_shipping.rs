@@ -30,7 +30,7 @@ const DELIVERY_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(clap::Args)]
 pub struct Options {
-    /// Lines a second, of all files together.
+    /// Total number of lines to write per second, across all files.
     #[arg(long, default_value_t = 20_000)]
     rate: u64,
     /// Number of log files.

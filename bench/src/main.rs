@@ -117,28 +117,28 @@ enum Bench {
         #[arg(long, value_delimiter = ',', default_value = "10,100")]
         counts: Vec<usize>,
     },
-    /// Measure the inventory of devices, and device-manager on a made machine in namespaces; needs root.
+    /// Measure device discovery and device-manager with simulated devices; needs root.
     Devices {
         /// Number of hot plugs, and of pods of each kind. The results are medians.
         #[arg(long, default_value_t = 40, value_parser = clap::value_parser!(u16).range(1..))]
         rounds: u16,
     },
-    /// Measure the time in which a member and a worker return after a power cut, beside the boot of a lone machine.
+    /// Measure how long a control plane machine and a worker take to rejoin their cluster after a power cut.
     Rejoin {
-        /// Backend that runs the nodes. In QEMU, a host with fewer than five processors measures its own crowding.
+        /// Backend that runs the nodes. With QEMU, CPU contention skews the results on hosts with under five CPUs.
         #[arg(long, value_enum, default_value = "namespace")]
         driver: qemu::DriverName,
         /// Number of power cuts.
         #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
         rounds: u8,
     },
-    /// Measure cluster DNS beside CoreDNS.
+    /// Compare the cluster DNS with CoreDNS.
     Dns(dns::Options),
-    /// Measure custom resources, policies and webhooks beside upstream's.
+    /// Compare the performance of custom resources, policies and webhooks with upstream Kubernetes.
     Extension(extension::Options),
     /// Measure the time until a changed NetworkPolicy is in force, on a cluster in namespaces; needs root.
     Policy {
-        /// Number of pods on other nodes, all of which each change selects.
+        /// Number of pods on other nodes. Each policy change selects all of them.
         #[arg(long, default_value_t = 1000)]
         pods: usize,
         /// Number of further policies that select the measured pod.
@@ -160,11 +160,11 @@ enum Bench {
         #[arg(long)]
         peer: Option<PathBuf>,
     },
-    /// Measure local volumes beside emptyDir, a plain directory and restic, on a cluster in namespaces; needs root.
+    /// Compare local volumes with emptyDir, a plain directory and restic, on a cluster in namespaces; needs root.
     Storage(storage::Options),
-    /// Measure the history of a full node beside Prometheus, on a cluster in namespaces; needs root.
+    /// Compare the telemetry service with Prometheus on a node with the maximum number of pods; needs root.
     Telemetry(telemetry::Options),
-    /// Measure the shipping of logs beside rsyslog, on a cluster in namespaces; needs root.
+    /// Compare log shipping with rsyslog, on a cluster in namespaces; needs root.
     LogShipping(log_shipping::Options),
     /// Measure scaling Deployments up and down on hollow nodes.
     Controllers {
@@ -214,7 +214,7 @@ enum Bench {
         #[arg(long, default_value_t = 20_000)]
         requests: usize,
     },
-    /// Measure failover with BFD, and the BGP speaker's memory beside FRR's; needs root.
+    /// Measure failover with BFD, and compare the BGP speaker's memory with FRR's; needs root.
     Bgp,
     /// Measure the dashboard in Chromium with 10,000 pods and 5,000 nodes; needs root.
     Dashboard,

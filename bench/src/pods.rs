@@ -34,6 +34,13 @@ struct Times {
     running: Option<Instant>,
 }
 
+/// When the watch first showed a pod as bound to a node, and when it first showed the pod as running.
+#[derive(Clone, Copy, Default)]
+struct Progress {
+    bound: Option<Instant>,
+    running: Option<Instant>,
+}
+
 /// The node under test, with a watch on the pods that this benchmark creates.
 pub struct NodeUnderTest {
     client: Client,
@@ -63,7 +70,7 @@ pub async fn run(kubeconfig: &Path, sequential: usize, parallel: usize, counts: 
         node.clear().await?;
     }
     report("one after the other", &rows, &before, &operations(&node.metrics().await?));
-    node.wave(&format!("{parallel} at once"), parallel).await?;
+    node.measure_concurrent_starts(&format!("{parallel} at once"), parallel).await?;
     for count in counts {
         node.start(*count).await?;
         node.measure_idle(*count).await?;
@@ -124,15 +131,15 @@ impl NodeUnderTest {
         };
         // Read events while requests are in flight, because their arrival time is measured.
         let creations = try_join_all(numbers.into_iter().map(create));
-        // By pod UID: when the pod was first seen bound, and when it was first seen running.
-        let mut seen: HashMap<String, (Option<Instant>, Option<Instant>)> = HashMap::new();
+        // The keys of `seen` and `times` are the UIDs of the pods.
+        let mut seen: HashMap<String, Progress> = HashMap::new();
         tokio::pin!(creations);
         // `None` until all creation requests have been answered.
         let mut times: Option<HashMap<String, Times>> = None;
         let deadline = tokio::time::Instant::now() + TIMEOUT;
         loop {
             if let Some(times) = &times
-                && times.keys().all(|uid| seen.get(uid).is_some_and(|(_, running)| running.is_some()))
+                && times.keys().all(|uid| seen.get(uid).is_some_and(|progress| progress.running.is_some()))
             {
                 break;
             }
@@ -144,7 +151,7 @@ impl NodeUnderTest {
         }
         self.alive.extend(times.iter().flat_map(HashMap::keys).cloned());
         let done = |(uid, t): (String, Times)| {
-            let (bound, running) = seen.get(&uid).copied().unwrap_or_default();
+            let Progress { bound, running } = seen.get(&uid).copied().unwrap_or_default();
             Times { bound, running, ..t }
         };
         Ok(times.unwrap_or_default().into_iter().map(done).collect())
@@ -169,7 +176,7 @@ impl NodeUnderTest {
     }
 
     /// Starts `count` pods concurrently, prints their latencies and deletes them.
-    async fn wave(&mut self, title: &str, count: usize) -> Result<()> {
+    async fn measure_concurrent_starts(&mut self, title: &str, count: usize) -> Result<()> {
         let before = operations(&self.metrics().await?);
         let rows = self.start(count).await?;
         report(title, &rows, &before, &operations(&self.metrics().await?));
@@ -183,16 +190,16 @@ impl NodeUnderTest {
     /// Lets the kubelet settle for [`IDLE_DURATION`], and then measures its CPU and memory usage for the same duration.
     async fn measure_idle(&self, pods: usize) -> Result<()> {
         tokio::time::sleep(IDLE_DURATION).await;
-        let figure = |text: &str, name: &str| -> f64 {
+        let metric = |text: &str, name: &str| -> f64 {
             let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
             line.and_then(|value| value.parse().ok()).unwrap_or(f64::NAN)
         };
         let before = self.metrics().await?;
         tokio::time::sleep(IDLE_DURATION).await;
         let after = self.metrics().await?;
-        let cpu = |text: &str| figure(text, "process_cpu_seconds_total");
+        let cpu = |text: &str| metric(text, "process_cpu_seconds_total");
         let percent = (cpu(&after) - cpu(&before)) / IDLE_DURATION.as_secs_f64() * 100.0;
-        let resident = figure(&after, "process_resident_memory_bytes") / 1e6;
+        let resident = metric(&after, "process_resident_memory_bytes") / 1e6;
         // The target for resident memory in MB, which is higher for a node that is nearly full of pods.
         let target = if pods >= 100 { 45.0 } else { 20.0 };
         println!(
@@ -203,9 +210,9 @@ impl NodeUnderTest {
 }
 
 /// Records when a pod was first seen bound to a node, and when it was first seen running.
-fn record_progress(seen: &mut HashMap<String, (Option<Instant>, Option<Instant>)>, pod: &Value) {
+fn record_progress(seen: &mut HashMap<String, Progress>, pod: &Value) {
     let uid = pod["metadata"]["uid"].as_str().unwrap_or_default();
-    let (bound, running) = seen.entry(uid.to_owned()).or_default();
+    let Progress { bound, running } = seen.entry(uid.to_owned()).or_default();
     if pod["spec"]["nodeName"].is_string() {
         bound.get_or_insert_with(Instant::now);
     }

@@ -102,7 +102,8 @@ async fn change_policy(context: &Context, client: &Client, others: usize, change
             anyhow::Ok(())
         };
         timeout(TIMEOUT, closed).await.context("the port stays open")??;
-        // Use a new selector that matches every pod, so that the node has to fill a new set with all pod addresses.
+        // Use a new selector that matches every pod, so that the node has to fill a new nftables set with the addresses
+        // of all pods.
         let everybody = json!({"matchExpressions": [{"key": format!("absent-{change}"), "operator": "DoesNotExist"}]});
         // The `ipBlock` admits the probes, which come from the LAN and not from a pod.
         let peers = json!([{"podSelector": everybody}, {"ipBlock": {"cidr": "10.5.0.0/24"}}]);

@@ -35,24 +35,24 @@ pub fn run(driver: DriverName, rounds: u8) -> Result<()> {
         for node in &context.cluster.nodes {
             context.driver().power_off(&context.cluster, node)?;
         }
-        boots.push(time_to_return(context, context.node())?);
+        boots.push(seconds_until_ready(context, context.node())?);
         Ok(())
     })?;
     boots.sort_by(f64::total_cmp);
-    let alone = boots[boots.len() / 2];
-    println!("a lone control plane is Ready after {alone:.1} s, the median of {boots:.1?}");
+    let baseline = boots[boots.len() / 2];
+    println!("a lone control plane is Ready after {baseline:.1} s, the median of {boots:.1?}");
     // Then measure the rejoin, in a cluster with three control plane machines.
     on_cluster(3, &mut |context| {
-        let [member, worker] = cut_and_return(context)?;
-        line("a member is later by, seconds", member - alone, TARGET_LATER_SECONDS);
-        line("a worker is later by, seconds", worker - alone, TARGET_LATER_SECONDS);
+        let [member, worker] = power_cycle_member_and_worker(context)?;
+        line("a member is later by, seconds", member - baseline, TARGET_LATER_SECONDS);
+        line("a worker is later by, seconds", worker - baseline, TARGET_LATER_SECONDS);
         Ok(())
     })
 }
 
 /// Powers off the first control plane machine and the worker, and then powers them on one after the other. Returns the
 /// seconds that each took to rejoin, in that order.
-fn cut_and_return(context: &Context) -> Result<[f64; 2]> {
+fn power_cycle_member_and_worker(context: &Context) -> Result<[f64; 2]> {
     let [member, other, _, worker] = &context.cluster.nodes[..] else {
         return Err(anyhow!("expected a cluster of four nodes"));
     };
@@ -64,27 +64,27 @@ fn cut_and_return(context: &Context) -> Result<[f64; 2]> {
     }
     for node in [member, worker] {
         context.eventually("a lost Node", || {
-            ensure!(reported_ready(context, node)?.is_none(), "{} is Ready", node.name);
+            ensure!(heartbeat_if_ready(context, node)?.is_none(), "{} is Ready", node.name);
             Ok(())
         })?;
     }
     context.use_api_server_of(member)?;
-    let of_member = time_to_return(context, member)?;
+    let member_seconds = seconds_until_ready(context, member)?;
     // Wait until the member has finished starting, so that it does not compete with the worker for this host's CPUs.
     context.cortenctl_on(member, &["health", "--wait", "3m"])?;
-    Ok([of_member, time_to_return(context, worker)?])
+    Ok([member_seconds, seconds_until_ready(context, worker)?])
 }
 
 /// Returns the seconds from power-on until the kubelet has reported its Node Ready. Reads are linearizable, so a member
 /// that answers them has caught up with the store's leader.
-fn time_to_return(context: &Context, node: &Node) -> Result<f64> {
+fn seconds_until_ready(context: &Context, node: &Node) -> Result<f64> {
     let start = Instant::now();
     let since = pki::now();
     context.driver().power_on(&context.cluster, node, &context.artifacts)?;
     context.eventually(&format!("the return of {}", node.name), || {
         // In a cluster with one machine, the Node keeps its Ready status from before the power cut. A heartbeat
         // therefore counts only if it was sent after the power-on.
-        let heartbeat = reported_ready(context, node)?;
+        let heartbeat = heartbeat_if_ready(context, node)?;
         ensure!(heartbeat.is_some_and(|time| time >= since), "it has not reported Ready");
         Ok(())
     })?;
@@ -92,7 +92,7 @@ fn time_to_return(context: &Context, node: &Node) -> Result<f64> {
 }
 
 /// Returns the Node's last heartbeat in Unix seconds, or `None` if the Node is not Ready.
-fn reported_ready(context: &Context, node: &Node) -> Result<Option<i64>> {
+fn heartbeat_if_ready(context: &Context, node: &Node) -> Result<Option<i64>> {
     let node = context.get(&format!("node {} --request-timeout=2s", node.name))?;
     let Some(ready) = condition(&node, "Ready") else { return Ok(None) };
     if ready["status"] != "True" {

@@ -166,12 +166,12 @@ fn report(
 /// Prints each process's memory, its CPU time since the readings in `before`, and the scheduler's p99 latency.
 async fn report_stack(stack: &Stack, before: &[(&'static str, f64)]) -> Result<()> {
     let memory = stack.memory_in_detail();
-    for ((name, [resident, anonymous]), ((_, now), (_, then))) in
-        memory.iter().zip(stack.cpu_usage().iter().zip(before))
-    {
+    let after = stack.cpu_usage();
+    let cpu_seconds = after.iter().zip(before).map(|((_, end), (_, start))| end - start);
+    for ((name, [resident, anonymous]), seconds) in memory.iter().zip(cpu_seconds) {
         println!(
-            "  {name:<16} {resident:>6} MiB resident, {anonymous:>6} MiB anonymous, {:>6.2} s CPU during the measurement",
-            now - then
+            "  {name:<16} {resident:>6} MiB resident, {anonymous:>6} MiB anonymous, \
+             {seconds:>6.2} s CPU during the measurement"
         );
     }
     let metrics = stack.scheduler()?.get_text("/metrics").await.context("the scheduler's metrics")?;

@@ -28,7 +28,7 @@ const PACKETS: u32 = 5000;
 /// it.
 const FOREIGN_ADDRESSES: u32 = 100_000;
 /// Process age at which memory is measured. By then the allocator has released the memory of the initial sync.
-const SETTLED: Duration = Duration::from_secs(33);
+const SETTLING_TIME: Duration = Duration::from_secs(33);
 const CONCURRENT_CREATES: usize = 16;
 const TIMEOUT: Duration = Duration::from_secs(600);
 /// Timeout of one connection attempt. Attempts get no response until the proxy has installed its first rules.
@@ -105,13 +105,13 @@ fn measure(lab: &Lab, programs: &Path, count: u32, changes: usize) -> Result<()>
     };
     let start = Instant::now();
     let proxy = lab.start_proxy(programs, config, &[])?;
-    let startup_time = lab.at(CLIENT_POD, || answer_of_any(&LOCAL_ENDPOINTS[..1]))? - start;
-    let first_packet = lab.at(CLIENT_POD, || first_packet(count))?;
+    let startup_time = lab.at(CLIENT_POD, || wait_for_answer(&LOCAL_ENDPOINTS[..1]))? - start;
+    let first_packet = lab.at(CLIENT_POD, || first_packet_latency(count))?;
     let without_set = change_times(lab, changes)?;
-    foreign_set(lab, FOREIGN_ADDRESSES)?;
+    replace_foreign_set(lab, FOREIGN_ADDRESSES)?;
     let with_set = change_times(lab, changes)?;
-    foreign_set(lab, 0)?;
-    std::thread::sleep(SETTLED.saturating_sub(start.elapsed()));
+    replace_foreign_set(lab, 0)?;
+    std::thread::sleep(SETTLING_TIME.saturating_sub(start.elapsed()));
     let [pss, anonymous, rss] = memory_mb(proxy.0.id())?;
     let memory = format!("{pss:.1} {anonymous:>6.1} {rss:>6.1}");
     let startup_time = startup_time.as_secs_f64();
@@ -122,7 +122,7 @@ fn measure(lab: &Lab, programs: &Path, count: u32, changes: usize) -> Result<()>
 
 /// Returns the median duration of a non-blocking connect(). The kernel passes the SYN packet through the node's rules
 /// within that call.
-fn first_packet(count: u32) -> Result<Duration> {
+fn first_packet_latency(count: u32) -> Result<Duration> {
     let mut times = Vec::new();
     for packet in 0..PACKETS {
         let socket = socket(AddressFamily::Inet, SockType::Stream, SockFlag::SOCK_NONBLOCK, None)?;
@@ -145,7 +145,7 @@ fn change_times(lab: &Lab, changes: usize) -> Result<String> {
     let endpoint_sets: [&[Host]; 2] = [&[second, REMOTE_ENDPOINT], &[first]];
     for hosts in endpoint_sets.repeat(changes.div_ceil(2)) {
         let time = std::thread::scope(|scope| {
-            let answer = scope.spawn(|| lab.at(CLIENT_POD, || answer_of_any(hosts)));
+            let answer = scope.spawn(|| lab.at(CLIENT_POD, || wait_for_answer(hosts)));
             let start = Instant::now();
             lab.runtime.block_on(lab.set_endpoints("probe", IPv4, endpoints(hosts, IPv4)))?;
             let answered_at = answer.join().map_err(|_| anyhow!("the connecting thread panicked"))??;
@@ -158,7 +158,7 @@ fn change_times(lab: &Lab, changes: usize) -> Result<String> {
 }
 
 /// Connects to the [`PROBE`] Service until one of `hosts` answers, and returns the time of that connection.
-fn answer_of_any(hosts: &[Host]) -> Result<Instant> {
+fn wait_for_answer(hosts: &[Host]) -> Result<Instant> {
     let start = Instant::now();
     while start.elapsed() < TIMEOUT {
         if let Ok(stream) = TcpStream::connect_timeout(&SocketAddr::new(PROBE.address(IPv4), 80), CONNECT_TIMEOUT) {
@@ -178,7 +178,7 @@ fn answer_of_any(hosts: &[Host]) -> Result<Instant> {
 }
 
 /// Replaces the unrelated nftables table `foreign` with one that has an interval set of `size` addresses.
-fn foreign_set(lab: &Lab, size: u32) -> Result<()> {
+fn replace_foreign_set(lab: &Lab, size: u32) -> Result<()> {
     let family = nftables::Family::Ip;
     let mut batch = Batch::new(family, "foreign");
     batch.delete_table();

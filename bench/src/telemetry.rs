@@ -1,7 +1,7 @@
 //! Compares the CPU time, memory and disk usage of Corten's `telemetry` service with those of Debian's Prometheus. Both
 //! scrape the same series on one node with the maximum number of pods, at the same time.
 //!
-//! The *history* is the time series database of `telemetry`, and a *page* is one metrics endpoint.
+//! `telemetry` calls its time series database `history`, and the response of a metrics endpoint a page.
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -32,7 +32,7 @@ const READINGS: u32 = 60;
 /// The index of the anonymous memory in the result of `memory_mb`.
 const ANONYMOUS_MEMORY: usize = 1;
 /// The node's endpoints that `telemetry` scrapes: port, path, and a regular expression for the metrics that it keeps.
-const PAGES: &[(u16, &str, &str)] = &[
+const NODE_ENDPOINTS: &[(u16, &str, &str)] = &[
     (10250, "/metrics/cadvisor", "container_.*"),
     (10250, "/metrics", "kubelet_(volume_stats_|running_|evictions).*"),
     (10261, "/metrics/node-exporter", ".*"),
@@ -45,10 +45,10 @@ pub struct Options {
     /// Number of pods, all annotated for scraping.
     #[arg(long, default_value_t = 110)]
     pods: usize,
-    /// Series on each pod's page. Their values are constant.
+    /// Number of series that each pod exposes. Their values are constant.
     #[arg(long, default_value_t = 20)]
     series: usize,
-    /// Duration of the measurement. Prometheus first compacts its log after three hours, which shrinks its files.
+    /// Duration of the measurement. Prometheus shrinks its files only after three hours, at its first compaction.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u16).range(2..))]
     minutes: u16,
 }
@@ -117,7 +117,8 @@ fn start_pods(context: &Context, options: &Options) -> Result<Vec<Value>> {
     context.get("pods")?["items"].as_array().cloned().context("no pods")
 }
 
-/// Unpacks Prometheus into `root`, and starts it in the node's network namespace, to scrape [`PAGES`] and `pods`.
+/// Unpacks Prometheus into `root`, and starts it in the node's network namespace. It scrapes [`NODE_ENDPOINTS`] and
+/// `pods`.
 fn start_prometheus(context: &Context, root: &Path, pods: &[Value]) -> Result<Prometheus> {
     fs::create_dir_all(root)?;
     image::unpack_packages(&["prometheus"], root)?;
@@ -128,7 +129,7 @@ fn start_prometheus(context: &Context, root: &Path, pods: &[Value]) -> Result<Pr
         .kubectl("create clusterrolebinding scraper --clusterrole=cluster-admin --serviceaccount=default:default")?;
     let token = context.kubectl("create token default --duration=48h")?;
     let node = &context.node().name;
-    let node_jobs = PAGES.iter().map(|(port, path, kept)| {
+    let node_jobs = NODE_ENDPOINTS.iter().map(|(port, path, kept)| {
         json!({
             "job_name": format!("{port}{path}"), "scrape_interval": "30s", "scheme": "https", "metrics_path": path,
             "tls_config": {"insecure_skip_verify": true}, "authorization": {"credentials": token.trim()},
@@ -169,7 +170,9 @@ fn compare(subjects: [Subject; 2], minutes: u16) -> Result<()> {
     for _ in 0..READINGS {
         std::thread::sleep(Duration::from_secs(60) * minutes.into() / READINGS);
         let now = both(&|subject| Ok(memory_mb(subject.pid)?[ANONYMOUS_MEMORY]))?;
-        memory = [0, 1].map(|at| memory[at] + now[at] / f64::from(READINGS));
+        for (average, reading) in memory.iter_mut().zip(now) {
+            *average += reading / f64::from(READINGS);
+        }
     }
     let rate = |now: [f64; 2], before: [f64; 2]| [0, 1].map(|at| (now[at] - before[at]) / f64::from(minutes));
     println!("{:<36}{:>10}{:>12}{:>8}   target", "", "ours", "Prometheus", "ratio");

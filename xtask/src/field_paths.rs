@@ -112,15 +112,15 @@ type FieldPath<'a> = Vec<Option<&'a str>>;
 /// Returns the length in bytes of the comment, literal, word or single character at the start of `text`.
 fn token_length(text: &str) -> usize {
     // Returns the offset just after the first `end` at or after `from`.
-    let through = |from: usize, end: &str| text[from..].find(end).map_or(text.len(), |at| from + at + end.len());
+    let offset_after = |from: usize, end: &str| text[from..].find(end).map_or(text.len(), |at| from + at + end.len());
     match text.as_bytes() {
-        [b'/', b'/', ..] => through(2, "\n"),
+        [b'/', b'/', ..] => offset_after(2, "\n"),
         // Raw byte strings and raw strings.
         [b'b', b'r', b'#' | b'"', ..] => 1 + token_length(&text[1..]),
-        [b'r', b'#', b'"', ..] => through(3, "\"#"),
-        [b'r', b'"', ..] => through(2, "\""),
+        [b'r', b'#', b'"', ..] => offset_after(3, "\"#"),
+        [b'r', b'"', ..] => offset_after(2, "\""),
         // Character literals, with and without an escape.
-        [b'\'', b'\\', ..] => through(3, "'"),
+        [b'\'', b'\\', ..] => offset_after(3, "'"),
         [b'\'', _, b'\'', ..] => 3,
         // An ordinary string, in which a backslash escapes the next byte.
         bytes @ [b'"', ..] => {
@@ -233,8 +233,8 @@ fn paths(code: &str) -> BTreeSet<FieldPath<'_>> {
 /// Returns the shapes (the schema's types of values) that one step of a path can lead to.
 fn children<'a>(shape: Shape<'a>, name: Option<&str>) -> Vec<Shape<'a>> {
     match (shape, name) {
-        (Shape::Struct(of), Some(name)) => of.field(name).map(|field| field.shape()).into_iter().collect(),
-        (Shape::Struct(of), None) => of.fields().map(|field| field.shape()).collect(),
+        (Shape::Struct(parent), Some(name)) => parent.field(name).map(|field| field.shape()).into_iter().collect(),
+        (Shape::Struct(parent), None) => parent.fields().map(|field| field.shape()).collect(),
         (Shape::Map(element), _) | (Shape::List(element), None) => vec![element.shape()],
         // These shapes stand for arbitrary JSON, in which every path is valid.
         (Shape::Any(_) | Shape::Object(_), _) => vec![shape],
@@ -245,7 +245,7 @@ fn children<'a>(shape: Shape<'a>, name: Option<&str>) -> Vec<Shape<'a>> {
 /// Returns the first name in a path that no type has in that position.
 fn unknown_field<'a>(path: &[Option<&'a str>]) -> Option<&'a str> {
     let is_struct = |shape: &Shape<'_>| matches!(shape, Shape::Struct(_));
-    let mut shapes: Vec<Shape<'_>> = schema::builtin().types().map(|of| of.shape()).collect();
+    let mut shapes: Vec<Shape<'_>> = schema::builtin().types().map(|definition| definition.shape()).collect();
     for name in path.iter().skip_while(|name| name.is_none()) {
         // A field such as `selector` is a map in some types and a struct in others. A map accepts any key and would
         // hide typos, so only the structs are considered if there are any.

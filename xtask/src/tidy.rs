@@ -492,18 +492,23 @@ fn import_cycles(files: &[File<'_>]) -> Vec<String> {
     };
     let graph: BTreeMap<&str, BTreeSet<&str>> = texts.keys().map(|module| (*module, imports(module))).collect();
     // A module is in a cycle if following its imports leads back to it.
-    let in_cycle = |module: &&&str| {
+    let in_cycle = |module: &str| {
         let mut reached = BTreeSet::new();
-        let mut next: Vec<&str> = graph[**module].iter().copied().collect();
+        let mut next: Vec<&str> = graph[module].iter().copied().collect();
         while let Some(name) = next.pop() {
             if reached.insert(name) {
                 next.extend(&graph[name]);
             }
         }
-        reached.contains(**module)
+        reached.contains(module)
     };
-    let describe = |module: &&str| format!("{module} imports {:?}", graph[module]);
-    graph.keys().filter(in_cycle).map(describe).collect()
+    let mut descriptions = Vec::new();
+    for (&module, imported_modules) in &graph {
+        if in_cycle(module) {
+            descriptions.push(format!("{module} imports {imported_modules:?}"));
+        }
+    }
+    descriptions
 }
 
 /// The modules of its own crate that a file names, in imports or in paths.

@@ -44,7 +44,8 @@ struct Arguments {
     /// Number of connections for all requests except lists.
     #[arg(long, default_value_t = 32)]
     connections: usize,
-    /// Number of objects to create, update, patch and list. Lists of 100 and 10,000 are also measured if smaller.
+    /// Number of objects to create, update, patch and list. Lists of 100 and of 10,000 objects are measured too, if
+    /// this number is larger.
     #[arg(long, default_value_t = 10_000)]
     objects: usize,
     /// Number of GET requests for a single object.
@@ -123,7 +124,7 @@ async fn measure(
     for (size, namespace) in smaller {
         load::run(endpoint, connections, *size, Arc::new(load::create(namespace))).await?;
     }
-    let server = Server(arguments.pid);
+    let server = Server { pid: arguments.pid };
     let single_object_loads = [
         ("POST", objects, load::create(large)),
         ("PUT", objects, load::replace(large)),
@@ -145,48 +146,53 @@ async fn measure(
             server.show(&format!("LIST {count}{kind}"), run).await?;
         }
     }
-    server.memory("after the lists");
+    server.print_memory("after the lists");
     if arguments.watchers == 0 {
         return Ok(());
     }
     let run = load::fan_out(endpoint, watched, arguments.watchers, arguments.watched);
     server.show(&format!("{} watchers, events", arguments.watchers), run).await?;
-    server.memory("after the watches");
+    server.print_memory("after the watches");
     Ok(())
 }
 
-/// The API server that is measured, with its PID if `--pid` was given.
-struct Server(Option<u32>);
+/// The API server that is measured.
+struct Server {
+    /// `None` unless `--pid` was given.
+    pid: Option<u32>,
+}
 
 impl Server {
     /// Runs a load and prints its results.
     async fn show(&self, name: &str, load: impl Future<Output = Result<Measurement>>) -> Result<()> {
         let before = self.cpu_seconds();
         let figures = load.await?;
-        let cost =
-            before.zip(self.cpu_seconds()).map(|(before, after)| (after - before) / figures.count() as f64 * 1e6);
+        let cpu_microseconds = match (before, self.cpu_seconds()) {
+            (Some(before), Some(after)) => format!("{:.0}", (after - before) / figures.count() as f64 * 1e6),
+            _ => "-".to_string(),
+        };
         println!(
             "{name:<28}{:>12.0}{:>12.2}{:>12.2}{:>12.1}{:>12}",
             figures.rate(),
             figures.percentile(50),
             figures.percentile(99),
             figures.megabytes_per_second(),
-            cost.map_or("-".to_string(), |cost| format!("{cost:.0}")),
+            cpu_microseconds,
         );
         Ok(())
     }
 
     /// Returns the CPU time used, in seconds: proc_pid_stat(5), fields 14 and 15.
     fn cpu_seconds(&self) -> Option<f64> {
-        let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.0?)).ok()?;
+        let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.pid?)).ok()?;
         // The process name is in parentheses and may contain spaces. Field 3 is the first one after it.
         let ticks = stat.rsplit(')').next()?.split_whitespace().skip(11).take(2).map(str::parse::<f64>);
         Some(ticks.sum::<Result<f64, _>>().ok()? / TICKS_PER_SECOND)
     }
 
     /// Prints the resident and the anonymous memory.
-    fn memory(&self, when: &str) {
-        let Some(pid) = self.0 else { return };
+    fn print_memory(&self, when: &str) {
+        let Some(pid) = self.pid else { return };
         let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
         let [resident, anonymous] = ["VmRSS:", "RssAnon:"]
             .map(|field| status.lines().find_map(|line| line.strip_prefix(field)).unwrap_or("unknown").trim());

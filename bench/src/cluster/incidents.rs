@@ -44,7 +44,7 @@ type Load = for<'a> fn(&'a mut Test) -> LocalBoxFuture<'a, Result<()>>;
 
 const NO_OUTAGE: Outage = |_, _| async { Ok(()) }.boxed_local();
 /// Adds no load and only waits, so that the latency is measured while the cluster recovers from the outage.
-const RECOVERY: Load = |test| tokio::time::sleep(length(test)).map(Ok).boxed_local();
+const RECOVERY: Load = |test| tokio::time::sleep(incident_duration(test)).map(Ok).boxed_local();
 
 /// Each incident's name, outage and load. The numbers refer to issues of kubernetes/kubernetes. The incident in which
 /// nodes die must come last, because those nodes are not restarted.
@@ -71,7 +71,7 @@ pub async fn run(test: &mut Test, report: &mut Report) -> Result<()> {
     test.admin.create(bindings, None, &binding).await?;
     let mut harmful = Vec::new();
     // The numbers of nodes marked NotReady and of evicted pods, before the current incident.
-    let mut earlier_harm = (0, 0);
+    let mut earlier_counts = (0, 0);
     for (name, outage, load) in INCIDENTS {
         outage(test, report).await.context(name)?;
         let admin = test.stack.client()?;
@@ -84,19 +84,19 @@ pub async fn run(test: &mut Test, report: &mut Report) -> Result<()> {
         let p99 = latencies[latencies.len() * 99 / 100];
         let verdict = compare_with_slo(p99, CALL_SLO);
         println!("  an administrator's write takes {p99:.2} s at the 99th percentile ({verdict})");
-        let (not_ready, evicted) = harm(test).await.context(name)?;
+        let (not_ready, evicted) = count_not_ready_and_evicted(test).await.context(name)?;
         println!("  so far, {not_ready} healthy nodes were marked NotReady, and {evicted} pods were evicted");
-        if (not_ready, evicted) != earlier_harm {
+        if (not_ready, evicted) != earlier_counts {
             harmful.push(name);
         }
-        earlier_harm = (not_ready, evicted);
+        earlier_counts = (not_ready, evicted);
     }
     ensure!(harmful.is_empty(), "these incidents made healthy nodes NotReady or evicted pods: {}", harmful.join("; "));
     Ok(())
 }
 
 /// Returns the duration of an incident, which exceeds the grace period after which a silent node is marked NotReady.
-fn length(test: &Test) -> Duration {
+fn incident_duration(test: &Test) -> Duration {
     test.grace.mul_f64(1.2)
 }
 
@@ -116,7 +116,7 @@ async fn probe(admin: &Client, is_over: &Cell<bool>) -> Result<Vec<f64>> {
 }
 
 /// Returns the number of healthy nodes that were marked NotReady, and the number of evicted pods.
-async fn harm(test: &Test) -> Result<(usize, usize)> {
+async fn count_not_ready_and_evicted(test: &Test) -> Result<(usize, usize)> {
     let params = ListParams { field_selector: "reason=NodeNotReady".to_owned(), ..ListParams::default() };
     let events = test.admin.list(EVENTS, Some("default"), &params).await?.items;
     let was_not_ready = |number: &usize| {
@@ -148,7 +148,7 @@ async fn agents(test: &mut Test, plural: &'static str, duration: Duration) -> Re
     let tls = test.stack.tls_of(&user, &["system:serviceaccounts"])?;
     let server = Server { address: test.stack.api_address(), tls };
     let nodes = test.nodes;
-    let length = length(test);
+    let time_limit = incident_duration(test);
     let run = async move || {
         let started = Instant::now();
         let served = Cell::new(0);
@@ -171,7 +171,7 @@ async fn agents(test: &mut Test, plural: &'static str, duration: Duration) -> Re
         // `try_join_all` is not used because, with many futures, it holds back an error until all earlier futures end.
         let agents: FuturesUnordered<_> = REQUESTS.into_iter().cycle().take(nodes).map(agent).collect();
         // The timeout is not an error: it marks the end of the incident.
-        if let Ok(outcome) = tokio::time::timeout(length, agents.try_collect::<()>()).await {
+        if let Ok(outcome) = tokio::time::timeout(time_limit, agents.try_collect::<()>()).await {
             outcome?;
         }
         println!("the agents got {} lists", served.get());
@@ -185,7 +185,7 @@ async fn agents(test: &mut Test, plural: &'static str, duration: Duration) -> Re
 async fn freeze_store(test: &mut Test) -> Result<()> {
     let store = Pid::from_raw(test.stack.pid("store").or_else(|_| test.stack.pid("etcd"))?.try_into()?);
     kill(store, Signal::SIGSTOP)?;
-    tokio::time::sleep(length(test)).await;
+    tokio::time::sleep(incident_duration(test)).await;
     kill(store, Signal::SIGCONT)?;
     test.until("a ready API server", async || Ok(test.admin.get(NAMESPACES, None, FIRST_NAMESPACE).await.is_ok())).await
 }
@@ -205,7 +205,7 @@ async fn grow_behind_service(test: &mut Test) -> Result<()> {
 async fn lose_nodes(test: &mut Test) -> Result<()> {
     let dead = test.nodes.div_ceil(5);
     test.running_nodes.truncate(test.nodes - dead);
-    tokio::time::sleep(length(test)).await;
+    tokio::time::sleep(incident_duration(test)).await;
     test.until("unready nodes", async || {
         let nodes = test.admin.list(NODES, None, &ListParams::default()).await?.items;
         Ok(nodes.iter().filter(|node| !meta::is_condition_true(node, "Ready")).count() >= dead)

@@ -61,16 +61,16 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 
 #[derive(Args)]
 pub struct Options {
-    /// Directory with upstream's control plane, to measure instead. It runs on the `etcd` of the PATH.
+    /// Directory with upstream's control-plane binaries, to measure instead of Corten's. They use `etcd` from the PATH.
     #[arg(long, conflicts_with = "corten")]
     peer: Option<PathBuf>,
-    /// Number of hollow nodes. Each has 30 pods and one of a DaemonSet, and takes 2 descriptors.
+    /// Number of hollow nodes. Each runs 30 pods plus one DaemonSet pod, and needs 2 file descriptors.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..))]
     nodes: u16,
     /// Pods that are created, added or deleted per second; the default is that of upstream's largest job.
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..))]
     rate: u32,
-    /// Another rate for the final deletion.
+    /// Pods that are deleted per second in the final phase; the default is --rate.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     delete_rate: Option<u32>,
     /// After the restart, replay incidents that brought large clusters down, instead of the other phases.
@@ -83,10 +83,11 @@ pub struct Options {
     /// sooner, but makes the figures before that too small.
     #[arg(long)]
     late_watches: bool,
-    /// Let the nodes follow all pods, as they do while any NetworkPolicy exists.
+    /// Let the nodes watch all pods, as they do while any NetworkPolicy exists.
     #[arg(long, conflicts_with = "peer")]
     policies: bool,
-    /// Seconds after which a silent node is given up. The period of Leases and the length of incidents follow it.
+    /// Seconds after which a node without heartbeats is marked NotReady. The renewal interval of Leases and the
+    /// duration of incidents are proportional to this value.
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u64).range(10..=600))]
     grace: u64,
 }

@@ -116,7 +116,7 @@ pub fn start(stack: &Stack, number: usize, fleet: &Arc<Fleet>) -> Result<JoinSet
     let collections = full_paths.into_iter().map(|path| (proxy.clone(), path));
     for (client, path) in views.into_iter().chain(collections) {
         let (path, fleet) = (path.replace("{node}", &name), Arc::clone(fleet));
-        tasks.spawn(async move { watches::reflect_in_turn(client, path, &fleet).await });
+        tasks.spawn(async move { watches::reflect_and_discard(client, path, &fleet).await });
     }
     tasks.spawn(run_kubelet(kubelet, proxy, node, Arc::clone(fleet)));
     Ok(tasks)
@@ -160,9 +160,10 @@ async fn renew_lease(client: &Client, name: &str, fleet: &Fleet) {
     loop {
         lease["spec"]["renewTime"] = now_rfc3339_micro().into();
         // The Lease has no UID until it has been created.
-        let written = match lease["metadata"]["uid"].is_null() {
-            true => fleet.retrying(|| client.create(LEASES, namespace, &lease)).await,
-            false => fleet.retrying(|| client.update(LEASES, namespace, name, &lease)).await,
+        let written = if lease["metadata"]["uid"].is_null() {
+            fleet.retrying(|| client.create(LEASES, namespace, &lease)).await
+        } else {
+            fleet.retrying(|| client.update(LEASES, namespace, name, &lease)).await
         };
         if let Some(written) = written {
             lease = written;

@@ -157,25 +157,29 @@ impl Kubelet {
 
     /// Returns a watch for each ConfigMap and Secret that the pod mounts. Pods on the same node share these watches.
     fn mount(&self, pod: &Pod) -> Vec<Arc<Mount>> {
-        let volumes = pod.spec.volumes.as_array().into_iter().flatten();
-        let sources = volumes.flat_map(|volume| {
-            let projected = volume["projected"]["sources"].as_array().into_iter().flatten();
-            std::iter::once(volume).chain(projected)
-        });
-        let named = sources.filter_map(|source| {
-            let config_map = source["configMap"]["name"].as_str().map(|name| ("configmaps", name));
-            config_map.or(source["secret"]["secretName"].as_str().map(|name| ("secrets", name)))
-        });
+        let mut sources = Vec::new();
+        for volume in pod.spec.volumes.as_array().into_iter().flatten() {
+            sources.push(volume);
+            sources.extend(volume["projected"]["sources"].as_array().into_iter().flatten());
+        }
         let mut mounts = self.mounts.lock();
         mounts.retain(|_, mount| mount.strong_count() > 0);
         let namespace = &pod.metadata.namespace;
-        let mount = |(plural, name)| {
+        let mut pod_mounts = Vec::new();
+        for source in sources {
+            let (plural, name) = if let Some(name) = source["configMap"]["name"].as_str() {
+                ("configmaps", name)
+            } else if let Some(name) = source["secret"]["secretName"].as_str() {
+                ("secrets", name)
+            } else {
+                continue;
+            };
             let path = format!("/api/v1/namespaces/{namespace}/{plural}?fieldSelector=metadata.name%3D{name}");
             let mount = mounts.get(&path).and_then(Weak::upgrade).unwrap_or_else(|| self.watch(path.clone()));
             mounts.insert(path, Arc::downgrade(&mount));
-            mount
-        };
-        named.map(mount).collect()
+            pod_mounts.push(mount);
+        }
+        pod_mounts
     }
 
     fn watch(&self, path: String) -> Arc<Mount> {
@@ -239,8 +243,8 @@ impl Kubelet {
             for reason in reasons {
                 let now = now_rfc3339();
                 let event = json!({"metadata": {"name": format!("{name}.{:x}", Timestamp::now().as_nanosecond())},
-                    "involvedObject": {"apiVersion": "v1", "kind": "Pod", "namespace": namespace, "name": name, "uid": uid,
-                        "fieldPath": format!("spec.containers{{{}}}", container.name)},
+                    "involvedObject": {"apiVersion": "v1", "kind": "Pod", "namespace": namespace, "name": name,
+                        "uid": uid, "fieldPath": format!("spec.containers{{{}}}", container.name)},
                     "type": "Normal", "reason": reason, "message": format!("{reason} container {}", container.name),
                     "source": {"component": "kubelet", "host": self.node},
                     "firstTimestamp": now, "lastTimestamp": now, "count": 1});

@@ -86,7 +86,7 @@ pub async fn reflect(client: Client, path: String, fleet: &Fleet, mut receive: i
 
 /// Like [`reflect`], but discards the events. With `--late-watches`, it first acquires a semaphore permit, which it
 /// releases once the initial objects have arrived.
-pub async fn reflect_in_turn(client: Client, path: String, fleet: &Fleet) {
+pub async fn reflect_and_discard(client: Client, path: String, fleet: &Fleet) {
     let mut permit = match &fleet.late_watches {
         Some(permits) => permits.acquire().await.ok(),
         None => None,
@@ -156,7 +156,8 @@ pub async fn define_storage(admin: &Client) -> Result<()> {
     let definitions =
         Resource::new("apiextensions.k8s.io", "v1", "customresourcedefinitions", "CustomResourceDefinition", false);
     let spec_schema = json!({"type": "object", "properties": {"nodeName": {"type": "string"}}});
-    let version = json!({"name": "v1", "served": true, "storage": true, "selectableFields": [{"jsonPath": ".spec.nodeName"}],
+    let version = json!({"name": "v1", "served": true, "storage": true,
+        "selectableFields": [{"jsonPath": ".spec.nodeName"}],
         "schema": {"openAPIV3Schema": {"type": "object", "properties": {"spec": spec_schema}}}});
     for kind in ["LocalVolume", "LocalSnapshot", "StorageNode"] {
         let plural = kind.to_lowercase() + "s";

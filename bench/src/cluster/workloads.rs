@@ -57,11 +57,12 @@ pub fn mix(nodes: usize) -> Vec<Workload> {
     let mut all = Vec::new();
     for (kind, pods, count) in MIX {
         for number in 0..count {
-            // The last namespace may stand for fewer than 100 nodes. If it stands for N nodes, it gets only the first N
-            // % of the `count` workloads. The comparison is cross-multiplied to avoid fractions, and is always true for
-            // a full namespace.
+            // The last namespace may stand for fewer than 100 nodes. With 40 nodes, for example, it gets only the first
+            // 40 % of the `count` workloads. The comparison is cross-multiplied to avoid fractions, and is always true
+            // for a full namespace.
             let has_enough_nodes = |namespace_index: &usize| {
-                (number + 1) * NODES_PER_NAMESPACE <= count * (nodes - namespace_index * NODES_PER_NAMESPACE)
+                let remaining_nodes = nodes - namespace_index * NODES_PER_NAMESPACE;
+                (number + 1) * NODES_PER_NAMESPACE <= count * remaining_nodes
             };
             for namespace_index in (0..namespace_count).filter(has_enough_nodes) {
                 // Stepping by 37 modulo the prime 101 yields every percentage from 50 to 150 in a scattered order.
@@ -143,16 +144,16 @@ impl Workload {
 }
 
 fn template(name: &str, version: usize) -> Value {
-    let container = |name: &str, port: &str, number: u16| {
+    let container = |name: &str, port_name: &str, port: u16| {
         let mut env: Vec<_> =
             (0..6).map(|n| json!({"name": format!("SETTING_{n}"), "value": "a typical value"})).collect();
         env.push(json!({"name": "POD_NAME", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}));
         json!({"name": name, "image": format!("registry.example.com/team/{name}:1.{version}.0"), "env": env,
-            "args": ["--log-level=info", format!("--listen=:{number}")],
-            "ports": [{"name": port, "containerPort": number}],
+            "args": ["--log-level=info", format!("--listen=:{port}")],
+            "ports": [{"name": port_name, "containerPort": port}],
             "resources": {"requests": {"cpu": "10m", "memory": "32Mi"}, "limits": {"memory": "128Mi"}},
-            "livenessProbe": {"httpGet": {"path": "/livez", "port": port}},
-            "readinessProbe": {"httpGet": {"path": "/readyz", "port": port}}})
+            "livenessProbe": {"httpGet": {"path": "/livez", "port": port_name}},
+            "readinessProbe": {"httpGet": {"path": "/readyz", "port": port_name}}})
     };
     json!({"metadata": {"labels": {"group": "load", "name": name}, "annotations": {"example.com/team": "load"}},
         "spec": {"containers": [container("app", "http", 8080), container("proxy", "metrics", 9090)]}})

@@ -25,7 +25,7 @@ const IDLE: &str = "exec sleep infinity";
 
 #[derive(clap::Args)]
 pub struct Options {
-    /// GiB of data in the volume of 10 GiB whose snapshots are taken. This host needs that much free disk.
+    /// GiB of data to write to the 10 GiB volume before its snapshots are taken. This host needs that much free space.
     #[arg(long, default_value_t = 9, value_parser = clap::value_parser!(u8).range(1..=9))]
     filled: u8,
     /// Parts to run; all by default.
@@ -35,15 +35,15 @@ pub struct Options {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Part {
-    /// The time until a pod with a new claim runs, beside one with an emptyDir.
+    /// The startup time of a pod with a new claim, compared with a pod with an emptyDir.
     Start,
     /// The memory of the service with 100 volumes.
     Memory,
-    /// pgbench on images with ext4 and XFS, beside a directory.
+    /// The throughput of pgbench on ext4 and XFS image files, compared with a plain directory.
     Pgbench,
-    /// The longest write during a snapshot of 10 GiB.
+    /// The highest write latency during a snapshot of a 10 GiB volume.
     Stall,
-    /// The bytes of a second backup, beside restic.
+    /// The size of an incremental backup, compared with restic's.
     Backup,
 }
 
@@ -67,8 +67,8 @@ pub fn run(runtime: &Runtime, options: &Options) -> Result<()> {
         boot(context, s3.as_ref()).inspect_err(|_| volumes::explain(context))?;
         for part in parts {
             let outcome = match part {
-                Part::Start => pods::start(runtime, context),
-                Part::Memory => pods::memory(context),
+                Part::Start => pods::measure_startup(runtime, context),
+                Part::Memory => pods::measure_memory(context),
                 Part::Pgbench => pgbench::run(context),
                 Part::Stall => files::stall(context, options.filled.into()),
                 Part::Backup => files::backup(context),

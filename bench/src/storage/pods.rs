@@ -16,7 +16,7 @@ use tokio::runtime::Runtime;
 use super::{IDLE, median, wait_for_pods};
 
 /// The target for the extra startup time of a pod with a new claim, compared to a pod with an emptyDir.
-const TARGET_LATER_MILLISECONDS: f64 = 250.0;
+const TARGET_DELAY_MILLISECONDS: f64 = 250.0;
 const TARGET_ANONYMOUS_MB: f64 = 5.0;
 const ROUNDS: usize = 15;
 const PODS_WITH_VOLUMES: usize = 10;
@@ -26,10 +26,10 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 const SETTLING_TIME: Duration = Duration::from_secs(10);
 const DEFAULT_NAMESPACE: Option<&str> = Some("default");
 
-pub fn start(runtime: &Runtime, context: &Context) -> Result<()> {
+pub fn measure_startup(runtime: &Runtime, context: &Context) -> Result<()> {
     let [plain, claimed] = runtime.block_on(start_in_turn(context))?.map(median);
     println!("a pod runs after {plain:.0} ms with an emptyDir, {claimed:.0} ms with a new claim; medians of {ROUNDS}");
-    line("later with a new claim of 1 GiB, ms", claimed - plain, TARGET_LATER_MILLISECONDS);
+    line("later with a new claim of 1 GiB, ms", claimed - plain, TARGET_DELAY_MILLISECONDS);
     Ok(())
 }
 
@@ -75,7 +75,7 @@ async fn time_to_running(client: &Client, changes: &mut Changes, name: &str, has
     }
 }
 
-pub fn memory(context: &Context) -> Result<()> {
+pub fn measure_memory(context: &Context) -> Result<()> {
     let before = anonymous_megabytes(context)?;
     let mut objects = Vec::new();
     for number in 0..PODS_WITH_VOLUMES {

@@ -1,9 +1,7 @@
 //! Watch fan-out benchmark: latency from one put to each of a thousand watchers.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
 use store_api::etcdserverpb as pb;
 use store_api::etcdserverpb::kv_client::KvClient;
 use store_api::etcdserverpb::watch_client::WatchClient;
@@ -36,7 +34,7 @@ pub async fn run(target: &Target, time: Duration) -> Result<Measurement, Failure
         streams.push(watch(channel, arrivals.clone()).await?);
     }
     let mut kv = KvClient::new(connections[0].clone());
-    let times = Arc::new(Mutex::new(Vec::new()));
+    let mut latencies = Vec::new();
     let start = Instant::now();
     while start.elapsed() < time {
         let put = pb::PutRequest { key: KEY.into(), value: vec![b'v'; 256].into(), ..Default::default() };
@@ -44,13 +42,12 @@ pub async fn run(target: &Target, time: Duration) -> Result<Measurement, Failure
         kv.put(put).await?;
         for _ in 0..STREAMS * WATCHERS_PER_STREAM {
             let Some(at) = tokio::time::timeout(Duration::from_secs(30), events.recv()).await? else { break };
-            times.lock().push(Instant::duration_since(&at, sent));
+            latencies.push(at.duration_since(sent));
         }
         tokio::time::sleep(PAUSE).await;
     }
     let took = start.elapsed();
-    let times = std::mem::take(&mut *times.lock());
-    Ok(Measurement::new(format!("{NAME}, {} watchers", STREAMS * WATCHERS_PER_STREAM), times, took))
+    Ok(Measurement::new(format!("{NAME}, {} watchers", STREAMS * WATCHERS_PER_STREAM), latencies, took))
 }
 
 /// Opens one gRPC stream with its watchers, and sends the arrival time of each event to `arrivals`. The stream stays

@@ -36,25 +36,28 @@ impl Measurement {
     /// Builds a row from per-operation latencies.
     pub fn new(name: String, mut times: Vec<Duration>, took: Duration) -> Self {
         times.sort_unstable();
-        let at = |percent: usize| times.get(times.len().saturating_sub(1) * percent / 100).copied().unwrap_or_default();
+        let percentile = |percent: usize| {
+            let index = times.len().saturating_sub(1) * percent / 100;
+            times.get(index).copied().unwrap_or_default()
+        };
         #[expect(clippy::cast_precision_loss, reason = "figures for people")]
         let rate = times.len() as f64 / took.as_secs_f64();
-        let p50 = at(50);
-        let p99 = at(99);
-        let max = at(100);
+        let p50 = percentile(50);
+        let p99 = percentile(99);
+        let max = percentile(100);
         Measurement { name, rate, p50, p99, max, cpu_micros_per_operation: None, syncs_per_second: None }
     }
 
     /// Formats the ratios of this row to that of another server.
     pub fn ratio(&self, other: &Measurement) -> String {
-        let times = |a: Duration, b: Duration| a.as_secs_f64() / b.as_secs_f64().max(1e-9);
+        let ratio = |a: Duration, b: Duration| a.as_secs_f64() / b.as_secs_f64().max(1e-9);
         format!(
             "{:<28} {:>9.2}x {:>8.2}x {:>8.2}x {:>8.2}x",
             "  ratio",
             self.rate / other.rate.max(1e-9),
-            times(self.p50, other.p50),
-            times(self.p99, other.p99),
-            times(self.max, other.max)
+            ratio(self.p50, other.p50),
+            ratio(self.p99, other.p99),
+            ratio(self.max, other.max)
         )
     }
 }
@@ -101,15 +104,15 @@ pub async fn run(
         times.extend(ended??);
     }
     let took = start.elapsed();
-    let mut figures = Measurement::new(format!("{}, {clients} clients", workload.name), times, took);
-    let operations = figures.rate * took.as_secs_f64();
+    let mut row = Measurement::new(format!("{}, {clients} clients", workload.name), times, took);
+    let operations = row.rate * took.as_secs_f64();
     if let (Some(before), Some(after)) = (cpu_before, target.cpu_seconds()?) {
-        figures.cpu_micros_per_operation = Some((after - before) * 1e6 / operations.max(1.0));
+        row.cpu_micros_per_operation = Some((after - before) * 1e6 / operations.max(1.0));
     }
     if let (Some(before), Some(after)) = (syncs_before, target.syncs().await) {
-        figures.syncs_per_second = Some((after - before) / took.as_secs_f64());
+        row.syncs_per_second = Some((after - before) / took.as_secs_f64());
     }
-    Ok(figures)
+    Ok(row)
 }
 
 async fn run_client(mut client: Client, workload: &'static Workload, until: Instant) -> Result<Vec<Duration>, Failure> {

@@ -26,7 +26,7 @@ use std::time::Duration;
 use clap::Parser;
 
 use load::Measurement;
-use target::{Folder, Target};
+use target::{Target, TempDir};
 use workload::{WORKLOADS, Workload};
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
@@ -76,10 +76,10 @@ struct Arguments {
 #[tokio::main]
 async fn main() -> Result<(), Failure> {
     let arguments = Arguments::parse();
-    let dir = Folder::new(&arguments.data)?;
+    let dir = TempDir::new(&arguments.data)?;
     let mut targets = Vec::new();
     for (index, (endpoint, pid)) in arguments.endpoints.iter().zip([arguments.pid, arguments.peer_pid]).enumerate() {
-        targets.push(Target::new(endpoint, pid, arguments.members, &dir.of(index)).await?);
+        targets.push(Target::new(endpoint, pid, arguments.members, &dir.data_dir(index)).await?);
     }
     let is_selected = |name: &str| arguments.only.is_empty() || arguments.only.iter().any(|only| only == name);
     if let Some(unknown) = arguments.only.iter().find(|only| !names().any(|name| name == *only)) {
@@ -97,18 +97,18 @@ async fn main() -> Result<(), Failure> {
         let mut rows = Vec::new();
         for target in &targets {
             rows.push(fanout::run(target, Duration::from_secs(arguments.seconds)).await?);
-            print(rows.last(), target);
+            print_last_row(&rows, target);
         }
-        ratio(&rows);
+        print_ratio(&rows);
     }
     if is_selected(longer::PUTS) {
         let mut rows = Vec::new();
         for target in &targets {
             rows.push(longer::puts(target, arguments.puts).await?);
-            print(rows.last(), target);
+            print_last_row(&rows, target);
             print_memory(target)?;
         }
-        ratio(&rows);
+        print_ratio(&rows);
     }
     // The availability benchmarks run only if they are requested by name or if members can be killed.
     let can_kill = arguments.members >= 3 && arguments.endpoints.iter().all(|e| e.starts_with("start:"));
@@ -116,7 +116,7 @@ async fn main() -> Result<(), Failure> {
     if should_run(availability::COST) {
         let time = Duration::from_secs(arguments.seconds);
         // The targets use the directories numbered from 0. The single-member clusters use the next free number.
-        let single_member_dir = dir.of(arguments.endpoints.len());
+        let single_member_dir = dir.data_dir(arguments.endpoints.len());
         for clients in &arguments.clients {
             availability::cost(&mut targets, &single_member_dir, *clients, time).await?;
         }
@@ -157,19 +157,19 @@ async fn compare(
         }
         rounds.sort_by(|a, b| a.rate.total_cmp(&b.rate));
         rows.push(rounds.swap_remove(rounds.len() / 2));
-        print(rows.last(), target);
+        print_last_row(&rows, target);
     }
-    ratio(&rows);
+    print_ratio(&rows);
     Ok(())
 }
 
-fn print(row: Option<&Measurement>, target: &Target) {
-    if let Some(row) = row {
+fn print_last_row(rows: &[Measurement], target: &Target) {
+    if let Some(row) = rows.last() {
         println!("{row}  {}", target.name);
     }
 }
 
-fn ratio(rows: &[Measurement]) {
+fn print_ratio(rows: &[Measurement]) {
     if let [first, second] = rows {
         println!("{}", first.ratio(second));
     }

@@ -72,21 +72,25 @@ fn free_port() -> Result<u16, Failure> {
 /// client port and peer port.
 fn commands(program: &str, dir: &Path, ports: &[(u16, u16)]) -> Vec<(Vec<String>, String)> {
     let url = |port: u16| format!("http://127.0.0.1:{port}");
-    let all: Vec<String> = ports.iter().enumerate().map(|(m, (_, peer))| format!("m{m}={}", url(*peer))).collect();
-    let member_command = |(m, (client, peer)): (usize, &(u16, u16))| {
+    let mut initial_cluster = Vec::new();
+    for (index, (_, peer)) in ports.iter().enumerate() {
+        initial_cluster.push(format!("m{index}={}", url(*peer)));
+    }
+    let mut commands = Vec::new();
+    for (index, (client, peer)) in ports.iter().enumerate() {
         let command = vec![
             program.to_owned(),
-            format!("--name=m{m}"),
-            format!("--data-dir={}", dir.join(format!("m{m}")).display()),
+            format!("--name=m{index}"),
+            format!("--data-dir={}", dir.join(format!("m{index}")).display()),
             format!("--listen-client-urls={}", url(*client)),
             format!("--advertise-client-urls={}", url(*client)),
             format!("--listen-peer-urls={}", url(*peer)),
             format!("--initial-advertise-peer-urls={}", url(*peer)),
-            format!("--initial-cluster={}", all.join(",")),
+            format!("--initial-cluster={}", initial_cluster.join(",")),
         ];
-        (command, url(*client))
-    };
-    ports.iter().enumerate().map(member_command).collect()
+        commands.push((command, url(*client)));
+    }
+    commands
 }
 
 impl Target {
@@ -291,9 +295,9 @@ async fn syncs(url: &str) -> Option<f64> {
 }
 
 /// A per-process temporary directory, removed on drop.
-pub struct Folder(PathBuf);
+pub struct TempDir(PathBuf);
 
-impl Folder {
+impl TempDir {
     /// Creates the directory under the given parent.
     ///
     /// # Errors
@@ -301,16 +305,16 @@ impl Folder {
     pub fn new(parent: &Path) -> Result<Self, Failure> {
         let path = parent.join(format!("store-bench-{}", std::process::id()));
         std::fs::create_dir_all(&path).map_err(|e| format!("{}: {e}", path.display()))?;
-        Ok(Folder(path))
+        Ok(TempDir(path))
     }
 
     /// Returns the data directory of a target.
-    pub fn of(&self, target: usize) -> PathBuf {
+    pub fn data_dir(&self, target: usize) -> PathBuf {
         self.0.join(target.to_string())
     }
 }
 
-impl Drop for Folder {
+impl Drop for TempDir {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_dir_all(&self.0) {
             eprintln!("{}: {error}", self.0.display());

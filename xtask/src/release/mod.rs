@@ -27,16 +27,17 @@ pub struct Options {
     /// The key that signs the upgrade manifests, from `cortenctl gen upgrade-key`.
     #[arg(long, value_name = "FILE")]
     key: PathBuf,
-    /// The directory to make.
+    /// The directory to create for the release's files. It must not exist yet.
     #[arg(long, value_name = "DIRECTORY", default_value = OUTPUT)]
     output: PathBuf,
     /// Build this board instead of all; can be repeated.
     #[arg(long = "board", value_name = "BOARD", value_parser = boards::names(), default_values = boards::names())]
     boards: Vec<String>,
-    /// Do not test the files, and require neither the long runs nor a finished changelog; the notes say so.
+    /// Skip the tests of the built files, and do not require the long-running tests to have passed or the changelog to
+    /// be finished. The release notes then mark the release as a draft.
     #[arg(long)]
     draft: bool,
-    /// Keep the build root of the last call, with its Debian packages and what it has compiled.
+    /// Reuse the chroot of the previous build, with its Debian packages and compiled code.
     #[arg(long)]
     resume: bool,
 }
