@@ -51,9 +51,15 @@ pub(crate) struct Connection {
     http: RwLock<Arc<Pool>>,
     /// The pool shared by all results of [`Connection::with_token`], which differ only in the `Authorization` header.
     token_pool: OnceLock<Arc<Pool>>,
-    /// The kubeconfig file, which is reloaded when it changes. A generation counts these reloads, and the number is the
-    /// generation from which the pool in `http` was built.
-    file: Option<(Reloading<Access>, AtomicU64)>,
+    file: Option<KubeconfigFile>,
+}
+
+/// A kubeconfig file that is reloaded when it changes. Each reload starts a new generation.
+#[derive(Debug)]
+struct KubeconfigFile {
+    contents: Reloading<Access>,
+    /// The latest generation for which [`Connection::pool`] has tried to build a pool.
+    used_generation: AtomicU64,
 }
 
 type Http = HttpClient<BoxCloneSyncService<Uri, MaybeHttpsStream<TokioIo<TcpStream>>, BoxError>, Full<Bytes>>;
@@ -97,19 +103,19 @@ impl Connection {
     /// Creates a connection that reloads its client certificate when the kubeconfig changes.
     pub fn from_kubeconfig(path: &Path) -> Result<Self, Error> {
         let owned = path.to_owned();
-        let file = Reloading::new(&[path], move || kubeconfig::load(&owned))?;
-        let first = Self::new(&file.current())?;
-        Ok(Connection { file: Some((file, AtomicU64::new(0))), ..first })
+        let contents = Reloading::new(&[path], move || kubeconfig::load(&owned))?;
+        let first = Self::new(&contents.current())?;
+        Ok(Connection { file: Some(KubeconfigFile { contents, used_generation: AtomicU64::new(0) }), ..first })
     }
 
     /// Returns the pool for a new request. A renewed certificate gets a new pool, because the server closes the old
     /// connections when their certificate expires.
     fn pool(&self) -> Arc<Pool> {
-        if let Some((file, used_generation)) = &self.file {
-            let generation = file.generation();
+        if let Some(KubeconfigFile { contents, used_generation }) = &self.file {
+            let generation = contents.generation();
             // `fetch_max` returns the previous value, so only one caller builds the pool for each generation.
             if used_generation.fetch_max(generation, Ordering::Relaxed) < generation {
-                match Pool::new(&file.current()) {
+                match Pool::new(&contents.current()) {
                     Ok(fresh) => *self.http.write() = fresh,
                     Err(error) => tracing::warn!(%error, "keeping the previous client certificate"),
                 }

@@ -135,22 +135,26 @@ impl Record {
         Record([&*id.namespace, &id.name, &id.uid].join("/").into())
     }
 
-    /// Splits the record into `[namespace, name]` and the UID. Neither a namespace nor a name can contain a slash.
-    fn parts(&self) -> ([&str; 2], &str) {
+    /// Splits the record into namespace, name and UID. Neither a namespace nor a name can contain a slash.
+    fn parts(&self) -> [&str; 3] {
         let mut parts = self.0.splitn(3, '/');
-        let [namespace, name, uid] = [(); 3].map(|()| parts.next().unwrap_or_default());
-        ([namespace, name], uid)
+        std::array::from_fn(|_| parts.next().unwrap_or_default())
+    }
+
+    fn namespace_and_name(&self) -> [&str; 2] {
+        let [namespace, name, _] = self.parts();
+        [namespace, name]
     }
 
     fn identity(&self) -> Identity {
-        let ([namespace, name], uid) = self.parts();
+        let [namespace, name, uid] = self.parts();
         Identity { namespace: namespace.into(), name: name.into(), uid: uid.into(), resource_version: Box::default() }
     }
 }
 
 impl PartialEq for Record {
     fn eq(&self, other: &Record) -> bool {
-        self.parts().0 == other.parts().0
+        self.namespace_and_name() == other.namespace_and_name()
     }
 }
 
@@ -158,7 +162,7 @@ impl Eq for Record {}
 
 impl Hash for Record {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.parts().0.hash(state);
+        self.namespace_and_name().hash(state);
     }
 }
 
@@ -167,7 +171,7 @@ impl Known {
     /// object.
     fn applied(&mut self, id: Identity) -> Option<Identity> {
         let old = self.0.replace(Record::new(&id))?;
-        let (_, uid) = old.parts();
+        let [_, _, uid] = old.parts();
         if *uid == *id.uid { None } else { Some(Identity { uid: uid.into(), ..id }) }
     }
 

@@ -38,7 +38,7 @@ struct Nulls<T>(T);
 #[derive(Clone, Copy)]
 enum ZeroValue {
     /// Null is passed on unchanged.
-    None,
+    Null,
     False,
     Zero,
     Text,
@@ -47,13 +47,16 @@ enum ZeroValue {
 }
 
 /// Wraps a visitor, and passes it the given zero value when the input is null.
-struct NullVisitor<V>(V, ZeroValue);
+struct NullVisitor<V> {
+    visitor: V,
+    zero: ZeroValue,
+}
 
 /// Implements `Deserializer` methods. Each row names a [`ZeroValue`] and the methods for which it replaces null.
 macro_rules! zero_values {
     ($($zero:ident: $($method:ident)*;)*) => {$($(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
-            self.0.deserialize_any(NullVisitor(visitor, ZeroValue::$zero))
+            self.0.deserialize_any(NullVisitor { visitor, zero: ZeroValue::$zero })
         }
     )*)*};
 }
@@ -62,9 +65,10 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Nulls<D> {
     type Error = D::Error;
 
     zero_values! {
-        None: deserialize_any;
+        Null: deserialize_any;
         False: deserialize_bool;
-        Zero: deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64 deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64
+        Zero: deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64
+            deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64
             deserialize_f32 deserialize_f64;
         Text: deserialize_str deserialize_string;
         List: deserialize_seq;
@@ -81,7 +85,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Nulls<D> {
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
-        self.0.deserialize_option(NullVisitor(visitor, ZeroValue::None))
+        self.0.deserialize_option(NullVisitor { visitor, zero: ZeroValue::Null })
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -90,11 +94,11 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Nulls<D> {
         variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, D::Error> {
-        self.0.deserialize_enum(name, variants, NullVisitor(visitor, ZeroValue::None))
+        self.0.deserialize_enum(name, variants, NullVisitor { visitor, zero: ZeroValue::Null })
     }
 
     fn deserialize_newtype_struct<V: Visitor<'de>>(self, name: &'static str, visitor: V) -> Result<V::Value, D::Error> {
-        self.0.deserialize_newtype_struct(name, NullVisitor(visitor, ZeroValue::None))
+        self.0.deserialize_newtype_struct(name, NullVisitor { visitor, zero: ZeroValue::Null })
     }
 
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
@@ -107,7 +111,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Nulls<D> {
 macro_rules! forward_visits {
     ($($method:ident $type:ty;)*) => {$(
         fn $method<E: Error>(self, value: $type) -> Result<V::Value, E> {
-            self.0.$method(value)
+            self.visitor.$method(value)
         }
     )*};
 }
@@ -116,7 +120,7 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for NullVisitor<V> {
     type Value = V::Value;
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.expecting(formatter)
+        self.visitor.expecting(formatter)
     }
 
     forward_visits! {
@@ -130,38 +134,38 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for NullVisitor<V> {
     }
 
     fn visit_unit<E: Error>(self) -> Result<V::Value, E> {
-        match self.1 {
-            ZeroValue::None => self.0.visit_unit(),
-            ZeroValue::False => self.0.visit_bool(false),
-            ZeroValue::Zero => self.0.visit_u64(0),
-            ZeroValue::Text => self.0.visit_str(""),
-            ZeroValue::List => self.0.visit_seq(SeqDeserializer::new(empty::<()>())),
-            ZeroValue::Map => self.0.visit_map(MapDeserializer::new(empty::<((), ())>())),
+        match self.zero {
+            ZeroValue::Null => self.visitor.visit_unit(),
+            ZeroValue::False => self.visitor.visit_bool(false),
+            ZeroValue::Zero => self.visitor.visit_u64(0),
+            ZeroValue::Text => self.visitor.visit_str(""),
+            ZeroValue::List => self.visitor.visit_seq(SeqDeserializer::new(empty::<()>())),
+            ZeroValue::Map => self.visitor.visit_map(MapDeserializer::new(empty::<((), ())>())),
         }
     }
 
     fn visit_none<E: Error>(self) -> Result<V::Value, E> {
-        self.0.visit_none()
+        self.visitor.visit_none()
     }
 
     fn visit_some<D: Deserializer<'de>>(self, source: D) -> Result<V::Value, D::Error> {
-        self.0.visit_some(Nulls(source))
+        self.visitor.visit_some(Nulls(source))
     }
 
     fn visit_newtype_struct<D: Deserializer<'de>>(self, source: D) -> Result<V::Value, D::Error> {
-        self.0.visit_newtype_struct(Nulls(source))
+        self.visitor.visit_newtype_struct(Nulls(source))
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, items: A) -> Result<V::Value, A::Error> {
-        self.0.visit_seq(Nulls(items))
+        self.visitor.visit_seq(Nulls(items))
     }
 
     fn visit_map<A: MapAccess<'de>>(self, fields: A) -> Result<V::Value, A::Error> {
-        self.0.visit_map(Nulls(fields))
+        self.visitor.visit_map(Nulls(fields))
     }
 
     fn visit_enum<A: EnumAccess<'de>>(self, variant: A) -> Result<V::Value, A::Error> {
-        self.0.visit_enum(variant)
+        self.visitor.visit_enum(variant)
     }
 }
 

@@ -15,19 +15,19 @@ pub struct Component {
     /// The name of Corten's program.
     pub name: &'static str,
     /// The tables that apply to the component. Some are shared with other components.
-    pub(crate) parts: &'static [&'static [Group]],
+    pub(crate) tables: &'static [&'static [Group]],
     /// A prefix, such as etcd's `experimental-`, that flags have only in some upstream versions.
     pub(crate) optional_prefix: &'static str,
 }
 
 impl Component {
-    pub(crate) const fn new(name: &'static str, parts: &'static [&'static [Group]]) -> Self {
-        Component { name, parts, optional_prefix: "" }
+    pub(crate) const fn new(name: &'static str, tables: &'static [&'static [Group]]) -> Self {
+        Component { name, tables, optional_prefix: "" }
     }
 
     /// Lists all rows of the component.
     pub fn settings(self) -> impl Iterator<Item = (Support, &'static Setting)> {
-        let groups = self.parts.iter().copied().flatten();
+        let groups = self.tables.iter().copied().flatten();
         groups.flat_map(|(support, settings)| settings.iter().map(|setting| (*support, setting)))
     }
 
@@ -75,17 +75,17 @@ impl Component {
         }
     }
 
-    /// Returns those fields of a configuration file that the component follows, and logs warnings about the others.
+    /// Returns those fields of a configuration file that the component acts on, and logs warnings about the others.
     ///
     /// # Errors
     /// The first error of [`Component::judge_field`].
     pub fn followed_fields(self, document: &Value) -> Result<Value, SettingError> {
-        self.followed_below("", document)
+        self.filter_section("", document)
     }
 
     /// Filters one mapping of the file recursively. `prefix` is the mapping's path with a trailing dot, or empty at the
     /// top.
-    fn followed_below(self, prefix: &str, section: &Value) -> Result<Value, SettingError> {
+    fn filter_section(self, prefix: &str, section: &Value) -> Result<Value, SettingError> {
         let mut followed = Map::new();
         for (name, value) in section.as_object().into_iter().flatten() {
             let path = format!("{prefix}{name}");
@@ -97,7 +97,7 @@ impl Component {
                     }
                 }
                 Ok(None) => {
-                    let nested = self.followed_below(&format!("{path}."), value)?;
+                    let nested = self.filter_section(&format!("{path}."), value)?;
                     if nested != Value::Object(Map::new()) {
                         followed.insert(name.clone(), nested);
                     }

@@ -124,12 +124,20 @@ pub fn support(key: &str, value: &str) -> Option<Support> {
     let is_listed = |list: &str| {
         list.split_ascii_whitespace().any(|entry| match entry.split_once('=') {
             Some((listed, harmless)) => listed == name && harmless.eq_ignore_ascii_case(&value.replace(' ', "")),
-            None => entry.strip_suffix('*').map_or(entry == name, |start| name.starts_with(start)),
+            None => match entry.strip_suffix('*') {
+                Some(prefix) => name.starts_with(prefix),
+                None => entry == name,
+            },
         })
     };
     if key.starts_with(NGINX_PREFIX) {
         // The first matching row applies, so a supported name takes precedence over a prefix in `Ignored`.
-        return Some(NGINX.iter().find(|(_, names)| is_listed(names)).map_or(Support::FailsClosed, |row| row.0));
+        for (support, names) in NGINX {
+            if is_listed(names) {
+                return Some(support);
+            }
+        }
+        return Some(Support::FailsClosed);
     }
     if is_listed(ALLOW_ALL) {
         return None;
@@ -139,7 +147,8 @@ pub fn support(key: &str, value: &str) -> Option<Support> {
     match OTHERS.iter().find(|(domains, _)| domains.split_ascii_whitespace().any(is_within)) {
         Some((_, harmless)) if is_listed(harmless) => Some(Support::Ignored),
         Some(_) => Some(Support::FailsClosed),
-        None => is_listed(RESTRICTIONS).then_some(Support::FailsClosed),
+        None if is_listed(RESTRICTIONS) => Some(Support::FailsClosed),
+        None => None,
     }
 }
 

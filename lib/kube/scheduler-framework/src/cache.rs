@@ -67,10 +67,12 @@ impl Cache {
             let mut order = Vec::new();
             // Each round takes one node from every zone, and drops the zones that have run out.
             while !zones.is_empty() {
-                zones.retain(|_, zone| {
-                    order.extend(zone.pop_front().map(|(_, slot)| slot));
-                    !zone.is_empty()
-                });
+                for zone in zones.values_mut() {
+                    if let Some((_, slot)) = zone.pop_front() {
+                        order.push(slot);
+                    }
+                }
+                zones.retain(|_, zone| !zone.is_empty());
             }
             self.order = order;
         }
@@ -141,8 +143,9 @@ impl Cache {
     pub fn set_namespace(&mut self, name: &str, labels: Option<Labels>) {
         let changed = match labels {
             Some(labels) => {
-                let old = self.namespaces.insert(name.into(), Arc::new(labels));
-                old.as_deref() != self.namespaces.get(name).map(|new| &**new)
+                let new = Arc::new(labels);
+                let old = self.namespaces.insert(name.into(), Arc::clone(&new));
+                old != Some(new)
             }
             None => self.namespaces.remove(name).is_some(),
         };

@@ -150,7 +150,10 @@ pub fn start(client: &Client, with_workloads: bool) -> (mpsc::Receiver<Update>, 
     let mut tasks = JoinSet::new();
     macro_rules! watch {
         ($($resource:expr, $field_selector:expr, $update:expr;)*) => {
-            $(tasks.spawn(task::lasting(&format!("watch: {}", $resource.plural), follow(client.clone(), $resource, $field_selector, sender.clone(), $update)));)*
+            $(
+                let watching = follow(client.clone(), $resource, $field_selector, sender.clone(), $update);
+                tasks.spawn(task::lasting(&format!("watch: {}", $resource.plural), watching));
+            )*
         };
     }
     watch! {

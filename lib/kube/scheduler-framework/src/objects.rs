@@ -31,7 +31,7 @@ pub struct Owner {
 
 /// Declares a struct with the parts of a kind that the scheduler reads: `metadata` and the given fields. All fields may
 /// be missing from the JSON.
-macro_rules! part {
+macro_rules! partial_object {
     ($(#[$doc:meta])* $name:ident { $($(#[$attribute:meta])* $field:ident: $type:ty,)* }) => {
         $(#[$doc])*
         #[derive(Clone, Debug, Default, Deserialize)]
@@ -49,7 +49,7 @@ macro_rules! part {
     };
 }
 
-part! {
+partial_object! {
     PodObject { spec: PodSpec, status: PodStatus, }
 }
 
@@ -180,7 +180,7 @@ pub struct Condition {
     pub message: Box<str>,
 }
 
-part! {
+partial_object! {
     NodeObject { spec: NodeSpec, status: NodeStatus, }
 }
 
@@ -213,11 +213,11 @@ pub struct Image {
     pub size_bytes: i64,
 }
 
-part! {
+partial_object! {
     NamespaceObject {}
 }
 
-part! {
+partial_object! {
     /// An object that selects pods by `spec.selector`: Services, ReplicaSets, StatefulSets, ReplicationControllers.
     SelectingObject { spec: SelectingSpec, }
 }
@@ -228,7 +228,7 @@ pub struct SelectingSpec {
     pub selector: Value,
 }
 
-part! {
+partial_object! {
     /// A PodDisruptionBudget.
     BudgetObject { spec: SelectingSpec, status: BudgetStatus, }
 }
@@ -240,9 +240,9 @@ pub struct BudgetStatus {
     pub disrupted_pods: Map<String, Value>,
 }
 
-part! {
+partial_object! {
     /// A PersistentVolumeClaim.
-    ClaimObject { spec: ClaimSpec, status: ClaimStatus, }
+    ClaimObject { spec: ClaimSpec, status: StorageStatus, }
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -260,13 +260,13 @@ pub struct ClaimSpec {
 /// The status of a PersistentVolumeClaim or a PersistentVolume.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-pub struct ClaimStatus {
+pub struct StorageStatus {
     pub phase: Box<str>,
 }
 
-part! {
+partial_object! {
     /// A PersistentVolume.
-    VolumeObject { spec: VolumeSpec, status: ClaimStatus, }
+    VolumeObject { spec: VolumeSpec, status: StorageStatus, }
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -298,7 +298,7 @@ pub struct CsiSource {
     pub volume_handle: Box<str>,
 }
 
-part! {
+partial_object! {
     /// A StorageClass.
     ClassObject {
         provisioner: Box<str>,
@@ -307,7 +307,7 @@ part! {
     }
 }
 
-part! {
+partial_object! {
     CsiDriverObject { spec: CsiDriverSpec, }
 }
 
@@ -318,7 +318,7 @@ pub struct CsiDriverSpec {
     pub prevent_pod_scheduling_if_missing: bool,
 }
 
-part! {
+partial_object! {
     /// A CSIStorageCapacity.
     CapacityObject {
         storage_class_name: Box<str>,
@@ -328,7 +328,7 @@ part! {
     }
 }
 
-part! {
+partial_object! {
     CsiNodeObject { spec: CsiNodeSpec, }
 }
 
@@ -353,11 +353,11 @@ pub struct Allocatable {
     pub count: Option<i64>,
 }
 
-part! {
+partial_object! {
     ResourceClaimObject { spec: Value, status: Value, }
 }
 
-part! {
+partial_object! {
     /// A DeviceTaintRule.
     TaintRuleObject { spec: TaintRuleSpec, }
 }
@@ -398,7 +398,7 @@ pub struct DeviceClassSpec {
     pub config: Vec<Value>,
 }
 
-part! {
+partial_object! {
     /// A ResourceSlice.
     SliceObject { spec: SliceSpec, }
 }

@@ -76,7 +76,7 @@ impl Model {
     }
 
     /// Counts the pods in the domain of `node` for which `counts` is true.
-    fn in_domain(&self, node: &Value, key: &str, counts: impl Fn(&Value) -> bool) -> i64 {
+    fn count_pods(&self, node: &Value, key: &str, counts: impl Fn(&Value) -> bool) -> i64 {
         let pods = self.domain(node, key).flat_map(|n| self.pods_on(n["metadata"]["name"].as_str().unwrap()));
         i64::try_from(pods.filter(|pod| counts(pod)).count()).unwrap()
     }
@@ -107,27 +107,28 @@ impl Model {
         if !array(pod, terms).all(has_label) {
             return false;
         }
-        let here = |term: &Value| self.in_domain(node, term["topologyKey"].as_str().unwrap(), matches_all) > 0;
+        let matches_here = |term: &Value| self.count_pods(node, term["topologyKey"].as_str().unwrap(), matches_all) > 0;
         // If no pod matches anywhere, a pod that matches its own terms may start the group on any node.
         let matches_anywhere = || {
             self.nodes.values().any(|n| {
-                array(pod, terms).any(|term| self.in_domain(n, term["topologyKey"].as_str().unwrap(), matches_all) > 0)
+                let mut keys = array(pod, terms).map(|term| term["topologyKey"].as_str().unwrap());
+                keys.any(|key| self.count_pods(n, key, matches_all) > 0)
             })
         };
-        array(pod, terms).all(here) || (!matches_anywhere() && matches_all(pod))
+        array(pod, terms).all(matches_here) || (!matches_anywhere() && matches_all(pod))
     }
 
     fn satisfies_anti_affinity(&self, pod: &Value, node: &Value) -> bool {
         let terms = "/spec/affinity/podAntiAffinity/requiredDuringSchedulingIgnoredDuringExecution";
         let has_match = |term: &Value| {
-            self.in_domain(node, term["topologyKey"].as_str().unwrap(), |other| self.matches(term, pod, other)) > 0
+            self.count_pods(node, term["topologyKey"].as_str().unwrap(), |other| self.matches(term, pod, other)) > 0
         };
         // Anti-affinity is symmetric: the terms of an existing pod also keep the new pod out of the domain.
         let repels = |existing: &Value| {
             array(existing, terms).any(|term| {
-                let at = existing["spec"]["nodeName"].as_str().unwrap();
+                let host = existing["spec"]["nodeName"].as_str().unwrap();
                 let key = term["topologyKey"].as_str().unwrap();
-                self.domain(node, key).any(|n| n["metadata"]["name"] == at) && self.matches(term, existing, pod)
+                self.domain(node, key).any(|n| n["metadata"]["name"] == host) && self.matches(term, existing, pod)
             })
         };
         !array(pod, terms).any(has_match) && !self.pods.values().any(repels)
@@ -141,7 +142,7 @@ impl Model {
     }
 
     /// Counts the matching pods in each domain of a constraint.
-    fn domains(&self, pod: &Value, constraint: &Value) -> BTreeMap<String, i64> {
+    fn domain_counts(&self, pod: &Value, constraint: &Value) -> BTreeMap<String, i64> {
         // A node is eligible only if it has the topology labels of all constraints with the same `whenUnsatisfiable`.
         let alike = |c: &&Value| c["whenUnsatisfiable"] == constraint["whenUnsatisfiable"];
         let keys: Vec<&str> = array(pod, "/spec/topologySpreadConstraints")
@@ -172,12 +173,12 @@ impl Model {
             let Some(domain) = node["metadata"]["labels"][constraint["topologyKey"].as_str().unwrap()].as_str() else {
                 return false;
             };
-            let counts = self.domains(pod, constraint);
+            let counts = self.domain_counts(pod, constraint);
             // With fewer domains than `minDomains`, the global minimum counts as 0.
             let has_too_few_domains = (counts.len() as i64) < constraint["minDomains"].as_i64().unwrap_or(1);
             let fewest = if has_too_few_domains { 0 } else { counts.values().copied().min().unwrap_or(0) };
-            let itself = i64::from(selects(&constraint["labelSelector"], &pod["metadata"]["labels"]));
-            counts.get(domain).copied().unwrap_or(0) + itself - fewest <= constraint["maxSkew"].as_i64().unwrap()
+            let self_match = i64::from(selects(&constraint["labelSelector"], &pod["metadata"]["labels"]));
+            counts.get(domain).copied().unwrap_or(0) + self_match - fewest <= constraint["maxSkew"].as_i64().unwrap()
         })
     }
 
@@ -191,13 +192,13 @@ impl Model {
                 for preferred_term in array(pod, &format!("/spec/affinity/{kind}/{preferred}")) {
                     let term = &preferred_term["podAffinityTerm"];
                     let key = term["topologyKey"].as_str().unwrap();
-                    let found = self.in_domain(node, key, |other| self.matches(term, pod, other));
+                    let found = self.count_pods(node, key, |other| self.matches(term, pod, other));
                     sum += sign * preferred_term["weight"].as_i64().unwrap() * found;
                 }
                 for existing in self.pods.values() {
-                    let at = existing["spec"]["nodeName"].as_str().unwrap();
+                    let host = existing["spec"]["nodeName"].as_str().unwrap();
                     let applies = |term: &Value| {
-                        self.domain(node, term["topologyKey"].as_str().unwrap()).any(|n| n["metadata"]["name"] == at)
+                        self.domain(node, term["topologyKey"].as_str().unwrap()).any(|n| n["metadata"]["name"] == host)
                             && self.matches(term, existing, pod)
                     };
                     for preferred_term in array(existing, &format!("/spec/affinity/{kind}/{preferred}")) {
@@ -241,7 +242,7 @@ impl Model {
             for c in &soft {
                 let domains: BTreeSet<String> =
                     feasible.iter().filter(|n| scored(n)).filter_map(|n| label(n, c)).collect();
-                let here = self.domains(pod, c).get(&label(node, c).unwrap()).copied().unwrap_or(0);
+                let here = self.domain_counts(pod, c).get(&label(node, c).unwrap()).copied().unwrap_or(0);
                 // Upstream weights the pods by ln(domains + 2), and adds `maxSkew - 1` to soften the differences.
                 sum += here as f64 * ((domains.len() + 2) as f64).ln() + (c["maxSkew"].as_i64().unwrap() - 1) as f64;
             }
@@ -262,15 +263,17 @@ impl Model {
 }
 
 /// Generates random objects. The sets of names and labels are small, so that selectors often match.
-struct Random(SmallRng);
+struct Random {
+    rng: SmallRng,
+}
 
 impl Random {
     fn one_of<'a>(&mut self, of: &[&'a str]) -> &'a str {
-        of[self.0.random_range(0..of.len())]
+        of[self.rng.random_range(0..of.len())]
     }
 
     fn chance(&mut self, p: f64) -> bool {
-        self.0.random_bool(p)
+        self.rng.random_bool(p)
     }
 
     fn node(&mut self, name: &str) -> Value {
@@ -280,12 +283,12 @@ impl Random {
         }
         let taints = if self.chance(0.2) { json!([{"key": "k", "effect": "NoSchedule"}]) } else { json!([]) };
         json!({"metadata": {"name": name, "labels": labels}, "spec": {"taints": taints},
-               "status": {"allocatable": {"cpu": self.0.random_range(4..12), "memory": "64Gi", "pods": 110}}})
+               "status": {"allocatable": {"cpu": self.rng.random_range(4..12), "memory": "64Gi", "pods": 110}}})
     }
 
     fn selector(&mut self) -> Value {
         let app = self.one_of(&["x", "y"]);
-        match self.0.random_range(0..3) {
+        match self.rng.random_range(0..3) {
             0 => json!({"matchLabels": {"app": app}}),
             1 => json!({"matchExpressions": [{"key": "app", "operator": "NotIn", "values": [app]}]}),
             _ => json!({"matchExpressions": [{"key": "tier", "operator": "Exists"}]}),
@@ -295,7 +298,7 @@ impl Random {
     fn term(&mut self) -> Value {
         let key = self.one_of(&["zone", "kubernetes.io/hostname"]);
         let mut term = json!({"topologyKey": key, "labelSelector": self.selector()});
-        match self.0.random_range(0..4) {
+        match self.rng.random_range(0..4) {
             0 => term["namespaces"] = json!([self.one_of(&["m", "n"])]),
             1 => term["namespaceSelector"] = json!({"matchLabels": {"team": self.one_of(&["red", "blue"])}}),
             2 => term["namespaceSelector"] = json!({}),
@@ -309,7 +312,7 @@ impl Random {
         if self.chance(0.3) {
             labels["tier"] = "front".into();
         }
-        let mut spec = json!({"containers": [{"resources": {"requests": {"cpu": self.0.random_range(0..3)}}}]});
+        let mut spec = json!({"containers": [{"resources": {"requests": {"cpu": self.rng.random_range(0..3)}}}]});
         if self.chance(0.3) {
             spec["nodeSelector"] = json!({"disk": self.one_of(&["ssd", "hdd"])});
         }
@@ -318,16 +321,16 @@ impl Random {
         }
         for kind in ["podAffinity", "podAntiAffinity"] {
             if self.chance(0.15) {
-                let terms: Vec<Value> = (0..self.0.random_range(1..3)).map(|_| self.term()).collect();
+                let terms: Vec<Value> = (0..self.rng.random_range(1..3)).map(|_| self.term()).collect();
                 spec["affinity"][kind]["requiredDuringSchedulingIgnoredDuringExecution"] = terms.into();
             }
             if self.chance(0.25) {
-                let preferred = json!({"weight": self.0.random_range(1..50), "podAffinityTerm": self.term()});
+                let preferred = json!({"weight": self.rng.random_range(1..50), "podAffinityTerm": self.term()});
                 spec["affinity"][kind]["preferredDuringSchedulingIgnoredDuringExecution"] = json!([preferred]);
             }
         }
         if self.chance(0.4) {
-            let constraints: Vec<Value> = (0..self.0.random_range(1..3)).map(|_| self.constraint()).collect();
+            let constraints: Vec<Value> = (0..self.rng.random_range(1..3)).map(|_| self.constraint()).collect();
             spec["topologySpreadConstraints"] = constraints.into();
         }
         json!({"metadata": {"name": name, "uid": name, "namespace": self.one_of(&["m", "n"]), "labels": labels}, "spec": spec})
@@ -335,12 +338,12 @@ impl Random {
 
     fn constraint(&mut self) -> Value {
         let mut constraint = json!({
-            "maxSkew": self.0.random_range(1..3), "topologyKey": self.one_of(&["zone", "kubernetes.io/hostname"]),
+            "maxSkew": self.rng.random_range(1..3), "topologyKey": self.one_of(&["zone", "kubernetes.io/hostname"]),
             "whenUnsatisfiable": self.one_of(&["DoNotSchedule", "ScheduleAnyway"]), "labelSelector": self.selector(),
             "nodeAffinityPolicy": self.one_of(&["Honor", "Ignore"]), "nodeTaintsPolicy": self.one_of(&["Honor", "Ignore"]),
         });
         if constraint["whenUnsatisfiable"] == "DoNotSchedule" && self.chance(0.3) {
-            constraint["minDomains"] = self.0.random_range(1..5).into();
+            constraint["minDomains"] = self.rng.random_range(1..5).into();
         }
         constraint
     }
@@ -380,30 +383,30 @@ impl Both {
     fn change_something(&mut self, random: &mut Random) {
         let pods: Vec<String> = self.model.pods.keys().cloned().collect();
         let names: Vec<String> = self.model.nodes.keys().cloned().collect();
-        let any = |random: &mut Random, list: &[String]| list[random.0.random_range(0..list.len())].clone();
-        match random.0.random_range(0..6) {
+        let pick = |random: &mut Random, list: &[String]| list[random.rng.random_range(0..list.len())].clone();
+        match random.rng.random_range(0..6) {
             0 if !pods.is_empty() => {
-                let name = any(random, &pods);
+                let name = pick(random, &pods);
                 self.model.pods.remove(&name);
                 self.cache.forget_pod(&name);
             }
             1 if !pods.is_empty() => {
-                let mut pod = self.model.pods[&any(random, &pods)].clone();
+                let mut pod = self.model.pods[&pick(random, &pods)].clone();
                 pod["metadata"]["labels"]["app"] = random.one_of(&["x", "y"]).into();
                 self.set_pod(pod);
             }
             2 if !pods.is_empty() => {
-                let mut pod = self.model.pods[&any(random, &pods)].clone();
+                let mut pod = self.model.pods[&pick(random, &pods)].clone();
                 pod["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
                 self.set_pod(pod);
             }
             3 => {
-                let name = any(random, &names);
+                let name = pick(random, &names);
                 let node = random.node(&name);
                 self.set_node(node);
             }
             4 if names.len() > 2 => {
-                let name = any(random, &names);
+                let name = pick(random, &names);
                 self.model.nodes.remove(&name);
                 self.cache.remove_node(&name);
                 // The model cannot have pods on a missing node, so delete the node's pods as well.
@@ -452,11 +455,11 @@ impl Both {
 #[test]
 fn decisions_agree_with_the_reference_model() {
     for seed in 0..60 {
-        let mut random = Random(SmallRng::seed_from_u64(seed));
+        let mut random = Random { rng: SmallRng::seed_from_u64(seed) };
         let mut both = Both { model: Model::default(), cache: Cache::default(), specs: SpecInterner::default() };
         both.set_namespace("m", json!({"team": "red"}));
         both.set_namespace("n", json!({"team": "blue"}));
-        for number in 0..random.0.random_range(2..9) {
+        for number in 0..random.rng.random_range(2..9) {
             let node = random.node(&format!("n{number}"));
             both.set_node(node);
         }

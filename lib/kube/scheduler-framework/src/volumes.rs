@@ -150,7 +150,7 @@ fn is_reserved_for(volume: &Volume, claim: &Meta) -> bool {
 }
 
 fn is_older(metadata: &Meta, version: u64) -> bool {
-    metadata.resource_version.parse().is_ok_and(|own: u64| own < version)
+    metadata.resource_version.parse().is_ok_and(|cached: u64| cached < version)
 }
 
 fn check_node_affinity(volume: &Volume, node: &Node) -> Result<(), BindingError> {
@@ -458,7 +458,10 @@ impl Volumes {
         written: &WrittenVersions,
         node: &Node,
     ) -> Result<bool, BindingError> {
-        let find = |key: &ClaimKey| self.claims.get(key).ok_or_else(|| BindingError::ClaimNotFound(key.1.clone()));
+        let find = |key: &ClaimKey| {
+            let (_namespace, name) = key;
+            self.claims.get(key).ok_or_else(|| BindingError::ClaimNotFound(name.clone()))
+        };
         let mut all_bound = true;
         for ((name, key), version) in pod_volumes.static_bindings.iter().zip(&written.volumes) {
             let claim = find(key)?;
@@ -474,7 +477,7 @@ impl Volumes {
             let is_current = !is_older(&claim.metadata, *version);
             // A provisioner that fails removes the annotation, so that another node can be selected.
             if is_current && label(&claim.metadata.annotations, SELECTED_NODE) != Some(&node.name) {
-                return Err(BindingError::ProvisioningFailed(key.1.clone()));
+                return Err(BindingError::ProvisioningFailed(claim.metadata.name.clone()));
             }
             all_bound &= is_current && self.is_bound_for(claim, node)?;
         }

@@ -26,7 +26,7 @@ impl<'a> Plan<'a> {
     pub(super) fn host(&mut self, name: &str, Claims { ingresses, entries }: Claims<'a>) -> Host<'a> {
         let (canaries, entries): (Vec<_>, Vec<_>) =
             entries.into_iter().partition(|entry| self.ingresses[entry.ingress].annotations.canary.is_some());
-        let owners = self.owners(name, &entries);
+        let owners = self.path_owners(name, &entries);
         let canaries = self.canaries(name, canaries, &owners);
         // The host's Ingresses, without canaries.
         let members = || {
@@ -107,7 +107,7 @@ impl<'a> Plan<'a> {
     }
 
     /// Returns the owner of each path, which is its first entry, and reports later entries as conflicts.
-    fn owners(&mut self, host: &str, entries: &[Entry<'a>]) -> ByPath<'a> {
+    fn path_owners(&mut self, host: &str, entries: &[Entry<'a>]) -> ByPath<'a> {
         let mut owners = ByPath::new();
         for entry in entries {
             let owner = owners.entry((entry.path, entry.path_type)).or_insert(*entry).ingress;
@@ -124,18 +124,22 @@ impl<'a> Plan<'a> {
     fn canaries(&mut self, host: &str, mut entries: Vec<Entry<'a>>, owners: &ByPath<'a>) -> ByPath<'a> {
         entries.retain(|entry| {
             let is_restricted = |entry: &Entry<'_>| self.ingresses[entry.ingress].annotations.access.is_restricted();
-            let fault = match owners.get(&(entry.path, entry.path_type)) {
-                _ if self.ingresses[entry.ingress].is_closed => "is closed, so the main Ingress keeps its requests",
-                None => "has no main Ingress with the same host, path and pathType",
-                Some(main) if is_restricted(entry) && !is_restricted(main) => "is restricted, unlike its main Ingress",
-                Some(_) => return true,
+            let main = owners.get(&(entry.path, entry.path_type));
+            let fault = if self.ingresses[entry.ingress].is_closed {
+                "is closed, so the main Ingress keeps its requests"
+            } else if main.is_none() {
+                "has no main Ingress with the same host, path and pathType"
+            } else if is_restricted(entry) && !main.is_some_and(is_restricted) {
+                "is restricted, unlike its main Ingress"
+            } else {
+                return true;
             };
             let fault = format!("the canary for {host}{} {fault}", entry.path);
             self.ingresses[entry.ingress].findings.insert(Finding::ignored("UnusedCanary", &fault));
             false
         });
         // If a path has several canaries, the first one wins.
-        self.owners(host, &entries)
+        self.path_owners(host, &entries)
     }
 
     /// Adds aliases and the hosts that only redirect from or to `www` (`BuildRedirects`). A name that a rule already
@@ -148,7 +152,7 @@ impl<'a> Plan<'a> {
                 continue;
             }
             let namespace = meta::namespace(ingress.object);
-            // `self.owners` decides which namespaces may use a host name. It is unrelated to the owners of paths.
+            // `self.owners` decides which namespaces may use a host name.
             let is_admitted = |name: &str| self.owners.admits(name, namespace);
             // Aliases apply only to the host of the Ingress's first rule.
             let first_host = ingress.hosts().next().filter(|name| is_admitted(name));

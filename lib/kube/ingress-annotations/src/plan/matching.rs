@@ -177,8 +177,11 @@ impl Plan<'_> {
             let steps = self.steps.entry(meta::namespace(ingress.object)).or_default();
             // Guarded paths that are longer than the pattern already come before it. Among the remaining guarded paths,
             // find the shortest one that the pattern shadows.
-            let mut shorter = guarded.iter().take_while(|(path, _)| path.len() <= location.path.len());
-            let shadowed = shorter.find(|(_, prefix)| {
+            let mut shadowed = None;
+            for &(path, prefix) in &guarded {
+                if path.len() > location.path.len() {
+                    break;
+                }
                 // A pattern yields only to a guarded path that is more specific, so the guarded prefix must extend the
                 // pattern's prefix. The prefix `/`, of length 1, covers the whole host and is never more specific.
                 let needs_search = prefix.len() > pattern_prefix.len().max(1)
@@ -187,9 +190,12 @@ impl Plan<'_> {
                         .is_some_and(|common| common.eq_ignore_ascii_case(pattern_prefix));
                 // Without a search, the string comparison counts as one step plus one for every 16 bytes.
                 *steps += if needs_search { regex.steps(prefix.as_bytes()) } else { 1 + pattern_prefix.len() / 16 };
-                *steps > MAX_ORDER_STEPS || (needs_search && regex.is_match_unthrottled(prefix.as_bytes()))
-            });
-            let Some((path, _)) = shadowed else { continue };
+                if *steps > MAX_ORDER_STEPS || (needs_search && regex.is_match_unthrottled(prefix.as_bytes())) {
+                    shadowed = Some(path);
+                    break;
+                }
+            }
+            let Some(path) = shadowed else { continue };
             // Rank the pattern just below the shadowed path: one byte shorter, and first among the paths of that
             // length.
             location.precedence = Precedence::Length(path.len() - 1, char::MAX.into());

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::Plan;
 
 fn plan(ingresses: &[Value]) -> Plan<'_> {
+    // The plan borrows its `Owners` and `Patterns`, so empty ones are leaked to outlive this function.
     Plan::new(ingresses.iter().map(|object| (object, "nginx")), Box::leak(Box::default()), Box::leak(Box::default()))
 }
 
@@ -16,15 +17,15 @@ fn ingress(annotations: &[(&str, &str)]) -> Value {
     json!({"metadata": {"annotations": annotations}, "spec": {"rules": [{"host": "a.test"}]}})
 }
 
-/// Returns the comma-separated list `{start}0,{start}1,…` with `count` items.
-fn names(start: &str, count: usize) -> String {
-    (0..count).map(|number| format!("{start}{number}")).collect::<Vec<_>>().join(",")
+/// Returns the comma-separated list `{prefix}0,{prefix}1,…` with `count` items.
+fn names(prefix: &str, count: usize) -> String {
+    (0..count).map(|number| format!("{prefix}{number}")).collect::<Vec<_>>().join(",")
 }
 
 #[test]
 fn the_ingresses_of_a_host_share_its_limit_of_aliases() {
     // The second Ingress exceeds the limit of 100. The third repeats the first one's aliases, which adds nothing.
-    let ingresses = ["a", "b", "a"].map(|start| ingress(&[("server-alias", names(start, 60).as_str())]));
+    let ingresses = ["a", "b", "a"].map(|prefix| ingress(&[("server-alias", names(prefix, 60).as_str())]));
     let plan = plan(&ingresses);
     assert_eq!(plan.hosts["a.test"].aliases.len(), 100);
     assert_eq!(plan.ingresses.iter().map(|each| each.findings.len()).collect::<Vec<_>>(), [0, 1, 0]);
@@ -44,9 +45,9 @@ fn patterns_that_are_too_many_to_compare_go_after_the_restricted_paths() {
     // Ingress 0 has 200 regular expressions as paths, and Ingress 1 has 1,000 paths with an access restriction. The
     // planner checks whether a pattern could match a restricted path. Patterns that begin with `/open` cannot, and need
     // no search. The other patterns are searched against each path, which exceeds the limit `MAX_ORDER_STEPS`.
-    for (start, is_over_budget) in [("/open", false), ("/", true)] {
+    for (prefix, is_over_budget) in [("/open", false), ("/", true)] {
         let mut ingresses = [ingress(&[("use-regex", "true")]), ingress(&[("denylist-source-range", "192.0.2.1")])];
-        let paths = [names(&format!("{start}(first|second)/[a-z]+/page"), 200), names("/restricted/area", 1000)];
+        let paths = [names(&format!("{prefix}(first|second)/[a-z]+/page"), 200), names("/restricted/area", 1000)];
         for (ingress, paths) in ingresses.iter_mut().zip(paths) {
             ingress["spec"]["rules"][0]["http"]["paths"] = paths.split(',').map(|path| json!({"path": path})).collect();
         }

@@ -59,7 +59,7 @@ impl<'a> Counters<'a> {
     }
 
     /// Tells whether all the counters exist and have these amounts left.
-    pub fn cover(&self, slice: &'a SliceObject, amounts: &'a [Amount]) -> bool {
+    pub fn has_enough(&self, slice: &'a SliceObject, amounts: &'a [Amount]) -> bool {
         amounts.iter().all(|amount| self.0.get(&amount.key(slice)).is_some_and(|left| *left >= amount.value))
     }
 

@@ -12,7 +12,7 @@ use rand::{Rng, SeedableRng};
 use serde_json::{Value, json};
 
 use super::Reservation;
-use super::tests::{claim, exactly, node_a, on_a, user};
+use super::tests::{claim, exactly, node_a, on_a, pod_using};
 use crate::cache::Cache;
 use crate::objects::DeviceClassObject;
 use crate::testing::{cluster, node};
@@ -178,7 +178,7 @@ impl Model {
             kinds.extend(vec![kind; count]);
         }
         let names: Vec<&str> = names.iter().map(String::as_str).collect();
-        let reservations = cache.devices.reservations(&user(&names), &node_a(cache));
+        let reservations = cache.devices.reservations(&pod_using(&names), &node_a(cache));
         assert_eq!(reservations.is_some(), self.has_room(&self.held(), &kinds), "{kinds:?}");
         let Some(reservations) = reservations else { return };
         let given: Vec<&str> = reservations.iter().flat_map(indexes).map(|index| self.devices[index].0).collect();

@@ -74,12 +74,12 @@ impl Devices {
         // A resource that the node lists as allocatable does not come from a claim.
         for resource in pod.spec.requests.scalar_resources.keys().filter(|name| node.allocatable.get(name) == 0) {
             let Some(class) = self.class_of(resource) else { continue };
-            let (resource_requests, users) = plan(containers, resource);
+            let (resource_requests, assignments) = plan(containers, resource);
             requests.extend(resource_requests.into_iter().map(|Request { name, count, .. }| {
                 let exactly = json!({"deviceClassName": class, "allocationMode": "ExactCount", "count": count});
                 json!({"name": name, "exactly": exactly})
             }));
-            mappings.extend(users.into_iter().map(|(container, request)| {
+            mappings.extend(assignments.into_iter().map(|(container, request)| {
                 json!({"containerName": container, "resourceName": resource, "requestName": request})
             }));
         }
@@ -101,7 +101,8 @@ impl Devices {
     }
 }
 
-/// Returns the claim's requests for one resource, and pairs of a container name and a request that the container uses.
+/// Returns the claim's requests for one resource, and their assignments to containers. An assignment is a pair of a
+/// container's name and the name of a request whose devices the container gets.
 ///
 /// An init container reuses the devices of the containers that start after it. Any devices that it needs beyond those
 /// come from one extra request, which all init containers share.
@@ -118,14 +119,14 @@ fn plan<'a>(containers: &'a [ContainerRequests], resource: &str) -> (Vec<Request
     let (init_requests, mut requests): (Vec<_>, Vec<_>) =
         all.partition(|request| containers[request.container].is_init);
     let name_of = |request: &Request| &*containers[request.container].name;
-    let mut users: Vec<_> = requests.iter().map(|request| (name_of(request), request.name.clone())).collect();
+    let mut assignments: Vec<_> = requests.iter().map(|request| (name_of(request), request.name.clone())).collect();
     let mut unsatisfied = Vec::new();
     // In this loop, `init.count` is the number of devices that the init container still lacks.
     for mut init in init_requests {
         for later in requests.iter().filter(|later| later.container > init.container) {
             if init.count > 0 {
                 init.count -= later.count;
-                users.push((name_of(&init), later.name.clone()));
+                assignments.push((name_of(&init), later.name.clone()));
             }
         }
         if init.count > 0 {
@@ -135,10 +136,10 @@ fn plan<'a>(containers: &'a [ContainerRequests], resource: &str) -> (Vec<Request
     // Init containers run one at a time, so the largest remaining request is enough for all of them. `min_by_key` with
     // `Reverse` picks the first of several equally large requests, whereas `max_by_key` would pick the last.
     if let Some(largest) = unsatisfied.iter().min_by_key(|request| Reverse(request.count)) {
-        users.extend(unsatisfied.iter().map(|request| (name_of(request), largest.name.clone())));
+        assignments.extend(unsatisfied.iter().map(|request| (name_of(request), largest.name.clone())));
         requests.insert(0, largest.clone());
     }
-    (requests, users)
+    (requests, assignments)
 }
 
 #[cfg(test)]
@@ -156,17 +157,18 @@ mod tests {
             pod["spec"]["initContainers"] = json!([asks("small", 1), sidecar, asks("large", 5), asks("medium", 3)]);
             pod["spec"]["containers"] = json!([{"name": "none"}, asks("main", 2)]);
         });
-        let (requests, users) = plan(pod.container_requests(), "e.com/x");
+        let (requests, assignments) = plan(pod.container_requests(), "e.com/x");
         let requests: Vec<String> = requests.iter().map(|own| format!("{}={}", own.name, own.count)).collect();
         // Each entry is "request name=count". The containers are numbered from 0 (small) to 5 (main). The init
         // container "large" needs 5 devices and reuses the 2 of "main", so the extra request is for 3.
         // Every name ends in "request-1", because "e.com/x" sorts after "cpu".
         assert_eq!(requests, ["container-2-request-1=3", "container-1-request-1=1", "container-5-request-1=2"]);
         // Each entry is "container:N", where N is the digit in the name of the request that it uses, "container-N-...".
-        let users: Vec<String> = users.iter().map(|(name, request)| format!("{name}:{}", &request[10..11])).collect();
+        let assignments: Vec<String> =
+            assignments.iter().map(|(name, request)| format!("{name}:{}", &request[10..11])).collect();
         // The containers that keep running come first, then the init containers with the requests that they reuse, and
-        // last the users of the extra request. "large" and "medium" lack 3 and 1 devices, so both use it.
-        assert_eq!(users.join(" "), "side:1 main:5 small:1 large:5 medium:5 large:2 medium:2");
+        // last those that use the extra request. "large" and "medium" lack 3 and 1 devices, so both use it.
+        assert_eq!(assignments.join(" "), "side:1 main:5 small:1 large:5 medium:5 large:2 medium:2");
         assert_eq!(pod.spec.requests.get("e.com/x"), 3 + 1 + 2, "the pod's total must equal the claim's requests");
     }
 }

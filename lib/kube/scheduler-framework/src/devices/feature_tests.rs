@@ -1,11 +1,11 @@
 //! Tests DeviceTaintRules, shared devices, attribute constraints, binding conditions and extended resources.
 //!
 //! `claim(name, devices, status)` builds a ResourceClaim. `exactly(fields)` builds its request for one device of the
-//! class `gpu`, with `fields` overriding the defaults. `user(claims)` builds a pod that uses the claims.
+//! class `gpu`, with `fields` overriding the defaults. `pod_using(claims)` builds a pod that uses the claims.
 
 use serde_json::{Value, json};
 
-use super::tests::{claim, exactly, node_a, on_a, user};
+use super::tests::{claim, exactly, node_a, on_a, pod_using};
 use super::*;
 use crate::cache::Cache;
 use crate::testing::{cluster, node, pod, schedule};
@@ -70,7 +70,7 @@ fn a_shared_device_consumes_capacity_per_claim_but_counters_only_once() {
     }
     assert_eq!(names(&cache, &["c0", "c1"]).as_deref(), Some("shared shared"));
     assert_eq!(names(&cache, &["c0", "c1", "c2"]), None);
-    let reservations = cache.devices.reservations(&user(&["c0", "c1"]), &node_a(&cache)).unwrap();
+    let reservations = cache.devices.reservations(&pod_using(&["c0", "c1"]), &node_a(&cache)).unwrap();
     let [first, second] = [0, 1].map(|i| &reservations[i].allocation.as_ref().unwrap().status["devices"]["results"][0]);
     assert!(first["consumedCapacity"] == json!({"m": "2"}) && first["shareID"] != second["shareID"], "{first}");
     // While both reservations are in effect, the third claim does not fit. It fits once the first is released.
@@ -103,7 +103,7 @@ fn devices_with_binding_conditions_come_last_and_are_awaited() {
     let requests = exactly(json!({"count": 2}));
     cache.devices.set_claim(claim("c", requests.clone(), json!({})));
     assert_eq!(names(&cache, &["c"]).as_deref(), Some("ready late"));
-    let reservations = cache.devices.reservations(&user(&["c"]), &node_a(&cache)).unwrap();
+    let reservations = cache.devices.reservations(&pod_using(&["c"]), &node_a(&cache)).unwrap();
     let (key, allocation) = (&reservations[0].key, reservations[0].allocation.as_ref().unwrap());
     // `bindsToNode` restricts the allocation to node `a`.
     assert!(!allocation.is_available_on(&node("b", "4", |_| {})));

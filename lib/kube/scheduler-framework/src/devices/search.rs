@@ -288,21 +288,21 @@ impl<'a, 'c> Search<'a, 'c> {
         device.is_tolerated_by(&request.tolerations, self.devices)
     }
 
-    /// Iterates over the choices that have taken the device at an index, or a share of it.
-    fn takers(&self, index: usize) -> impl Iterator<Item = &ChosenDevice<'a>> + Clone {
+    /// Iterates over the choices that have taken the device at an index, or a share of it. Admin access is left out.
+    fn choices_of(&self, index: usize) -> impl Iterator<Item = &ChosenDevice<'a>> + Clone {
         self.chosen.iter().filter(move |chosen| chosen.index == index && !chosen.admin_access)
     }
 
     /// Tells whether any claim has the device or a share of it, in which case its counters are already consumed.
     fn is_in_use(&self, index: usize) -> bool {
-        self.takers(index).next().is_some() || self.devices.is_allocated(&self.accessible[index].id())
+        self.choices_of(index).next().is_some() || self.devices.is_allocated(&self.accessible[index].id())
     }
 
     /// Tells whether the device, or this share of it, can still be allocated.
     fn is_free(&self, index: usize, share: &ResourceList) -> bool {
         let own = &self.accessible[index];
         if !self.is_in_use(index) {
-            return self.counters.cover(own.slice, own.consumption);
+            return self.counters.has_enough(own.slice, own.consumption);
         }
         // A device in use can give another share if it allows shares, is not allocated as a whole, and has enough
         // capacity left.
@@ -311,7 +311,7 @@ impl<'a, 'c> Search<'a, 'c> {
         }
         let id = own.id();
         let allocated = self.devices.shares.get(&id).into_iter().flatten();
-        let taken = allocated.chain(self.takers(index).map(|chosen| &chosen.share));
+        let taken = allocated.chain(self.choices_of(index).map(|chosen| &chosen.share));
         !self.devices.allocated.contains_key(&id) && capacity::covers(own.device, share, taken)
     }
 
@@ -376,15 +376,19 @@ impl<'a, 'c> Search<'a, 'c> {
     fn constraints_hold(&self) -> bool {
         let Some((last, earlier)) = self.chosen.split_last() else { return true };
         let constraints = self.list(last.claim, "constraints").iter();
-        constraints.filter(|constraint| last.is_subject_to(constraint)).all(|constraint| {
+        for constraint in constraints.filter(|constraint| last.is_subject_to(constraint)) {
             let distinct = constraint["distinctAttribute"].as_str();
             let attribute = distinct.unwrap_or_else(|| tree::str_at(constraint, &["matchAttribute"]));
-            let value = last.device.attribute(attribute);
+            let Some(value) = last.device.attribute(attribute) else { return false };
             let mut others = earlier.iter().filter(|c| c.claim == last.claim && c.is_subject_to(constraint));
-            // `matchAttribute` needs equal values on all devices, and `distinctAttribute` needs different values.
-            let must_be_equal = distinct.is_none();
-            value.is_some() && others.all(|chosen| (chosen.device.attribute(attribute) == value) == must_be_equal)
-        })
+            let has_same_value = |other: &ChosenDevice<'_>| other.device.attribute(attribute) == Some(value);
+            // `distinctAttribute` needs different values on all devices, and `matchAttribute` needs equal values.
+            let holds = if distinct.is_some() { !others.any(has_same_value) } else { others.all(has_same_value) };
+            if !holds {
+                return false;
+            }
+        }
+        true
     }
 }
 

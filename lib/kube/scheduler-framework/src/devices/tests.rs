@@ -51,7 +51,7 @@ fn gpu_cluster() -> Cache {
 }
 
 /// Builds a pod that uses these claims.
-pub(super) fn user(claims: &[&str]) -> Pod {
+pub(super) fn pod_using(claims: &[&str]) -> Pod {
     pod("p", |pod| {
         let entries: Vec<Value> = claims.iter().map(|c| json!({"name": c, "resourceClaimName": c})).collect();
         pod["spec"]["resourceClaims"] = entries.into();
@@ -69,7 +69,7 @@ pub(super) fn on_a(cache: &Cache, claims: &[&str]) -> Option<Vec<Vec<String>>> {
         let taken = r.allocation.iter().flat_map(|a| tree::items(&a.status, &["devices", "results"]));
         taken.map(|result| tree::str_at(result, &["device"]).to_owned()).collect()
     };
-    Some(cache.devices.reservations(&user(claims), &node)?.iter().map(names).collect())
+    Some(cache.devices.reservations(&pod_using(claims), &node)?.iter().map(names).collect())
 }
 
 #[test]
@@ -101,7 +101,7 @@ fn requests_and_constraints() {
         cache.devices.set_claim(claim("c", requests, json!({})));
         let expected = expected.map(|names| vec![names.iter().map(|n| (*n).to_owned()).collect::<Vec<_>>()]);
         assert_eq!(on_a(&cache, &["c"]), expected, "{case}");
-        let placed = schedule(&mut cache, &user(&["c"]), &[]).ok();
+        let placed = schedule(&mut cache, &pod_using(&["c"]), &[]).ok();
         assert_eq!(placed.as_deref(), expected.map(|_| "a"), "{case}");
     }
 }
@@ -114,12 +114,12 @@ fn a_device_is_allocated_to_one_claim() {
     }
     assert_eq!(on_a(&cache, &["c", "d"]), None, "three devices are not enough");
     let node = node_a(&cache);
-    let reservations = cache.devices.reservations(&user(&["c"]), &node).unwrap();
+    let reservations = cache.devices.reservations(&pod_using(&["c"]), &node).unwrap();
     // An assumed allocation is not yet confirmed by the API server, but blocks its devices until it is forgotten.
     cache.devices.assume(&reservations);
     assert_eq!(on_a(&cache, &["d"]), None);
     assert_eq!(
-        schedule(&mut cache, &user(&["d"]), &[]).unwrap_err().message(),
+        schedule(&mut cache, &pod_using(&["d"]), &[]).unwrap_err().message(),
         "0/2 nodes are available: 2 cannot allocate all claims."
     );
     cache.devices.forget(&reservations);
@@ -143,16 +143,16 @@ fn an_allocated_claim_restricts_the_nodes() {
     let mut cache = gpu_cluster();
     cache.devices.set_claim(claim("c", exactly(json!({})), json!({})));
     let node = node_a(&cache);
-    let allocation = cache.devices.reservations(&user(&["c"]), &node).unwrap().remove(0).allocation.unwrap();
+    let allocation = cache.devices.reservations(&pod_using(&["c"]), &node).unwrap().remove(0).allocation.unwrap();
     let only_a =
         json!({"nodeSelectorTerms": [{"matchFields": [{"key": "metadata.name", "operator": "In", "values": ["a"]}]}]});
     assert_eq!(allocation.status["nodeSelector"], only_a);
     cache.devices.set_claim(claim("c", exactly(json!({})), json!({"allocation": allocation.status})));
-    assert_eq!(schedule(&mut cache, &user(&["c"]), &[]).unwrap(), "a");
-    let again = cache.devices.reservations(&user(&["c"]), &node).unwrap();
+    assert_eq!(schedule(&mut cache, &pod_using(&["c"]), &[]).unwrap(), "a");
+    let again = cache.devices.reservations(&pod_using(&["c"]), &node).unwrap();
     assert_eq!(again[0].allocation, None, "only reservedFor changes");
     cache.remove_node("a");
-    let error = schedule(&mut cache, &user(&["c"]), &[]).unwrap_err();
+    let error = schedule(&mut cache, &pod_using(&["c"]), &[]).unwrap_err();
     assert_eq!(error.message(), "0/1 nodes are available: 1 resourceclaim not available on the node.");
 }
 
@@ -234,7 +234,7 @@ fn tolerations_admit_tainted_devices_and_are_copied_to_the_result() {
         (json!({"operator": "Exists", "effect": "NoSchedule"}), "gpu-1"),
     ] {
         cache.devices.set_claim(claim("c", exactly(json!({"tolerations": [toleration]})), json!({})));
-        let allocation = cache.devices.reservations(&user(&["c"]), &node_a(&cache)).unwrap().remove(0).allocation;
+        let allocation = cache.devices.reservations(&pod_using(&["c"]), &node_a(&cache)).unwrap().remove(0).allocation;
         let result = &allocation.unwrap().status["devices"]["results"][0];
         assert_eq!((&result["device"], &result["tolerations"]), (&json!(expected), &json!([toleration])));
     }
@@ -249,7 +249,7 @@ fn configuration_of_class_and_claim() {
     requested["config"] = json!([{"requests": ["r"], "opaque": {"driver": "gpu.example.com", "parameters": {"b": 2}}}]);
     cache.devices.set_claim(claim("c", requested, json!({})));
     let node = node_a(&cache);
-    let allocation = cache.devices.reservations(&user(&["c"]), &node).unwrap().remove(0).allocation.unwrap();
+    let allocation = cache.devices.reservations(&pod_using(&["c"]), &node).unwrap().remove(0).allocation.unwrap();
     let entries: Vec<_> = tree::items(&allocation.status, &["devices", "config"])
         .iter()
         .map(|c| (tree::str_at(c, &["source"]), &c["requests"][0]))
@@ -275,7 +275,7 @@ fn claims_that_cannot_be_allocated() {
     let plain = || exactly(json!({}));
     // Each row has a pod, the claim that exists, and the reason for the rejection, which is empty if the pod fits.
     let cases = [
-        (user(&["c"]), None, "resourceclaim \"c\" not found"),
+        (pod_using(&["c"]), None, "resourceclaim \"c\" not found"),
         (templated, None, "pod \"n/p\": ResourceClaim not created yet"),
         (
             generated,
@@ -284,12 +284,12 @@ fn claims_that_cannot_be_allocated() {
         ),
         (not_needed, None, ""),
         (
-            user(&["c"]),
+            pod_using(&["c"]),
             Some(claim("c", exactly(json!({"deviceClassName": "x"})), json!({}))),
             "request r: device class x does not exist",
         ),
         (
-            user(&["c"]),
+            pod_using(&["c"]),
             Some(claim("c", plain(), json!({"allocation": {"devices": {"results": []}}, "reservedFor": others}))),
             "resourceclaim in use",
         ),
@@ -345,7 +345,7 @@ fn cel_selectors() {
                 assert_eq!(on_a(&cache, &["c"]), Some(vec![names]), "{case}");
             }
             Err(reason) => {
-                let error = schedule(&mut cache, &user(&["c"]), &[]).unwrap_err().message();
+                let error = schedule(&mut cache, &pod_using(&["c"]), &[]).unwrap_err().message();
                 assert!(error.contains(reason), "{case}: {error}");
             }
         }

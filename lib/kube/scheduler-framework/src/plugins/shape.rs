@@ -10,7 +10,7 @@ use crate::plugins::args::{deny_unknown_fields, number};
 
 /// Interpolates linearly between the points of a shape. Outside their range, the score of the nearest point applies.
 pub fn interpolate(shape: &[(i64, i64)], utilization: i64) -> i64 {
-    let Some(after) = shape.iter().position(|(at, _)| utilization <= *at) else {
+    let Some(after) = shape.iter().position(|(x, _)| utilization <= *x) else {
         return shape.last().map_or(0, |(_, score)| *score);
     };
     let (x1, y1) = shape[after];
@@ -25,13 +25,13 @@ pub fn interpolate(shape: &[(i64, i64)], utilization: i64) -> i64 {
 pub fn read_shape(args: &Value) -> Result<Vec<(i64, i64)>, FieldError> {
     let mut points: Vec<(i64, i64)> = Vec::new();
     for (index, point) in tree::items(args, &["shape"]).iter().enumerate() {
-        let at = |e: FieldError| e.within(format_args!("shape[{index}]"));
-        deny_unknown_fields(point, &["utilization", "score"]).map_err(at)?;
-        let utilization = number(point, "utilization", 0, 0..=100).map_err(at)?;
-        let score = number(point, "score", 0, 0..=10).map_err(at)?;
+        let with_path = |e: FieldError| e.within(format_args!("shape[{index}]"));
+        deny_unknown_fields(point, &["utilization", "score"]).map_err(with_path)?;
+        let utilization = number(point, "utilization", 0, 0..=100).map_err(with_path)?;
+        let score = number(point, "score", 0, 0..=10).map_err(with_path)?;
         if points.last().is_some_and(|(before, _)| *before >= utilization) {
             let reason = "utilization values must be sorted in increasing order";
-            return Err(at(FieldError::new(format!("utilization: Invalid value: {utilization}: {reason}"))));
+            return Err(with_path(FieldError::new(format!("utilization: Invalid value: {utilization}: {reason}"))));
         }
         points.push((utilization, score * MAX_NODE_SCORE / 10));
     }

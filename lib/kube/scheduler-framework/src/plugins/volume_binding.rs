@@ -96,13 +96,13 @@ impl Plugin for VolumeBinding {
                 Some(volume) if volume.is_available_on(&info.node) => None,
                 Some(_) => Some("node(s) didn't match PersistentVolume's node affinity"),
             });
-            let unbound_reason =
-                volumes.find_pod_volumes(&delay_binding, &info.node).err().map(|conflict| match conflict {
-                    Conflict::NoVolume => "node(s) didn't find available persistent volumes to bind",
-                    Conflict::NotEnoughSpace => "node(s) did not have enough free storage",
-                });
+            let unbound_reason = match volumes.find_pod_volumes(&delay_binding, &info.node) {
+                Ok(_) => None,
+                Err(Conflict::NoVolume) => Some("node(s) didn't find available persistent volumes to bind"),
+                Err(Conflict::NotEnoughSpace) => Some("node(s) did not have enough free storage"),
+            };
             let reasons: Vec<_> = bound_reason.into_iter().chain(unbound_reason).map(Into::into).collect();
-            (!reasons.is_empty()).then_some(Status { code: Code::UnschedulableAndUnresolvable, reasons })
+            if reasons.is_empty() { None } else { Some(Status { code: Code::UnschedulableAndUnresolvable, reasons }) }
         }))
     }
 
@@ -112,8 +112,8 @@ impl Plugin for VolumeBinding {
         }
         let volumes = &cycle.cache.volumes;
         let unbound = volumes.pod_volume_claims(cycle.pod).delay_binding;
-        let of = move |info: &NodeInfo| self.mean_score(&volumes.utilizations(&unbound, &info.node));
-        Some(Score { of: Box::new(of), normalize: Normalize::None })
+        let score_node = move |info: &NodeInfo| self.mean_score(&volumes.utilizations(&unbound, &info.node));
+        Some(Score { of: Box::new(score_node), normalize: Normalize::None })
     }
 
     fn queueing_hint(&self, pod: &Pod, event: &ClusterEvent, _: &Cache) -> bool {

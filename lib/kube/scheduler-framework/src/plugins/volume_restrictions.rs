@@ -21,13 +21,14 @@ impl Plugin for VolumeRestrictions {
         let pod = cycle.pod;
         let namespace = &pod.spec.namespace;
         let volumes = &pod.spec.restricted_volumes;
-        let is_in_use = |(name, _is_ephemeral): (String, bool)| {
+        let is_exclusive_and_used = |(name, _is_ephemeral): (String, bool)| {
             let claim = cycle.cache.volumes.claim(namespace, &name);
-            let is_once = claim.is_some_and(|c| c.spec.access_modes.iter().any(|mode| &**mode == "ReadWriteOncePod"));
-            is_once && cycle.cache.claim_users(namespace, &name) > 0
+            let is_exclusive =
+                claim.is_some_and(|c| c.spec.access_modes.iter().any(|mode| &**mode == "ReadWriteOncePod"));
+            is_exclusive && cycle.cache.claim_users(namespace, &name) > 0
         };
-        let has_claim_in_use = pod.volume_claims().any(is_in_use);
-        if !has_claim_in_use && volumes.is_empty() {
+        let has_claim_conflict = pod.volume_claims().any(is_exclusive_and_used);
+        if !has_claim_conflict && volumes.is_empty() {
             return None;
         }
         Some(Box::new(move |info| {
@@ -36,7 +37,7 @@ impl Plugin for VolumeRestrictions {
                 return Some(Status::unschedulable("node(s) had no available disk"));
             }
             let reason = "node has pod using PersistentVolumeClaim with the same name and ReadWriteOncePod access mode";
-            has_claim_in_use.then(|| Status::unschedulable(reason))
+            has_claim_conflict.then(|| Status::unschedulable(reason))
         }))
     }
 
@@ -51,13 +52,13 @@ impl Plugin for VolumeRestrictions {
 /// Tells whether two volumes are the same disk and cannot be mounted on one node at the same time.
 fn is_conflict(a: &Volume, b: &Volume) -> bool {
     let any_writes = |a: &Value, b: &Value| a["readOnly"] != true || b["readOnly"] != true;
-    let same_disk = |a: &Option<Value>, b: &Option<Value>, id: &str, can_share_reads: bool| match (a, b) {
+    let disks_conflict = |a: &Option<Value>, b: &Option<Value>, id: &str, can_share_reads: bool| match (a, b) {
         (Some(a), Some(b)) => {
             tree::str_at(a, &[id]) == tree::str_at(b, &[id]) && (!can_share_reads || any_writes(a, b))
         }
         _ => false,
     };
-    let same_rbd = match (&a.rbd, &b.rbd) {
+    let rbd_conflicts = match (&a.rbd, &b.rbd) {
         (Some(a), Some(b)) => {
             let shares_monitor =
                 tree::items(a, &["monitors"]).iter().any(|monitor| tree::items(b, &["monitors"]).contains(monitor));
@@ -68,10 +69,10 @@ fn is_conflict(a: &Volume, b: &Volume) -> bool {
         _ => false,
     };
     // The last argument is `can_share_reads`: only an EBS volume cannot be shared even if both mounts are read-only.
-    same_disk(&a.gce_persistent_disk, &b.gce_persistent_disk, "pdName", true)
-        || same_disk(&a.aws_elastic_block_store, &b.aws_elastic_block_store, "volumeID", false)
-        || same_disk(&a.iscsi, &b.iscsi, "iqn", true)
-        || same_rbd
+    disks_conflict(&a.gce_persistent_disk, &b.gce_persistent_disk, "pdName", true)
+        || disks_conflict(&a.aws_elastic_block_store, &b.aws_elastic_block_store, "volumeID", false)
+        || disks_conflict(&a.iscsi, &b.iscsi, "iqn", true)
+        || rbd_conflicts
 }
 
 #[cfg(test)]
