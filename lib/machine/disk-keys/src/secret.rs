@@ -75,12 +75,12 @@ pub fn wiping_stack<T>(work: impl FnOnce() -> T) -> T {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::Trace;
+    use crate::testing::Needle;
 
     #[test]
     fn the_search_of_memory_finds_a_secret_that_is_alive() {
-        // Other tests use `Trace` to check that a secret is gone from memory. This test shows that its search works.
+        // Other tests use `Needle` to check that a secret is gone from memory. This test shows that its search works.
         let secret = Secret::random(32).unwrap();
-        assert!(Trace::of(&secret).is_in_memory());
+        assert!(Needle::of(&secret).is_in_memory());
     }
 }

@@ -21,19 +21,20 @@ pub(crate) fn shell(directory: &Path, script: &str) -> Vec<u8> {
 }
 
 /// A part of a secret to search memory for. Its bits are inverted, so that the search does not find this copy.
-pub(crate) struct Trace(Vec<u8>);
+pub(crate) struct Needle(Vec<u8>);
 
-impl Trace {
+impl Needle {
     /// Takes bytes 16 to 32 of the secret. It skips the first 16, which the allocator overwrites in a freed block
     /// anyway.
-    pub(crate) fn of(secret: &[u8]) -> Trace {
-        Trace(secret[16..32].iter().map(|byte| !byte).collect())
+    pub(crate) fn of(secret: &[u8]) -> Needle {
+        Needle(secret[16..32].iter().map(|byte| !byte).collect())
     }
 
     pub(crate) fn is_in(&self, bytes: &[u8]) -> bool {
         // Testing the first byte separately only makes the search faster.
         let first = !self.0[0];
-        bytes.windows(self.0.len()).any(|at| at[0] == first && at.iter().zip(&self.0).all(|(a, b)| *a == !b))
+        let is_match = |window: &[u8]| window.iter().zip(&self.0).all(|(byte, inverted)| *byte == !inverted);
+        bytes.windows(self.0.len()).any(|window| window[0] == first && is_match(window))
     }
 
     /// Searches the heap and all stacks.

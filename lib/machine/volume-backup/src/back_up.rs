@@ -24,7 +24,8 @@ impl Repository {
     /// Backs up `image`, and returns the number of bytes uploaded. The image must not change during the backup, and the
     /// volume's backups must not be pruned at the same time.
     ///
-    /// `index` is the path of the volume's local index file, which is created if it is missing.
+    /// `about` holds the volume's format and size. `index` is the path of the volume's local index file, which is
+    /// created if it is missing.
     ///
     /// # Errors
     /// The repository is read-only, the ID is taken, the image is unreadable or smaller than `about` says, or the

@@ -41,8 +41,12 @@ impl Manifest {
             Format::Block => 2,
             Format::Directory => 3,
         };
-        let packs = self.packs.iter().flat_map(|pack| pack.encode());
-        self.about.bytes.to_le_bytes().into_iter().chain([format]).chain(packs).collect()
+        let mut content = self.about.bytes.to_le_bytes().to_vec();
+        content.push(format);
+        for pack in &self.packs {
+            content.extend(pack.encode());
+        }
+        content
     }
 
     pub(crate) fn decode(content: &[u8]) -> Option<Manifest> {

@@ -25,7 +25,8 @@ impl Repository {
         let is_writable = true;
         let mut image = spawn_blocking(move || Image::open(&path, is_writable, about.bytes)).await??;
         for packs in packs.chunk_by(|first, second| first.segment == second.segment) {
-            let (number, segment) = (packs[0].segment, self.assemble(&volume_path, packs).await?);
+            let number = packs[0].segment;
+            let segment = self.assemble(&volume_path, packs).await?;
             // The blocking task takes ownership of the image, and returns it for the next segment.
             image = spawn_blocking(move || image.write(number, &segment).map(|()| image)).await??;
         }
@@ -42,7 +43,9 @@ impl Repository {
                 object => object?,
             };
             segment = spawn_blocking(move || {
-                pack::apply(&keys.open(&name, object)?, &mut segment).map(|()| segment).ok_or(Error::Damaged(name))
+                let content = keys.open(&name, object)?;
+                pack::apply(&content, &mut segment).ok_or(Error::Damaged(name))?;
+                Ok::<_, Error>(segment)
             })
             .await??;
         }

@@ -73,12 +73,15 @@ impl Table {
     /// Returns the prefixes of a family in order, with their communities.
     pub fn of(&self, family: Family) -> impl ExactSizeIterator<Item = (IpNet, &[Community])> {
         let count = if family == Family::IPv4 { self.v4.len() } else { self.v6.len() };
-        (0..count).map(move |position| {
-            let (prefix, index) = match family {
-                Family::IPv4 => (self.v4[position].0.into(), self.v4[position].1),
-                Family::IPv6 => (self.v6[position].0.into(), self.v6[position].1),
-            };
-            (prefix, &*self.communities[index as usize])
+        (0..count).map(move |position| match family {
+            Family::IPv4 => {
+                let (prefix, index) = self.v4[position];
+                (IpNet::V4(prefix), &*self.communities[index as usize])
+            }
+            Family::IPv6 => {
+                let (prefix, index) = self.v6[position];
+                (IpNet::V6(prefix), &*self.communities[index as usize])
+            }
         })
     }
 

@@ -57,16 +57,16 @@ impl Client {
         Client { retries, ..self }
     }
 
-    /// Lists the objects whose names begin with `start`. Calls `select` with the name and size of each, and collects
+    /// Lists the objects whose names begin with `prefix`. Calls `select` with the name and size of each, and collects
     /// the values that it returns.
     ///
     /// # Errors
     /// The server is unreachable, returns an error, or returns anything but a complete listing.
-    pub async fn list<T>(&self, start: &str, select: impl Fn(&str, u64) -> Option<T>) -> Result<Vec<T>, Error> {
+    pub async fn list<T>(&self, prefix: &str, select: impl Fn(&str, u64) -> Option<T>) -> Result<Vec<T>, Error> {
         let mut selected = Vec::new();
         let mut token: Option<String> = None;
         loop {
-            let operation = Operation::List { start, continuation_token: token.as_deref() };
+            let operation = Operation::List { prefix, continuation_token: token.as_deref() };
             let xml = self.fetch(operation, MAX_RESPONSE_BYTES).await?;
             let page = parse_page(&String::from_utf8_lossy(&xml)).ok_or(Error::InvalidListing)?;
             for object in page.objects {

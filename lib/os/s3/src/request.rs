@@ -44,9 +44,9 @@ impl Payload {
 /// A call of the S3 API. Names are relative to the bucket's prefix.
 #[derive(Clone, Copy)]
 pub(crate) enum Operation<'a> {
-    /// Lists one page of the objects whose names begin with `start`.
+    /// Lists one page of the objects whose names begin with `prefix`.
     List {
-        start: &'a str,
+        prefix: &'a str,
         continuation_token: Option<&'a str>,
     },
     Get {
@@ -72,9 +72,9 @@ pub(crate) fn signed(settings: &Bucket, operation: Operation<'_>) -> Result<requ
     let credentials = Some(&credentials);
     let key = |name: &str| format!("{}{name}", settings.prefix);
     Ok(match operation {
-        Operation::List { start, continuation_token } => {
+        Operation::List { prefix, continuation_token } => {
             let mut list = bucket.list_objects_v2(credentials);
-            list.with_prefix(key(start));
+            list.with_prefix(key(prefix));
             if let Some(token) = continuation_token {
                 list.with_continuation_token(token);
             }
@@ -132,7 +132,7 @@ pub(crate) mod tests {
 
     #[test]
     fn the_bucket_is_named_in_the_host_or_in_the_path() {
-        let list = Operation::List { start: "", continuation_token: None };
+        let list = Operation::List { prefix: "", continuation_token: None };
         for (path_style, operation, expected) in [
             (false, Operation::Get { name: "x" }, "https://examplebucket.s3.amazonaws.com/a/x"),
             (true, Operation::Get { name: "x" }, "https://s3.amazonaws.com/examplebucket/a/x"),
@@ -146,7 +146,7 @@ pub(crate) mod tests {
 
     #[test]
     fn a_listing_names_its_region_prefix_and_page() {
-        let url = url(&example(), Operation::List { start: "b c", continuation_token: Some("t+=") });
+        let url = url(&example(), Operation::List { prefix: "b c", continuation_token: Some("t+=") });
         // The region is part of the credential's scope. All three values are percent-encoded.
         for part in ["%2Feu-west-1%2Fs3%2F", "&prefix=a%2Fb%20c&", "&continuation-token=t%2B%3D&"] {
             assert!(url.contains(part), "{part} in {url}");

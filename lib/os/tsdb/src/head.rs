@@ -34,7 +34,7 @@ pub struct Head {
     row_quota: usize,
     /// A block stores a target's labels once, and then refers to the target by a number. This is the next free number
     /// in the open block.
-    numbered_targets: u64,
+    next_target_number: u64,
     /// Summarizes the rows that are not in a frame yet.
     pending: Summary,
     pending_bytes: usize,
@@ -51,7 +51,7 @@ impl Head {
             dropped_for_share: 0,
             quota: Quota::new(row_quota),
             row_quota,
-            numbered_targets: 0,
+            next_target_number: 0,
             pending: Summary::EMPTY,
             pending_bytes: 0,
             clock: None,
@@ -95,9 +95,9 @@ impl Head {
         self.targets.retain(|labels, target| {
             if !target.rows.is_empty() {
                 let is_new = target.number.is_none();
-                let number = *target.number.get_or_insert(self.numbered_targets);
+                let number = *target.number.get_or_insert(self.next_target_number);
                 if is_new {
-                    self.numbered_targets += 1;
+                    self.next_target_number += 1;
                 }
                 let stored = deflater.deflate(&target.rows);
                 Section::put(&mut payload, number, is_new.then_some(labels), target.rows.len(), &stored);
@@ -133,10 +133,11 @@ impl Head {
         self.pending.put(&mut payload);
         let targets = self.targets.iter().filter(|(labels, _)| wanted(labels));
         // A target without a number gets a temporary number that no other target has.
-        for ((labels, target), unused) in targets.zip(self.numbered_targets..) {
+        for ((labels, target), temporary_number) in targets.zip(self.next_target_number..) {
             let new_labels = if target.number.is_none() { Some(labels) } else { None };
+            let number = target.number.unwrap_or(temporary_number);
             // The rows are not compressed. A reader can tell, because their stored length equals their full length.
-            Section::put(&mut payload, target.number.unwrap_or(unused), new_labels, target.rows.len(), &target.rows);
+            Section::put(&mut payload, number, new_labels, target.rows.len(), &target.rows);
         }
         payload
     }
@@ -144,7 +145,7 @@ impl Head {
     /// Resets the quota and the targets for a new block. Call it only right after [`Head::take_frame`].
     pub fn begin_block(&mut self) {
         self.quota = Quota::new(self.row_quota);
-        self.numbered_targets = 0;
+        self.next_target_number = 0;
         for (labels, target) in &mut self.targets {
             *target = target.carried_over(labels, &mut self.quota);
         }

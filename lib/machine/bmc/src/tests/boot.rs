@@ -36,7 +36,8 @@ type Quirk = fn(&mut Patch<'_>) -> Option<&'static str>;
 /// result are the values of [`PROPERTIES`], separated by spaces.
 async fn set(writable_path: &'static str, before: &str, quirk: Quirk) -> Result<String, Error> {
     let state = Arc::new(Mutex::new(Vec::from_iter(before.split(' ').map(str::to_owned))));
-    let (stored, mut numbers) = (Arc::clone(&state), 0..);
+    let stored = Arc::clone(&state);
+    let mut patch_numbers = 0..;
     let fake = Fake::start(Value::Null, move |request: &Request| {
         let mut stored = stored.lock().unwrap();
         // Only the system and the writable resource are handled here. `None` selects the fake's default response.
@@ -50,10 +51,12 @@ async fn set(writable_path: &'static str, before: &str, quirk: Quirk) -> Result<
             let boot: Value = PROPERTIES.into_iter().zip(values).collect();
             let link = json!({"SettingsObject": {"@odata.id": (writable_path == SETTINGS).then_some(SETTINGS)}});
             let body = json!({"@odata.id": request.path, "Boot": boot, "@Redfish.Settings": link});
+            // The fake sends the status verbatim, so a header can be appended to it.
             return Some(("200 OK\r\nETag: W/\"1\"", body));
         }
         let values = PROPERTIES.map(|name| request.body["Boot"][name].as_str());
-        let mut patch = Patch { values, if_match: request.if_match.as_deref(), number: numbers.next().unwrap() };
+        let number = patch_numbers.next().unwrap();
+        let mut patch = Patch { values, if_match: request.if_match.as_deref(), number };
         if let Some(status) = quirk(&mut patch) {
             return Some((status, Value::Null));
         }

@@ -81,9 +81,11 @@ impl Peer {
         self.wait_for_power(&bmc, Power::Off).await;
         assert_eq!(unauthorized.set_power(Action::On).await, Err(Error::Unauthorized));
         bmc.boot_from_network().await.unwrap();
-        for (action, power) in off_actions.iter().flat_map(|off| [(Action::On, Power::On), (*off, Power::Off)]) {
-            bmc.set_power(action).await.unwrap();
-            self.wait_for_power(&bmc, power).await;
+        for &off_action in off_actions {
+            bmc.set_power(Action::On).await.unwrap();
+            self.wait_for_power(&bmc, Power::On).await;
+            bmc.set_power(off_action).await.unwrap();
+            self.wait_for_power(&bmc, Power::Off).await;
         }
         let identity = bmc.identity().await.unwrap();
         assert!(identity.uuids.contains(&UUID.to_owned()), "{identity:?}");
@@ -125,7 +127,8 @@ impl Peer {
 
 impl Drop for Peer {
     fn drop(&mut self) {
-        let _ = (self.process.kill(), self.process.wait());
+        let _ = self.process.kill();
+        let _ = self.process.wait();
         println!("{}", self.file("log"));
     }
 }

@@ -1,7 +1,7 @@
 //! Tests of LUKS2 headers in temporary files, including their compatibility with cryptsetup.
 
 use super::*;
-use crate::testing::{Trace, shell};
+use crate::testing::{Needle, shell};
 
 fn key() -> VolumeKey {
     vec![0x1E; KEY_BYTES].into()
@@ -76,15 +76,18 @@ fn the_mapping_has_the_key_in_hexadecimal() {
 
 #[test]
 fn no_key_stays_in_memory() {
-    let traces = crate::wiping_stack(|| {
+    let needles = crate::wiping_stack(|| {
         let device = tempfile::tempfile().unwrap();
         let slots = [Slot { secret: Secret::random(32).unwrap(), token: Some(json!({"type": "test"})) }];
         format(device.try_clone().unwrap(), "STATE", &new_key().unwrap(), &slots).unwrap();
         let key = read(&device).unwrap().open(Some("test"), &slots[0].secret).unwrap();
+        let (_, parameters) = mapping("/dev/vda2", 0, &key);
+        // The first 32 bytes of the parameters are the cipher's name and the start of the key.
+        let hexadecimal_key = &parameters.as_bytes()[32..];
         // Search for both halves of the volume key, the slot's secret, and the key in hexadecimal.
-        [&key[..], &key[32..], &slots[0].secret[..], &mapping("/dev/vda2", 0, &key).1.as_bytes()[32..]].map(Trace::of)
+        [&key[..], &key[32..], &slots[0].secret[..], hexadecimal_key].map(Needle::of)
     });
-    assert_eq!(traces.map(|trace| trace.is_in_memory()), [false; 4]);
+    assert_eq!(needles.map(|needle| needle.is_in_memory()), [false; 4]);
 }
 
 /// The input is the header's JSON. The checksum is corrected, as anybody with access to the disk can do.
@@ -100,9 +103,10 @@ fn fuzz_luks_header() {
     // The device is too short to contain the key slot. This skips the slot's decryption, which is slow and has no
     // parser to test.
     let device = tempfile::tempfile().unwrap();
+    let (_, magic) = COPIES[0];
     fuzzing::check(1000, &[seed.to_string()], |json| {
         let mut copy = vec![0; COPY_BYTES];
-        put(&mut copy, 0, COPIES[0].1);
+        put(&mut copy, 0, magic);
         put(&mut copy, BINARY_BYTES, &json[..json.len().min(COPY_BYTES - BINARY_BYTES)]);
         let sum = checksum(&copy);
         put(&mut copy, CHECKSUM, &sum);

@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::*;
-use crate::testing::{Trace, shell};
+use crate::testing::{Needle, shell};
 
 /// A directory with the two keys of a Tang server: `signing` signs the advertisement (the list of public keys), and
 /// `exchange` is used for the key exchange.
@@ -92,13 +92,13 @@ fn requests_are_blinded_and_answers_must_lie_on_the_curve() {
 #[ignore = "needs Tang and jose"]
 fn a_recovered_secret_does_not_stay_in_memory() {
     let server = Tangd::new();
-    // A `Trace` can search the process's memory for the secret after the secret has been dropped.
-    let trace = crate::wiping_stack(|| {
+    // A `Needle` can search the process's memory for the secret after the secret has been dropped.
+    let needle = crate::wiping_stack(|| {
         let (secret, token) = server.bind();
         assert_eq!(server.recover(&token), secret);
-        Trace::of(&secret)
+        Needle::of(&secret)
     });
-    assert!(!trace.is_in_memory());
+    assert!(!needle.is_in_memory());
 }
 
 #[test]

@@ -76,7 +76,9 @@ impl<T: Read + Write> Tpm<T> {
     ) -> Result<Vec<u8>, Error> {
         let (key, iv) = session.cipher(&session.nonce_caller, &session.nonce_tpm)?;
         EncryptingKey::cfb128(key)?.less_safe_encrypt(&mut secret, EncryptionContext::Iv128(iv))?;
-        Ok(self.call_in_session(command, object, &session, DECRYPT, &[&sized(&[&secret]), rest].concat())?.0)
+        let parameters = [&sized(&[&secret]), rest].concat();
+        let (response, _nonce_tpm) = self.call_in_session(command, object, &session, DECRYPT, &parameters)?;
+        Ok(response)
     }
 
     /// Sends a command without parameters, and returns the decrypted first parameter of the response.
@@ -114,7 +116,7 @@ impl<T: Read + Write> Tpm<T> {
         let response = self.call(command, &[object.handle], Some(&authorization), &[parameters])?;
 
         let mut response = Reader(&response);
-        let parameters = response.parameters()?.0;
+        let Reader(parameters) = response.parameters()?;
         let nonce_tpm = response.sized()?;
         // The four zero bytes are the response code for success. `take(1)` below reads the session attributes.
         let response_hash = Sha256::digest([&[0; 4][..], &code, parameters].concat());

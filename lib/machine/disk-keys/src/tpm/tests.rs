@@ -7,7 +7,7 @@ use std::fs;
 use std::os::unix::net::UnixStream;
 
 use super::*;
-use crate::testing::{Trace, shell};
+use crate::testing::{Needle, shell};
 
 struct Swtpm {
     folder: tempfile::TempDir,
@@ -86,12 +86,12 @@ impl Write for Bus<'_> {
 #[ignore = "needs swtpm and tpm2-tools"]
 fn the_secret_is_neither_on_the_bus_nor_left_in_memory() {
     let mut tpm = Swtpm::start();
-    // A `Trace` is an excerpt of a value, disguised so that a search of memory does not find the excerpt itself.
+    // A `Needle` is an excerpt of a value, disguised so that a search of memory does not find the excerpt itself.
     let (secret, blob) = crate::wiping_stack(|| {
         let secret = secret_for(&Secret::random(64).unwrap());
         let blob = tpm.connect().seal(&secret).unwrap();
         assert_eq!(tpm.connect().unseal(&blob).unwrap(), secret);
-        (Trace::of(&secret), Trace::of(&blob))
+        (Needle::of(&secret), Needle::of(&blob))
     });
     // The sealed blob does cross the bus, which proves that the search works.
     assert!(blob.is_in(&tpm.traffic.concat()));
@@ -135,15 +135,16 @@ fn tpm2_tools_unseal_our_blob_and_seal_one_that_we_unseal() {
 fn unsealing_fails_with_an_altered_response_after_locking_and_on_another_tpm() {
     let mut tpm = Swtpm::start();
     let blob = tpm.connect().seal(b"secret").unwrap();
-    let refuses = |tpm: Tpm<Bus<'_>>, reason: &str| {
+    let assert_refused = |tpm: Tpm<Bus<'_>>, reason: &str| {
         let error = tpm.unseal(&blob).unwrap_err().to_string();
         assert!(error.contains(reason), "{error}");
     };
-    refuses(Tpm(Bus { alters_secret: true, ..tpm.connect().0 }), "altered");
+    let Tpm(bus) = tpm.connect();
+    assert_refused(Tpm(Bus { alters_secret: true, ..bus }), "altered");
     tpm.connect().lock().unwrap();
     // 0x99d is TPM_RC_POLICY_FAIL.
-    refuses(tpm.connect(), "Unseal with code 0x99d");
-    refuses(Swtpm::start().connect(), "cleared or replaced");
+    assert_refused(tpm.connect(), "Unseal with code 0x99d");
+    assert_refused(Swtpm::start().connect(), "cleared or replaced");
 }
 
 /// A TPM that gives the same response to every command.

@@ -62,7 +62,8 @@ async fn object(
         Method::PUT if headers["content-md5"] != STANDARD.encode(Md5::digest(&body)) => {
             return Err(StatusCode::BAD_REQUEST);
         }
-        // The origin is spared, so that a backup without packs gets as far as its manifest.
+        // A key with `.from.` names a backup's origin object, which holds the claim's template. That object is not
+        // corrupted, so that a backup without packs gets as far as uploading its manifest.
         Method::PUT if key.contains("rotten") && !key.contains(".from.") => {
             objects.insert(key, vec![0; body.len()].into())
         }

@@ -116,9 +116,12 @@ impl Lab {
     /// Returns the routes to the node in the router's kernel, as `PREFIX via ADDRESS`.
     pub async fn routes(&self) -> Vec<String> {
         let table = on_node(&format!("nsenter --net={} ip route show table all", self.namespace())).await;
+        // A route with a next hop is printed as `PREFIX ... via [inet6] ADDRESS ...`.
         let route = |line: &str| {
-            let next_hop = line.split_once(" via ")?.1.trim_start_matches("inet6 ").split(' ').next()?;
-            Some(format!("{} via {next_hop}", line.split(' ').next()?))
+            let prefix = line.split(' ').next()?;
+            let (_, after_via) = line.split_once(" via ")?;
+            let next_hop = after_via.trim_start_matches("inet6 ").split(' ').next()?;
+            Some(format!("{prefix} via {next_hop}"))
         };
         table.lines().filter_map(route).collect()
     }

@@ -2,8 +2,8 @@
 
 mod failures;
 pub mod lab;
+mod life_cycle;
 mod routers;
-mod stories;
 
 use std::net::IpAddr;
 use std::time::Duration;

@@ -49,7 +49,7 @@ impl PreAuthLimits {
             self.0.pool.remove(self.0.id);
             // The socket's reader may be paused at the read limit. The reader has registered its waker with `evicted`,
             // so wake it through that handle, without aborting.
-            self.0.evicted.0.waker.wake();
+            self.0.evicted.wake_reader();
         }
     }
 

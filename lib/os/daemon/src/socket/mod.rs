@@ -44,6 +44,11 @@ impl AbortHandle {
         self.0.waker.wake();
     }
 
+    /// Wakes the stream's reader without aborting the stream.
+    fn wake_reader(&self) {
+        self.0.waker.wake();
+    }
+
     pub fn is_aborted(&self) -> bool {
         self.0.aborted.load(Ordering::Acquire)
     }

@@ -29,7 +29,7 @@ struct Connection {
     accepted_at: Instant,
     bytes: usize,
     /// Aborts the connection when it is evicted.
-    evicted: AbortHandle,
+    abort_handle: AbortHandle,
 }
 
 #[derive(Debug)]
@@ -50,7 +50,7 @@ impl PreAuthPool {
     /// Adds a connection and returns its ID, evicting another connection if the pool is full.
     ///
     /// If the connection to evict is still in its grace period, adds nothing and returns the time at which to retry.
-    pub(super) fn insert(&mut self, source: IpAddr, evicted: &AbortHandle, now: Instant) -> Result<u64, Instant> {
+    pub(super) fn insert(&mut self, source: IpAddr, handle: &AbortHandle, now: Instant) -> Result<u64, Instant> {
         // With a cost of 1 for each connection, the total cost of an address is its number of connections.
         if self.connections.len() >= self.capacity
             && let Some((id, from_same_address)) = self.eviction_candidate(|_| 1)
@@ -62,8 +62,8 @@ impl PreAuthPool {
             self.evict(id);
         }
         self.last_id += 1;
-        self.connections
-            .insert(self.last_id, Connection { source, accepted_at: now, bytes: 0, evicted: evicted.clone() });
+        let connection = Connection { source, accepted_at: now, bytes: 0, abort_handle: handle.clone() };
+        self.connections.insert(self.last_id, connection);
         Ok(self.last_id)
     }
 
@@ -86,7 +86,7 @@ impl PreAuthPool {
     }
 
     fn evict(&mut self, id: u64) {
-        self.connections[&id].evicted.abort();
+        self.connections[&id].abort_handle.abort();
         self.remove(id);
     }
 

@@ -50,7 +50,7 @@ pub struct ServerOptions {
     /// Cipher suites for TLS 1.2, separated by commas. As in Go, those of TLS 1.3 are always on.
     #[arg(long, value_delimiter = ',')]
     pub tls_cipher_suites: Vec<CipherSuite>,
-    /// Key exchanges by their numbers in TLS, separated by commas, such as 29 for X25519. The order does not matter.
+    /// Numeric IDs of the allowed key exchange groups, such as 29 for X25519, separated by commas and in any order.
     #[arg(long, value_delimiter = ',')]
     pub tls_curve_preferences: Vec<u16>,
 }

@@ -110,8 +110,8 @@ impl<'a> Scan<'a> {
             let rows = section.rows().ok_or_else(malformed)?;
             let mut rows = Reader(&rows);
             while !rows.0.is_empty() {
-                decoder.definitions(&mut rows, &self.matches.query.name).ok_or_else(malformed)?;
-                decoder.cells(&mut rows, &mut self.matches)?;
+                decoder.read_definitions(&mut rows, &self.matches.query.name).ok_or_else(malformed)?;
+                decoder.read_cells(&mut rows, &mut self.matches)?;
             }
         }
         Ok(())
@@ -165,7 +165,7 @@ impl Matches<'_> {
 impl Decoder {
     /// Reads the start of a row: its time, and the symbols and series that it defines. Returns `None` if the row is
     /// malformed.
-    fn definitions(&mut self, row: &mut Reader, name: &str) -> Option<()> {
+    fn read_definitions(&mut self, row: &mut Reader, name: &str) -> Option<()> {
         self.time = self.time.checked_add(row.signed()?)?;
         let new_symbols = row.number()?;
         for _ in 0..new_symbols {
@@ -196,7 +196,7 @@ impl Decoder {
     }
 
     /// Reads the cells of a row, and passes the values of the matching series to `matches`.
-    fn cells(&mut self, row: &mut Reader, matches: &mut Matches) -> Result<(), QueryError> {
+    fn read_cells(&mut self, row: &mut Reader, matches: &mut Matches) -> Result<(), QueryError> {
         let is_in_range = matches.times.contains(&self.time);
         let mut columns = self.columns.iter_mut().peekable();
         // `end` is the number of series that the cells so far cover. One cell can cover a run of unchanged series.
