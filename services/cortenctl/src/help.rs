@@ -1,4 +1,5 @@
-//! The groups in which `--help` lists the commands, as kubectl's does. clap has headings only for flags.
+//! Makes `--help` list the commands in groups, like `kubectl --help`. This needs a custom template, because clap
+//! supports headings only for flags.
 
 use clap::Subcommand as _;
 

@@ -11,7 +11,7 @@ use crate::output::printable;
 /// Returns a sentence with the purpose, cluster and age of a file.
 pub(crate) fn describe(file: &Path, label: Option<&Label>) -> String {
     let Some(label) = label else { return format!("{} does not name its cluster or its age", file.display()) };
-    let (content, verb) = match label.purpose {
+    let (content, before_time) = match label.purpose {
         Purpose::Configuration => ("a machine configuration", "with secrets from"),
         Purpose::Secrets => ("the secrets", "from"),
         Purpose::Rotation => ("the new secrets for a rotation", "from"),
@@ -23,7 +23,7 @@ pub(crate) fn describe(file: &Path, label: Option<&Label>) -> String {
         ("", authority) => format!(" of the cluster with CA {authority}"),
         (name, authority) => format!(" of cluster {name} (CA {authority})"),
     };
-    printable(&format!("{} holds {content}{cluster}, {verb} {}", file.display(), with_age(&label.created)))
+    printable(&format!("{} holds {content}{cluster}, {before_time} {}", file.display(), with_age(&label.created)))
 }
 
 /// Prints the label of a file's text, if it has one, and returns it.

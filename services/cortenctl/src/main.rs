@@ -46,7 +46,7 @@ struct Global {
     #[arg(long, global = true, value_name = "NAME")]
     context: Option<String>,
     /// Target machines, by host name, address or address:port [default: the context's nodes, else all machines].
-    /// Disruptive commands never default to several
+    /// Disruptive commands never default to more than one machine
     #[arg(short, long, global = true, value_delimiter = ',', value_name = "ADDR")]
     nodes: Vec<String>,
     /// At startup, the host names in `nodes` are replaced by addresses. This maps each such address back to its name,
@@ -85,11 +85,11 @@ enum Command {
     Gen(commands::gen_config::Gen),
     /// Show the client and machine versions
     Version(commands::version::Version),
-    /// Show the state of all machines, and keep it current
+    /// Show a live view of the state of all machines
     Dashboard,
     /// Check all machines, and give the reason for each verdict
     Health(commands::health::Health),
-    /// List what threatens the cluster, and what to do about it
+    /// List the cluster's alerts, and what to do about them
     Alerts(commands::alerts::Alerts),
     /// List, start, stop or restart services
     #[command(alias = "service")]
@@ -118,15 +118,15 @@ enum Command {
     Images(commands::images::Images),
     /// Apply a configuration to a machine
     ApplyConfig(commands::apply_config::ApplyConfig),
-    /// Found the cluster on one control-plane machine; needed once in the life of a cluster
+    /// Initialize the cluster on one control-plane machine; needed once in the life of a cluster
     Bootstrap,
-    /// List the servers with their power and repairs, also those that are off
+    /// List all servers, including powered-off ones, with their power state and last operation
     Machines(commands::fleet::Fleet),
     /// List disks and their contents
     Disks(commands::disks::Disks),
     /// Install Corten on a disk of a machine in maintenance mode
     Install(commands::install::Install),
-    /// Write a signed image to a machine's spare slot and boot it; the machine goes back unless it becomes healthy
+    /// Write a signed image to a machine's spare slot and boot it; the machine rolls back unless it becomes healthy
     Upgrade(commands::upgrade::Upgrade),
     /// List the objects and settings of the cluster that this release's Kubernetes version refuses
     CheckUpgrade(commands::upgrade::preflight::Preflight),
@@ -144,7 +144,7 @@ enum Command {
     Describe(commands::describe::Describe),
     /// Check a configuration file without contacting a machine
     Validate(commands::validate::Validate),
-    /// Tell how the Ingresses in manifests would be served differently, without contacting a cluster
+    /// Show where the gateway would treat Ingress manifests differently from ingress-nginx; needs no cluster
     CheckIngress(commands::check_ingress::CheckIngress),
     /// Print a completion script for a shell
     Completion(commands::completion::Completion),

@@ -148,8 +148,12 @@ fn objects(heading: &[&str], rows: &[Vec<String>]) -> Value {
     let camel_case = |name: &str| -> String {
         let words = name.to_lowercase();
         let mut words = words.split(' ');
-        let first = words.next().unwrap_or_default().to_owned();
-        words.fold(first, |all, word| all + &word[..1].to_uppercase() + &word[1..])
+        let mut key = words.next().unwrap_or_default().to_owned();
+        for word in words {
+            key.push_str(&word[..1].to_uppercase());
+            key.push_str(&word[1..]);
+        }
+        key
     };
     // A cell with leading zeroes, such as a serial number, stays a string.
     let value = |cell: &str| match cell.parse::<u64>() {

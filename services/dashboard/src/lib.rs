@@ -55,13 +55,13 @@ struct Flags {
     /// URL of the API server, with an IP address and a port.
     #[arg(long, value_parser = |url: &str| url.trim_start_matches("https://").parse::<SocketAddr>())]
     api_server: SocketAddr,
-    /// Path to the authorities of the API server.
+    /// Path to the CA certificates of the API server.
     #[arg(long)]
     api_server_ca: PathBuf,
-    /// Path to the authorities of the machine API.
+    /// Path to the CA certificates of the machine API.
     #[arg(long)]
     machine_ca: PathBuf,
-    /// Path to a secret that all control planes have.
+    /// Path to the secret with which sessions are encrypted. It must be the same on all control planes.
     #[arg(long)]
     session_key: PathBuf,
     /// Path to the addresses of the control planes, one on each line. It may change, or be missing.
@@ -70,7 +70,7 @@ struct Flags {
     /// Path to the file in which machined stores revocations. When it changes, all sessions are checked again.
     #[arg(long)]
     revoked: PathBuf,
-    /// What the page calls the cluster.
+    /// Name of the cluster, as the dashboard shows it.
     #[arg(long)]
     cluster_name: String,
     #[command(flatten)]

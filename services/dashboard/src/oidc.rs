@@ -27,7 +27,7 @@ const MAX_RESPONSE_BYTES: usize = 1 << 20;
 #[derive(Debug, clap::Args)]
 #[group(id = "oidc")]
 pub struct Flags {
-    /// The dashboard's name at the provider. Without one, no provider is offered.
+    /// The dashboard's client ID at the OpenID provider. Without it, OpenID sign-in is not offered.
     #[arg(long)]
     oidc_client_id: Option<String>,
     /// Path to the client's secret.
@@ -36,10 +36,10 @@ pub struct Flags {
     /// URL of the provider's metadata.
     #[arg(long)]
     oidc_discovery_url: Option<String>,
-    /// Path to the authorities of the provider; by default the public ones.
+    /// Path to the CA certificates for verifying the provider. Defaults to the system's root certificates.
     #[arg(long)]
     oidc_ca: Option<PathBuf>,
-    /// A scope besides openid.
+    /// A scope to request in addition to `openid`. May be repeated.
     #[arg(long, default_values = ["email", "profile"])]
     oidc_scope: Vec<String>,
 }

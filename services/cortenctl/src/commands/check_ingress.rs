@@ -46,7 +46,7 @@ pub(crate) struct CheckIngress {
     /// Files of YAML or JSON, folders to search for them, or - for standard input
     #[arg(required = true, value_name = "PATH")]
     paths: Vec<PathBuf>,
-    /// Judge for a cluster without cluster.gateway.hostOwnership, where any namespace can use any host
+    /// Assume that cluster.gateway.hostOwnership is off, so that any namespace can use any host
     #[arg(long)]
     no_host_ownership: bool,
     #[command(flatten)]

@@ -22,9 +22,9 @@ use crate::{Global, context, listing};
 pub(crate) enum Credentials {
     /// Write a client configuration file for one person
     Create(Create),
-    /// Replace your own key and certificate, keeping the name, the roles and the length of life
+    /// Replace your own key and certificate, keeping the name, the roles and the length of the validity period
     Renew,
-    /// Make all machines refuse every certificate with this name, for good
+    /// Make all machines permanently refuse every certificate with this user name
     Revoke { user: String },
     /// List the names that each machine refuses
     Revoked {

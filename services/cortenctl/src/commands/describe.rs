@@ -25,15 +25,17 @@ pub(crate) enum Describe {
 type Entry = (&'static str, Vec<String>);
 
 pub(crate) async fn run(Describe::Device { name, output }: Describe, global: &Global) -> anyhow::Result<()> {
-    // `is_managed` is true if a machine's device-manager is running. Only that service knows the classes of devices, so
-    // `knows_classes` becomes false if the device is found on a machine where it is not running.
+    // Only device-manager knows the classes of devices. This flag is cleared if the device is found on a machine that
+    // does not run that service.
     let knows_classes = AtomicBool::new(true);
-    let results = devices::of_machines(global, |all, is_managed| {
+    let results = devices::of_machines(global, |all, runs_device_manager| {
         let found = with_parts(all, &name);
         if found.is_empty() {
             return Err(tonic::Status::not_found(format!("no device {name} (see get devices --all)")).into());
         }
-        knows_classes.fetch_and(is_managed, Ordering::Relaxed);
+        if !runs_device_manager {
+            knows_classes.store(false, Ordering::Relaxed);
+        }
         Ok(found)
     });
     let (found, outcome) = results.await?.ignore_not_found().split();

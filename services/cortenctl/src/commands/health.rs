@@ -37,24 +37,25 @@ pub(crate) async fn run(args: Health, global: &Global) -> anyhow::Result<()> {
         crate::context::load(global)?;
     }
     let deadline = Instant::now() + args.wait.unwrap_or_default();
-    let (results, verdict) = loop {
+    let (Results(answers), verdict) = loop {
         let attempt = check_all(global).await;
-        let is_healthy = |(results, verdict): &(Results<Rows>, anyhow::Result<()>)| {
-            verdict.is_ok() && results.0.iter().all(|(_, rows)| rows.is_ok())
+        let is_healthy = match &attempt {
+            Ok((Results(answers), Ok(()))) => answers.iter().all(|(_, rows)| rows.is_ok()),
+            _ => false,
         };
-        if attempt.as_ref().is_ok_and(is_healthy) || Instant::now() >= deadline {
+        if is_healthy || Instant::now() >= deadline {
             break attempt?;
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     };
-    if results.0.len() <= MAX_DETAILED {
-        return listing::show(args.output, HEADING, results).and(verdict);
+    if answers.len() <= MAX_DETAILED {
+        return listing::show(args.output, HEADING, Results(answers)).and(verdict);
     }
-    let all = results.0.len();
-    let unreachable = results.0.iter().filter(|(_, rows)| rows.is_err()).count();
+    let all = answers.len();
+    let unreachable = answers.iter().filter(|(_, rows)| rows.is_err()).count();
     // The error message cannot name so many machines, so each unreachable machine gets a row instead.
     let row = |error| vec![vec!["machine-api".to_owned(), FAILED.to_owned(), output::one_line(&error)]];
-    let answers = results.0.into_iter().map(|(node, rows)| (node, rows.unwrap_or_else(row)));
+    let answers = answers.into_iter().map(|(node, rows)| (node, rows.unwrap_or_else(row)));
     if args.output.is_table() {
         let rows = summary(&answers.collect::<Vec<_>>());
         output::print(args.output, &["CHECK", "STATUS", "MACHINES", "EXAMPLE"], &rows)?;

@@ -14,7 +14,7 @@ use crate::{Global, output};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Logs {
-    /// Name of the service; several are merged
+    /// Name of the service. If several are given, their logs are merged
     #[arg(value_name = "SERVICE", required_unless_present = "pods", conflicts_with = "pods")]
     services: Vec<String>,
     /// Keep streaming new lines
@@ -23,7 +23,7 @@ pub(crate) struct Logs {
     /// Number of most recent lines to show [default: all]
     #[arg(long, value_name = "LINES")]
     tail: Option<u32>,
-    /// Merge the machines' lines in the order of time, as the next three and pods do. Needs Kubernetes
+    /// Merge the machines' lines by time. Needs Kubernetes. Implied by --since, --until, --grep and the pod options
     #[arg(long)]
     merge: bool,
     /// Only lines from this time on: a duration ago, such as 15m, or a time such as 2026-01-31T12:00:00Z

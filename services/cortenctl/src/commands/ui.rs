@@ -10,11 +10,11 @@ use crate::{Global, connect, context};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Ui {
-    /// Only print the link, as is done when the output is no terminal
+    /// Print the link without opening a browser. This is the default if the output is not a terminal
     #[arg(long)]
     print: bool,
-    /// Where your browser reaches the dashboard, as through a tunnel [default: `dashboard` in the context, else port
-    /// 10443 of cluster.dashboard.name or of the machine]
+    /// The URL at which your browser reaches the dashboard, for example through a tunnel [default: `dashboard` in the
+    /// context, else port 10443 of cluster.dashboard.name or of the machine]
     #[arg(long, value_name = "https://HOST:PORT")]
     url: Option<String>,
 }

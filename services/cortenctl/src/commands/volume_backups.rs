@@ -4,7 +4,7 @@ use anyhow::bail;
 use machine_api::v1::{VolumeBackup, VolumeBackupsRequest, VolumeBackupsResponse, VolumePinRequest};
 use storage_api::{BackupId, UNKNOWN_CLUSTER};
 
-use super::volumes::path;
+use super::volumes::format_claim;
 use crate::connect::Client;
 use crate::output::{self, Output, Rows, printable};
 
@@ -30,7 +30,8 @@ pub(super) async fn list(client: &mut Client, of: &str, output: Output) -> anyho
             _ => "another cluster",
         };
         let pinned = if backup.pinned { "yes" } else { "no" };
-        vec![path(backup.claim.as_ref()), backup.time, backup.cluster, origin.to_owned(), pinned.to_owned(), backup.id]
+        let claim = format_claim(backup.claim.as_ref());
+        vec![claim, backup.time, backup.cluster, origin.to_owned(), pinned.to_owned(), backup.id]
     };
     let rows: Rows = backups.into_iter().map(row).collect();
     output::print(output, &["CLAIM", "TIME", "CLUSTER", "ORIGIN", "PINNED", "ID"], &rows)

@@ -6,7 +6,7 @@
 use machine_api::v1::{Volume, VolumeBindRequest, VolumeClaim, VolumesRequest};
 use storage_api::Record;
 
-use super::volumes::{path, print_progress};
+use super::volumes::{format_claim, print_progress};
 use crate::connect::{self, Client};
 use crate::machines::Machines;
 use crate::output::{one_line, printable};
@@ -52,7 +52,7 @@ pub(super) async fn bind(
         }
     }
     let which = if volume.is_empty() { "its deleted volume".to_owned() } else { format!("the volume {volume}") };
-    confirm::ask_in_cluster(global, &format!("give {} {which}, and set any other aside", path(Some(&claim))))?;
+    confirm::ask_in_cluster(global, &format!("give {} {which}, and set any other aside", format_claim(Some(&claim))))?;
     let storage_class = storage_class.unwrap_or_default();
     let request = VolumeBindRequest { claim: Some(claim.clone()), volume, candidates, storage_class };
     let mut client = connect::control_plane(&global.without_nodes()).await?;

@@ -41,7 +41,7 @@ pub(crate) enum Volumes {
     },
     /// Back up a claim's volume now
     Backup {
-        #[arg(value_name = CLAIM, value_parser = claim)]
+        #[arg(value_name = CLAIM, value_parser = parse_claim)]
         claim: VolumeClaim,
     },
     /// Keep a backup from being pruned
@@ -60,7 +60,7 @@ pub(crate) enum Volumes {
     Restore(Restore),
     /// Move a claim's volume to another node, by way of a backup
     Move {
-        #[arg(value_name = CLAIM, value_parser = claim)]
+        #[arg(value_name = CLAIM, value_parser = parse_claim)]
         claim: VolumeClaim,
         /// Name of the Node
         #[arg(long, value_name = "NODE")]
@@ -68,7 +68,7 @@ pub(crate) enum Volumes {
     },
     /// Give a claim a volume that is on a disk already, creating the claim if it does not exist
     Bind {
-        #[arg(value_name = CLAIM, value_parser = claim)]
+        #[arg(value_name = CLAIM, value_parser = parse_claim)]
         claim: VolumeClaim,
         /// Name of the volume, which `volumes list` shows
         #[arg(long, value_name = "NAME")]
@@ -79,7 +79,7 @@ pub(crate) enum Volumes {
     },
     /// Bring back the deleted volume of a claim, creating the claim if it does not exist
     Undelete {
-        #[arg(value_name = CLAIM, value_parser = claim)]
+        #[arg(value_name = CLAIM, value_parser = parse_claim)]
         claim: VolumeClaim,
         /// Name of the volume, which `volumes list -n NODE` shows [default: the claim's only deleted volume]
         #[arg(long, value_name = "NAME")]
@@ -92,7 +92,7 @@ pub(crate) enum Volumes {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Restore {
-    #[arg(value_name = CLAIM, value_parser = claim)]
+    #[arg(value_name = CLAIM, value_parser = parse_claim)]
     claim: VolumeClaim,
     /// A backup that `volumes backups` lists [default: the claim's newest from this cluster]
     #[arg(long, value_name = "ID")]
@@ -100,19 +100,19 @@ pub(crate) struct Restore {
     /// Take the newest backup from another cluster, which `volumes backups` names
     #[arg(long, value_name = "CLUSTER", conflicts_with = "backup")]
     from_cluster: Option<String>,
-    /// Name of the Node [default: that of the claim's volume, else that of its first pod]
+    /// Name of the Node [default: the Node of the claim's volume, or else of the claim's first pod]
     #[arg(long, value_name = "NODE")]
     to: Option<String>,
     /// Class of a claim that is created [default: that of the claim that was backed up]
     #[arg(long, value_name = "CLASS")]
     storage_class: Option<String>,
-    /// Fill this claim of the same namespace instead
+    /// Restore into this other claim, in the same namespace
     #[arg(long = "as", value_name = "NEWCLAIM")]
     as_claim: Option<String>,
 }
 
 /// Parses `NAMESPACE/NAME`.
-fn claim(text: &str) -> anyhow::Result<VolumeClaim> {
+fn parse_claim(text: &str) -> anyhow::Result<VolumeClaim> {
     match text.split('/').collect::<Vec<_>>()[..] {
         [namespace, name] if !namespace.is_empty() && !name.is_empty() => {
             Ok(VolumeClaim { namespace: namespace.to_owned(), name: name.to_owned() })
@@ -122,7 +122,7 @@ fn claim(text: &str) -> anyhow::Result<VolumeClaim> {
 }
 
 /// Formats a claim as `NAMESPACE/NAME`.
-pub(super) fn path(claim: Option<&VolumeClaim>) -> String {
+pub(super) fn format_claim(claim: Option<&VolumeClaim>) -> String {
     claim.map(|claim| format!("{}/{}", claim.namespace, claim.name)).unwrap_or_default()
 }
 
@@ -161,7 +161,7 @@ pub(crate) async fn run(args: Volumes, global: &Global) -> anyhow::Result<()> {
 async fn cluster_volumes(global: &Global) -> anyhow::Result<Vec<Volume>> {
     let mut client = connect::control_plane(&global.without_nodes()).await?;
     let mut volumes = client.volumes(VolumesRequest {}).await?.into_inner().volumes;
-    volumes.sort_by_cached_key(|volume| path(volume.claim.as_ref()));
+    volumes.sort_by_cached_key(|volume| format_claim(volume.claim.as_ref()));
     Ok(volumes)
 }
 
@@ -218,7 +218,8 @@ fn row(volume: Volume) -> Vec<String> {
     if !backup_failure.is_empty() {
         messages.push(format!("the last backup has failed: {backup_failure}"));
     }
-    vec![path(claim.as_ref()), name, disk, format, size_bytes.to_string(), state, last_backup_time, messages.join("; ")]
+    let claim = format_claim(claim.as_ref());
+    vec![claim, name, disk, format, size_bytes.to_string(), state, last_backup_time, messages.join("; ")]
 }
 
 async fn restore(args: Restore, mut client: Client, global: &Global) -> anyhow::Result<()> {
@@ -232,7 +233,7 @@ async fn restore(args: Restore, mut client: Client, global: &Global) -> anyhow::
     };
     let claim = VolumeClaim { namespace, name: args.as_claim.unwrap_or(name) };
     let time = labels::with_age(&backup.time.to_string());
-    let claim_path = path(Some(&claim));
+    let claim_path = format_claim(Some(&claim));
     confirm::ask_in_cluster(global, &format!("replace any content of {claim_path} by the backup {backup} of {time}"))?;
     let request = VolumeRestoreRequest {
         claim: Some(claim.clone()),
@@ -245,7 +246,7 @@ async fn restore(args: Restore, mut client: Client, global: &Global) -> anyhow::
 
 /// Prints the progress messages of an operation until it ends.
 pub(super) async fn print_progress(claim: &VolumeClaim, mut progress: Streaming<VolumeProgress>) -> anyhow::Result<()> {
-    let claim = path(Some(claim));
+    let claim = format_claim(Some(claim));
     while let Some(line) = progress.message().await.with_context(|| claim.clone())? {
         output::text(&format!("{claim}: {}\n", printable(&line.message)))?;
     }
@@ -276,7 +277,7 @@ fn erasure_warning(node: &str, volumes: &[Volume]) -> String {
             "" => "no backup".to_owned(),
             time => format!("last backup {}", labels::with_age(time)),
         };
-        format!("  {}: {}, {backup}\n", path(volume.claim.as_ref()), format_size(volume.size_bytes))
+        format!("  {}: {}, {backup}\n", format_claim(volume.claim.as_ref()), format_size(volume.size_bytes))
     };
     let lines: String =
         volumes.iter().filter(|volume| volume.disk == DATA && volume.deletion_time.is_empty()).map(line).collect();
@@ -291,7 +292,7 @@ mod tests {
     use super::*;
 
     fn volume(name: &str, disk: &str, last_backup_time: &str) -> Volume {
-        let claim = claim(&format!("shop/{name}")).ok();
+        let claim = parse_claim(&format!("shop/{name}")).ok();
         let [name, disk, last_backup_time] = [name, disk, last_backup_time].map(str::to_owned);
         Volume { name, claim, disk, last_backup_time, size_bytes: 1 << 30, ..Volume::default() }
     }
@@ -299,7 +300,7 @@ mod tests {
     #[test]
     fn a_claim_needs_its_namespace() {
         for (text, is_valid) in [("shop/data", true), ("data", false), ("/data", false), ("a/b/c", false)] {
-            assert_eq!(claim(text).is_ok(), is_valid, "{text}");
+            assert_eq!(parse_claim(text).is_ok(), is_valid, "{text}");
         }
     }
 

@@ -55,12 +55,17 @@ struct Reverted(String);
 impl Follower<'_> {
     /// Tries all addresses that the machine may have, and returns the address at which the goal was met.
     pub(super) async fn wait(&self, goal: Goal, limit: Duration) -> anyhow::Result<String> {
-        // `None` means to look up the address of the machine's Node, which is the only way to learn a new DHCP address.
         let mut addresses = vec![Some(self.address)];
         // Behind a port forward, the machine's own addresses are not reachable.
         if !is_forwarded(self.address) {
-            let others = self.transition.addresses.iter().map(String::as_str).filter(|other| *other != self.address);
-            addresses.extend(others.map(Some).chain([None]));
+            for other in &self.transition.addresses {
+                if other != self.address {
+                    addresses.push(Some(other.as_str()));
+                }
+            }
+            // `None` stands for the address of the machine's Node. Looking that address up is the only way to learn a
+            // new DHCP address.
+            addresses.push(None);
         }
         let last_error = RefCell::new("it does not answer".to_owned());
         let attempts = addresses.into_iter().map(|address| Box::pin(self.keep_trying(address, goal, &last_error)));

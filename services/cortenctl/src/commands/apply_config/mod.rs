@@ -55,7 +55,7 @@ pub(crate) struct Patch {
     /// Merge patch or JSON patch, inline or as @FILE; can be repeated
     #[arg(short, long, required = true)]
     patch: Vec<String>,
-    /// Time for each of several machines to become healthy before the next one is changed
+    /// How long to wait for a machine to become healthy before the next machine is changed
     #[arg(long, default_value = "5m", value_name = "DURATION", value_parser = apimachinery::duration::parse)]
     health_timeout: Duration,
     #[command(flatten)]
@@ -64,23 +64,23 @@ pub(crate) struct Patch {
 
 #[derive(Debug, clap::Args)]
 struct Options {
-    /// Time at which the change takes effect
+    /// When the change takes effect
     #[arg(short, long, value_enum, default_value_t)]
     mode: Mode,
-    /// Time after which a machine that was not confirmed or reached goes back [default: 2m for a trial, else 5m]
+    /// Time to confirm a trial or reach the machine before the change is reverted [default: 2m for a trial, else 5m]
     #[arg(long, value_parser = seconds, value_name = "DURATION")]
     timeout: Option<u32>,
     /// Show what would change and restart, without changing anything
     #[arg(long)]
     dry_run: bool,
-    /// Apply the configuration although it may cut the machine off, stop a service or leave objects unreadable
+    /// Apply the configuration even if it may disconnect the machine, stop a service or leave stored data unreadable
     #[arg(long)]
     force: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
 enum Mode {
-    /// At once if possible, else at the next boot; never reboots. Tries a change of the network, and confirms it
+    /// At once if possible, else at the next boot; never reboots. Reverts a network change that loses the connection
     #[default]
     Auto,
     /// At once; fails if a reboot is needed

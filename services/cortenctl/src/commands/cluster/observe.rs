@@ -31,7 +31,7 @@ pub(super) async fn state(session: &Session<'_>, target: &Target) -> anyhow::Res
         Mode::Joining => {
             // Connect only to check that the user trusts this machine (`--fingerprint` or `--insecure`). The connection
             // itself is discarded.
-            session.trusted(&answer.address).await?;
+            session.open_non_member(&answer.address).await?;
             State::Joining { reason: answer.version.reason }
         }
         Mode::Maintenance | Mode::Unspecified => in_maintenance(session, target).await?,
@@ -39,7 +39,7 @@ pub(super) async fn state(session: &Session<'_>, target: &Target) -> anyhow::Res
 }
 
 async fn in_maintenance(session: &Session<'_>, target: &Target) -> anyhow::Result<State> {
-    let mut client = session.trusted(&target.address).await?;
+    let mut client = session.open_non_member(&target.address).await?;
     let disks = disks(&mut client).await?;
     // An installed machine is not installed again, even if the disk selector matches another disk after the reboot.
     let is_installed = disks.iter().any(Disk::is_system_disk);

@@ -22,7 +22,7 @@ const READINESS: [&str; 3] = ["membership", "kube-apiserver", "node"];
 
 /// Runs the stages one after the other, and the steps of each stage concurrently.
 pub(super) async fn all(session: &Session<'_>, plan: &Plan<'_>) -> anyhow::Result<()> {
-    for stage in &plan.0 {
+    for stage in &plan.stages {
         let steps = stage
             .iter()
             .map(|(target, step)| async move { (target.address.clone(), perform_step(session, target, step).await) });
@@ -57,7 +57,7 @@ async fn install(
     confirmed_disk: &InstallDisk,
     is_written: &Cell<bool>,
 ) -> anyhow::Result<()> {
-    let mut client = session.trusted(&target.address).await?;
+    let mut client = session.open_non_member(&target.address).await?;
     let disks = observe::disks(&mut client).await?;
     // A machine has a system disk only once it has booted from the installation.
     if let Some(disk) = disks.iter().find(|disk| disk.is_system_disk()) {
@@ -100,7 +100,7 @@ async fn configure(session: &Session<'_>, target: &Target) -> anyhow::Result<()>
         config = config.patch("token", &json!({"machine": {"token": token}}).to_string())?;
     }
     let request = ApplyConfigRequest { config: config.text().into(), ..Default::default() };
-    let response = session.trusted(&answer.address).await?.apply_config(request).await?.into_inner();
+    let response = session.open_non_member(&answer.address).await?.apply_config(request).await?.into_inner();
     say(target, &response.message);
     Ok(())
 }

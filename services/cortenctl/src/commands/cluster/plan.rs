@@ -58,7 +58,9 @@ pub(super) enum Step {
 
 /// A sequence of stages. The steps within a stage run concurrently.
 #[derive(Debug)]
-pub(super) struct Plan<'a>(pub(super) Vec<Vec<(&'a Target, Step)>>);
+pub(super) struct Plan<'a> {
+    pub(super) stages: Vec<Vec<(&'a Target, Step)>>,
+}
 
 pub(super) fn make<'a>(goal: Goal<'_>, machines: &[(&'a Target, State)]) -> anyhow::Result<Plan<'a>> {
     for (target, state) in machines {
@@ -87,7 +89,7 @@ pub(super) fn make<'a>(goal: Goal<'_>, machines: &[(&'a Target, State)]) -> anyh
         stages.push(group().map(|(target, state)| (*target, await_ready(state))).collect());
     }
     stages.retain(|stage| !stage.is_empty());
-    Ok(Plan(stages))
+    Ok(Plan { stages })
 }
 
 /// Fails if a machine is locked, or already has another role than the command line gives it.
@@ -182,17 +184,18 @@ pub(super) fn check_unique(target: &Target, known: &[ClusterMachine]) -> anyhow:
 
 impl Plan<'_> {
     pub(super) fn bootstraps(&self) -> bool {
-        self.0.iter().flatten().any(|(_, step)| *step == Step::Bootstrap)
+        self.stages.iter().flatten().any(|(_, step)| *step == Step::Bootstrap)
     }
 
     /// Describes each step for the user.
     pub(super) fn lines(&self) -> impl Iterator<Item = String> {
-        self.0.iter().flatten().map(|(target, step)| {
+        self.stages.iter().flatten().map(|(target, step)| {
             let action = match step {
                 Step::Install(disk) => format!("erase {}, install and reboot", disk.description),
                 Step::Configure { notes } => {
-                    let action = format!("configure as a {}", target.role.name());
-                    notes.iter().fold(action, |text, note| format!("{text}\n  {note}"))
+                    let mut lines = vec![format!("configure as a {}", target.role.name())];
+                    lines.extend_from_slice(notes);
+                    lines.join("\n  ")
                 }
                 Step::Bootstrap => "bootstrap".to_owned(),
                 Step::AwaitReady { ignored } if ignored.is_empty() => "wait until its Node is Ready".to_owned(),
@@ -243,14 +246,16 @@ mod tests {
         let targets = roles.map(|(address, role)| target(address, role, "{}"));
         let machines: Vec<_> = targets.iter().zip(states.split(' ').map(state)).collect();
         let mut words = Vec::new();
-        for stage in make(goal, &machines)?.0 {
-            let verb = match stage[0].1 {
+        for stage in make(goal, &machines)?.stages {
+            let (_, first_step) = &stage[0];
+            let verb = match first_step {
                 Step::Install(_) => "install",
                 Step::Configure { .. } => "apply",
                 Step::Bootstrap => "bootstrap",
                 Step::AwaitReady { .. } => "wait",
             };
-            words.push(stage.iter().fold(format!("{verb}:"), |text, (target, _)| text + &target.address));
+            let addresses: String = stage.iter().map(|(target, _)| target.address.as_str()).collect();
+            words.push(format!("{verb}:{addresses}"));
         }
         Ok(words.join(" "))
     }

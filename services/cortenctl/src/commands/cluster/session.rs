@@ -120,11 +120,14 @@ impl<'a> Session<'a> {
         }
         // The first successful answer wins. If all addresses fail, the error of the given address is returned.
         let any_static = select_ok(target.static_addresses.iter().map(|address| Box::pin(ask_static_address(address))));
+        // `Left` means that `given` has finished first, and `Right` that `any_static` has. Each variant holds the
+        // result and the other future. `select_ok` pairs its answer with the attempts that are unfinished.
         match select(given, any_static).await {
             Either::Left((Ok(answer), _)) | Either::Right((Ok((answer, _)), _)) => Ok(answer),
-            Either::Left((Err(error), static_answer)) => {
-                static_answer.await.map(|(answer, _)| answer).map_err(|_| error)
-            }
+            Either::Left((Err(error), any_static)) => match any_static.await {
+                Ok((answer, _unfinished)) => Ok(answer),
+                Err(_) => Err(error),
+            },
             Either::Right((Err(_), given)) => given.await,
         }
     }
@@ -149,7 +152,7 @@ impl<'a> Session<'a> {
 
     /// Connects to a machine that has no certificate of the cluster. The user must have chosen to trust the machine,
     /// with `--fingerprint` or `--insecure`.
-    pub(super) async fn trusted(&self, address: &str) -> anyhow::Result<Client> {
+    pub(super) async fn open_non_member(&self, address: &str) -> anyhow::Result<Client> {
         const UNVERIFIED: &str = "it has no certificate of this cluster yet: give the --fingerprint that its console \
                                   shows or, on a network that you trust, --insecure";
         const MISMATCH: &str =

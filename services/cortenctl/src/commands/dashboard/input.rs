@@ -18,17 +18,24 @@ pub(super) enum Input {
 
 /// Buffers an incomplete escape sequence.
 #[derive(Debug, Default)]
-pub(super) struct Decoder(Vec<u8>);
+pub(super) struct Decoder {
+    sequence: Vec<u8>,
+}
 
 impl Decoder {
     /// Processes one byte. An escape sequence is `ESC [` or `ESC O`, then parameters of digits and `;`, then a final
     /// byte.
     pub(super) fn push(&mut self, byte: u8) -> Option<Input> {
-        match (self.0.as_slice(), byte) {
-            (_, ESCAPE) => self.0 = vec![byte],
-            ([ESCAPE], b'[' | b'O') => self.0.push(byte),
-            ([_, _, ..], b'0'..=b'9' | b';') if self.0.len() < MAX_SEQUENCE => self.0.push(byte),
-            _ => return decode(std::mem::take(&mut self.0).get(2..), byte),
+        match (self.sequence.as_slice(), byte) {
+            (_, ESCAPE) => self.sequence = vec![byte],
+            ([ESCAPE], b'[' | b'O') => self.sequence.push(byte),
+            ([_, _, ..], b'0'..=b'9' | b';') if self.sequence.len() < MAX_SEQUENCE => self.sequence.push(byte),
+            _ => {
+                let sequence = std::mem::take(&mut self.sequence);
+                // The parameters follow `ESC [` or `ESC O`. They are `None` if no sequence has begun.
+                let parameters = sequence.get(2..);
+                return decode(parameters, byte);
+            }
         }
         None
     }

@@ -26,7 +26,7 @@ pub(super) struct Import {
     /// Name for an image that has none in its archive, or only a tag
     #[arg(long, alias = "base-name")]
     name: Option<String>,
-    /// Treat the images like pulled ones: the kubelet may collect them, and no other machine fetches them
+    /// Do not pin the images or replicate them to other machines; the kubelet may garbage-collect them
     #[arg(long)]
     no_keep: bool,
 }

@@ -37,7 +37,7 @@ pub(crate) struct RotateCa {
     /// File with the new secrets; it is generated unless it exists
     #[arg(long, default_value = "new-secrets.yaml", value_name = "FILE")]
     secrets: PathBuf,
-    /// Generate only these anew, separated by commas [default: all]
+    /// Replace only these CAs or keys, separated by commas [default: all]
     #[arg(long, value_enum, value_delimiter = ',', value_name = "NAME")]
     only: Vec<Signer>,
     /// Take the new secrets from a file that rotate-ca has not made, such as one from `gen secrets`
@@ -61,7 +61,7 @@ enum Phase {
     Drop,
 }
 
-/// In the order of [`Secrets::signers`].
+/// A CA or key that a rotation can replace. The variants are in the order of [`Secrets::signers`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum Signer {
     Machine,
@@ -235,9 +235,14 @@ fn replaced(new: &Secrets, label: Option<&Label>) -> Option<Vec<Signer>> {
 
 /// Describes the rotation for the confirmation prompt.
 fn action(until: Phase, signers: Option<Vec<Signer>>, members: &[Member]) -> String {
-    let name = |signer: &Signer| Some(signer.to_possible_value()?.get_name().to_owned());
-    let list = |all: Vec<Signer>| format!(" ({})", all.iter().filter_map(name).collect::<Vec<_>>().join(", "));
-    let signers = signers.map(list).unwrap_or_default();
+    let signers = match signers {
+        Some(signers) => {
+            let values = signers.iter().filter_map(Signer::to_possible_value);
+            let names: Vec<String> = values.map(|value| value.get_name().to_owned()).collect();
+            format!(" ({})", names.join(", "))
+        }
+        None => String::new(),
+    };
     let machines = members.iter().map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ");
     match until {
         Phase::Trust => format!("make {machines} trust new authorities{signers}"),

@@ -49,16 +49,17 @@ fn describe(volume: &Volume, since: Timestamp) -> Option<String> {
     let is_later = |time: &str| time.parse::<Timestamp>().is_ok_and(|time| time >= since);
     let is_new = is_later(&record.created);
     // A volume's generation is raised when it is given to a claim, is replaced, or stays after an aborted replacement.
-    let has_new_owner = is_later(&record.generation_time);
+    let has_new_generation = is_later(&record.generation_time);
     let is_deleted = !volume.deletion_time.is_empty();
     let change = match &record.replaced_by {
         // The volume is newer than the snapshot, but it is already deleted or has no claim, so it will not have to
         // be bound after the restore.
         _ if is_new && (is_deleted || record.released) => return None,
         _ if is_new => "was created since, and will have to be bound to its claim".to_owned(),
-        Some(successor) if has_new_owner => format!("was replaced since by {successor}, and no pod will get it"),
+        Some(successor) if has_new_generation => format!("was replaced since by {successor}, and no pod will get it"),
         _ if is_later(&volume.deletion_time) => "was deleted since, and will stay in the trash".to_owned(),
-        _ if has_new_owner && !is_deleted => "was bound or kept since, and will refuse older orders".to_owned(),
+        // The restored spec has a lower generation than the record on the disk, so the node will not follow it.
+        _ if has_new_generation && !is_deleted => "was bound or kept since, and will refuse older orders".to_owned(),
         _ => return None,
     };
     Some(format!("the volume {} of {} {change}", record.id, record.claim_ref))

@@ -62,7 +62,7 @@ pub(crate) enum Store {
     },
     /// Bring back the data that a restore has replaced, with this machine as the only member
     UndoRestore {
-        /// Name of the data, as shown by `backups` [default: that from before the last restore]
+        /// Name of the replaced data, as shown by `backups` [default: the data that the last restore replaced]
         name: Option<String>,
     },
     /// Defragment the store to reclaim disk space

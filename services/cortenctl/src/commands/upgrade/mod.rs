@@ -41,10 +41,10 @@ pub(crate) struct Upgrade {
     /// Upgrade even if the new system writes data that the current one cannot read, which rules out a rollback
     #[arg(long)]
     no_way_back: bool,
-    /// Go on although a driver layer cannot be fetched for the image's kernel
+    /// Continue even if a driver layer cannot be fetched for the image's kernel
     #[arg(long)]
     skip_missing_layers: bool,
-    /// Go up to the next level of Kubernetes although the findings of check-upgrade block it
+    /// Upgrade to the next minor version of Kubernetes even if check-upgrade finds problems that block it
     #[arg(long)]
     ignore_findings: bool,
     #[command(flatten)]
@@ -55,13 +55,13 @@ pub(crate) struct Upgrade {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
-    /// Take all machines; not for a rollback
+    /// Upgrade all machines of the cluster. A rollback does not accept this flag
     #[arg(long)]
     cluster: bool,
-    /// Workers of one zone to take at once: a number, or a share such as 5%
+    /// How many workers of one zone to take in each batch: a number, or a percentage such as 5%
     #[arg(long, default_value = "1", value_parser = Amount::parse, value_name = "AMOUNT")]
     max_unavailable: Amount,
-    /// Workers that may fail, and are set aside, before the run stops: a number or a share
+    /// How many workers may fail and be skipped without stopping the run: a number or a percentage
     #[arg(long, default_value = "0", value_parser = Amount::parse, value_name = "AMOUNT")]
     max_failures: Amount,
     /// Check the machines, the manifest and a local image, and show the order; changes nothing
@@ -73,7 +73,7 @@ pub(crate) struct Options {
     /// Time for the eviction of a machine's pods
     #[arg(long, default_value = "5m", value_parser = duration::parse, value_name = "DURATION")]
     drain_timeout: Duration,
-    /// Neither cordon nor drain, which needs the Kubernetes API
+    /// Do not cordon or drain the Nodes. Both steps need the Kubernetes API
     #[arg(long)]
     no_drain: bool,
     /// Reboot a control-plane machine even if the store has no quorum without it

@@ -50,7 +50,7 @@ pub(super) async fn credentials(mut machine: Client) -> anyhow::Result<TlsConnec
 
 impl Api {
     pub(super) async fn get(&self, path: &str) -> anyhow::Result<Bytes> {
-        let answer = async {
+        let fetch = async {
             let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(&self.address)).await??;
             let stream = self.tls.connect(SERVER_NAME.try_into()?, stream).await?;
             let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
@@ -60,8 +60,8 @@ impl Api {
             ensure!(response.status().is_success(), "{}", response.status());
             Ok(response.into_body().collect().await?.to_bytes())
         };
-        let answer = async { tokio::time::timeout(TIMEOUT, answer).await? };
-        answer.await.with_context(|| format!("https://{}{path}", self.address))
+        let fetch_with_timeout = async { tokio::time::timeout(TIMEOUT, fetch).await? };
+        fetch_with_timeout.await.with_context(|| format!("https://{}{path}", self.address))
     }
 
     pub(super) async fn json(&self, path: &str) -> anyhow::Result<Value> {

@@ -115,17 +115,18 @@ pub(super) fn of_config(machine: &str, text: &str) -> Vec<Finding> {
 /// and a resource name, such as `("batch/v1beta1", "cronjobs")`.
 pub(super) fn of_requests(server: &str, metrics: &str, removed: &[(String, String)]) -> BTreeSet<Finding> {
     let requests = exposition::samples(metrics).flatten().filter(|sample| sample.name() == "apiserver_request_total");
-    let finding = |sample: exposition::Sample<'_>| {
+    let mut found = BTreeSet::new();
+    for sample in requests {
         let label = |name| sample.label(name).unwrap_or_default();
-        let is_called = |(version, plural): &&(String, String)| {
+        let matches_sample = |(version, plural): &&(String, String)| {
             meta::group_version(version) == (&*label("group"), &*label("version")) && *plural == label("resource")
         };
-        let (version, plural) = removed.iter().find(is_called)?;
+        let Some((version, plural)) = removed.iter().find(matches_sample) else { continue };
         let text =
             format!("is no longer served, and {server} has had requests for it; its audit log names the clients");
-        Some(Effect::Warns.of(&format!("{version} {plural}"), text))
-    };
-    requests.filter_map(finding).collect()
+        found.insert(Effect::Warns.of(&format!("{version} {plural}"), text));
+    }
+    found
 }
 
 #[cfg(test)]
