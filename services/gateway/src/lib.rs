@@ -56,7 +56,7 @@ struct Config {
     /// Give each host name of Ingresses to the namespace that has claimed it first.
     #[arg(long)]
     host_ownership: bool,
-    /// Delete the Services that lead to the gateways, unless one still runs on the control plane, and exit.
+    /// Delete the gateway's Services and exit. Nothing is deleted if another control-plane node still runs a gateway.
     #[arg(long, conflicts_with = "proxy_only")]
     cleanup: bool,
 }

@@ -15,8 +15,8 @@ impl Compiler<'_> {
     /// first.
     ///
     /// A host in the Ingress's rules gets the certificate that `spec.tls` lists for it, or else any certificate of the
-    /// Ingress that is valid for it. Every listed certificate also becomes a *spare* for the hosts of its `spec.tls`
-    /// entry. A spare is presented to clients only if no valid certificate was found for the host.
+    /// Ingress that is valid for it. Every listed certificate also becomes a fallback for the hosts of its `spec.tls`
+    /// entry. A fallback is presented to clients only if no valid certificate was found for the host.
     pub(super) fn ingress_certificates(&mut self, ingress: &Arc<Value>, listener: &mut Listener) {
         let mut all = Vec::new();
         // The name of the first Secret that is listed for each host, and its certificate.
@@ -35,9 +35,9 @@ impl Compiler<'_> {
             for host in if hosts.is_empty() { vec![""] } else { hosts } {
                 listed.entry(host).or_insert((name, Arc::clone(&certificate)));
                 // Each TLS handshake searches this list, so it must not hold duplicates.
-                let spares = listener.spare_certificates.entry(host);
-                if !spares.iter().any(|spare| Arc::ptr_eq(spare, &certificate)) {
-                    spares.push(Arc::clone(&certificate));
+                let fallbacks = listener.fallback_certificates.entry(host);
+                if !fallbacks.iter().any(|fallback| Arc::ptr_eq(fallback, &certificate)) {
+                    fallbacks.push(Arc::clone(&certificate));
                 }
             }
             all.push(certificate);

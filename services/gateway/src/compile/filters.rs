@@ -18,19 +18,19 @@ pub(super) fn unsupported(subject: &str) -> Problem {
 }
 
 impl Compiler<'_> {
-    /// Compiles the filters of `holder`, which is a rule or a `backendRef`. The first reference that cannot be resolved
-    /// is stored in `unresolved`.
+    /// Compiles the filters of a rule or of a `backendRef`. The first reference that cannot be resolved is stored in
+    /// `unresolved`.
     ///
-    /// Returns `None` if `holder` has an `ExtensionRef` filter. No extension is supported, and Gateway API requires the
+    /// Returns `None` if there is an `ExtensionRef` filter. No extension is supported, and Gateway API requires the
     /// requests that such a filter would handle to fail.
     pub(super) fn filters(
         &mut self,
         route: &Value,
-        holder: &Value,
+        rule_or_backend: &Value,
         unresolved: &mut Option<Problem>,
     ) -> Result<Option<Vec<Filter>>, Problem> {
         let mut filters = Vec::new();
-        for spec in tree::items(holder, &["filters"]) {
+        for spec in tree::items(rule_or_backend, &["filters"]) {
             match tree::str_at(spec, &["type"]) {
                 "RequestHeaderModifier" => {
                     filters.push(Filter::RequestHeaders(header_edit(&spec["requestHeaderModifier"])?))
@@ -40,7 +40,7 @@ impl Compiler<'_> {
                 }
                 "RequestRedirect" => filters.push(Filter::Redirect(redirect(&spec["requestRedirect"])?)),
                 "URLRewrite" => {
-                    let host = host(&spec["urlRewrite"])?.map(value).transpose()?;
+                    let host = hostname(&spec["urlRewrite"])?.map(header_value).transpose()?;
                     filters.push(Filter::Rewrite { host, path: path(&spec["urlRewrite"])? });
                 }
                 "RequestMirror" => match self.backend(route, &spec["requestMirror"]["backendRef"]) {
@@ -68,18 +68,18 @@ fn header_edit(spec: &Value) -> Result<HeaderEdit, Problem> {
         allowed.ok_or_else(|| unsupported(&format!("changing the header {name}")))
     };
     let pairs = |field: &str| -> Result<Vec<_>, Problem> {
-        let pair = |entry: &Value| Ok((name(&entry["name"])?, value(tree::str_at(entry, &["value"]))?));
+        let pair = |entry: &Value| Ok((name(&entry["name"])?, header_value(tree::str_at(entry, &["value"]))?));
         tree::items(spec, &[field]).iter().map(pair).collect()
     };
     let remove = tree::items(spec, &["remove"]).iter().map(name).collect::<Result<_, _>>()?;
     Ok(HeaderEdit { set: pairs("set")?, add: pairs("add")?, remove })
 }
 
-fn value(text: &str) -> Result<HeaderValue, Problem> {
+fn header_value(text: &str) -> Result<HeaderValue, Problem> {
     HeaderValue::try_from(text).map_err(|_| unsupported(&format!("the header value {text:?}")))
 }
 
-fn host(spec: &Value) -> Result<Option<&str>, Problem> {
+fn hostname(spec: &Value) -> Result<Option<&str>, Problem> {
     match spec["hostname"].as_str() {
         Some(name) if Authority::try_from(name).is_err() => Err(unsupported(&format!("the host name {name:?}"))),
         name => Ok(name),
@@ -111,7 +111,7 @@ fn redirect(spec: &Value) -> Result<Redirect, Problem> {
         Some("https") => Some(true),
         Some(scheme) => return Err(unsupported(&format!("the scheme {scheme}"))),
     };
-    let host = host(spec)?.map(str::to_owned);
+    let host = hostname(spec)?.map(str::to_owned);
     Ok(Redirect { status, is_tls, host, port: port_number(&spec["port"]), path: path(spec)? })
 }
 

@@ -26,8 +26,9 @@ const FEATURES: &str = "GRPCRoute Gateway GatewayHTTPListenerIsolation GatewayPo
     TLSRouteModeTerminate";
 
 impl Compiler<'_> {
+    /// Compiles our GatewayClasses, their Gateways, and the routes that attach to those Gateways.
     pub(super) fn gateway_api(&mut self) {
-        let classes = self.classes();
+        let classes = self.compile_classes();
         self.index_grants();
         let mut gateways = self.within_budget("Gateway");
         let class_of = |gateway: &Value| classes.get(tree::str_at(gateway, &["spec", "gatewayClassName"]));
@@ -38,6 +39,7 @@ impl Compiler<'_> {
             self.cluster.get("GatewayClass", "", tree::str_at(gateway, &["spec", "gatewayClassName"])).is_none()
         };
         self.out.dormant = gateways.iter().filter(lacks_class).map(|gateway| frontend::name_for(gateway)).collect();
+        // `classes` holds only our own classes, so this also drops the Gateways of other controllers.
         gateways.retain(|gateway| class_of(gateway).is_some());
         // Collect the Gateways with their listeners. Each route then attaches to the listeners that its `parentRefs`
         // name.
@@ -57,13 +59,13 @@ impl Compiler<'_> {
                 if let Some(problem) = &over_budget {
                     self.warn(gateway, problem.clone());
                 }
-                self.gateway(gateway, listeners, over_budget.or(rejection).as_ref());
+                self.compile_gateway(gateway, listeners, over_budget.or(rejection).as_ref());
             }
         }
     }
 
     /// Returns our GatewayClasses by name, each with the reason why it is not accepted, if any.
-    fn classes(&mut self) -> BTreeMap<String, Option<Problem>> {
+    fn compile_classes(&mut self) -> BTreeMap<String, Option<Problem>> {
         let mut classes = BTreeMap::new();
         for class in self.cluster.list("GatewayClass", None) {
             if class["spec"]["controllerName"] == CONTROLLER {
@@ -84,7 +86,12 @@ impl Compiler<'_> {
     }
 
     /// Records a Gateway's status and its frontend Service, and adds its ports to the routing table.
-    fn gateway(&mut self, gateway: &Arc<Value>, listeners: Vec<ListenerDraft<'_>>, rejection: Option<&Problem>) {
+    fn compile_gateway(
+        &mut self,
+        gateway: &Arc<Value>,
+        listeners: Vec<ListenerDraft<'_>>,
+        rejection: Option<&Problem>,
+    ) {
         let wanted = Frontend {
             name: frontend::name_for(gateway),
             gateway: Some(meta::key(gateway)),

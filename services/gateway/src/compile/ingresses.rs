@@ -136,7 +136,7 @@ impl Compiler<'_> {
             // names have certificates of their own.
             let certificate = secure.certificates.matching(name).flatten().next().cloned();
             for other in host.aliases.iter().chain(&host.redirected_from) {
-                secure.spare_certificates.entry(other).extend(certificate.clone());
+                secure.fallback_certificates.entry(other).extend(certificate.clone());
             }
         }
         // The empty name matches any host. HTTP has the same routes as HTTPS.

@@ -57,8 +57,8 @@ impl Compiler<'_> {
                     fault = Some(unsupported(&format!("a route with more than {MAX_PATTERNS} regular expressions")));
                     break;
                 }
-                let compile = |text: &str| pattern(self.patterns, meta::namespace(route), text);
-                match matching(meta::kind(route), entry, Arc::clone(&rule), &compile) {
+                let compile = |text: &str| compile_pattern(self.patterns, meta::namespace(route), text);
+                match compile_match(meta::kind(route), entry, Arc::clone(&rule), &compile) {
                     Ok(compiled_match) => rules.routes.push(Arc::new(compiled_match)),
                     Err(problem) => fault = Some(problem),
                 }
@@ -128,39 +128,42 @@ fn count_patterns(entry: &Value) -> usize {
 }
 
 /// Compiles one entry of a rule's `matches`.
-fn matching(kind: &str, entry: &Value, rule: Arc<Rule>, pattern: Compile<'_>) -> Result<Route, Problem> {
-    let mut route =
-        if kind == "GRPCRoute" { grpc(&entry["method"], rule, pattern)? } else { http(entry, rule, pattern)? };
+fn compile_match(kind: &str, entry: &Value, rule: Arc<Rule>, pattern: Compile<'_>) -> Result<Route, Problem> {
+    let mut route = if kind == "GRPCRoute" {
+        grpc_match(&entry["method"], rule, pattern)?
+    } else {
+        http_match(entry, rule, pattern)?
+    };
     // Of several entries with one name, only the first counts.
     for header in tree::items(entry, &["headers"]) {
         let name = tree::str_at(header, &["name"]);
         let name = HeaderName::try_from(name).map_err(|_| unsupported(&format!("the header name {name:?}")))?;
         if route.headers.iter().all(|(other, _)| *other != name) {
-            route.headers.push((name, text(header, pattern)?));
+            route.headers.push((name, text_match(header, pattern)?));
         }
     }
     for parameter in tree::items(entry, &["queryParams"]) {
         let name = tree::str_at(parameter, &["name"]);
         if route.query.iter().all(|(other, _)| other != name) {
-            route.query.push((name.to_owned(), text(parameter, pattern)?));
+            route.query.push((name.to_owned(), text_match(parameter, pattern)?));
         }
     }
     Ok(route)
 }
 
-fn http(entry: &Value, rule: Arc<Rule>, pattern: Compile<'_>) -> Result<Route, Problem> {
+fn http_match(entry: &Value, rule: Arc<Rule>, pattern: Compile<'_>) -> Result<Route, Problem> {
     let value = entry["path"]["value"].as_str().unwrap_or("/");
     let path = match entry["path"]["type"].as_str().unwrap_or("PathPrefix") {
         "PathPrefix" => PathMatch::prefix(value),
         "Exact" => PathMatch::exact(value),
-        _ => PathMatch::Whole(text(&entry["path"], pattern)?),
+        _ => PathMatch::Whole(text_match(&entry["path"], pattern)?),
     };
     let method = |name| Method::try_from(name).map_err(|_| unsupported(&format!("the method {name:?}")));
     Ok(Route { method: entry["method"].as_str().map(method).transpose()?, ..Route::new(path, rule) })
 }
 
 /// Converts a match on a gRPC service and method into a match on the HTTP path, which is `/SERVICE/METHOD`.
-fn grpc(wanted: &Value, rule: Arc<Rule>, pattern: Compile<'_>) -> Result<Route, Problem> {
+fn grpc_match(wanted: &Value, rule: Arc<Rule>, pattern: Compile<'_>) -> Result<Route, Problem> {
     let is_pattern = wanted["type"] == "RegularExpression";
     let part = |name: Option<&str>| match name {
         Some(name) if is_pattern => format!("(?:{name})"),
@@ -186,7 +189,7 @@ fn grpc(wanted: &Value, rule: Arc<Rule>, pattern: Compile<'_>) -> Result<Route, 
 }
 
 /// Compiles the test of a header, a query parameter or a path against an exact value or a regular expression.
-fn text(entry: &Value, pattern: Compile<'_>) -> Result<Text, Problem> {
+fn text_match(entry: &Value, pattern: Compile<'_>) -> Result<Text, Problem> {
     let value = tree::str_at(entry, &["value"]);
     match entry["type"].as_str().unwrap_or("Exact") {
         "Exact" => Ok(Text::Exact(value.to_owned())),
@@ -195,7 +198,7 @@ fn text(entry: &Value, pattern: Compile<'_>) -> Result<Text, Problem> {
     }
 }
 
-fn pattern(patterns: &Patterns, namespace: &str, text: &str) -> Result<Text, Problem> {
+fn compile_pattern(patterns: &Patterns, namespace: &str, text: &str) -> Result<Text, Problem> {
     patterns.compile(namespace, &format!("^(?:{text})$")).map(Text::Pattern).map_err(|error| match error {
         PatternError::Unsupported => unsupported(&format!("the regular expression {text:?}")),
         PatternError::OverBudget => budget::exceeded("regular expressions"),

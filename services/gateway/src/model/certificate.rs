@@ -80,21 +80,28 @@ impl Listener {
     /// Chooses the certificate for a server name, among those whose key supports one of the client's signature
     /// `schemes`.
     ///
-    /// The first choice is the best match among the certificates that are configured for the name. Next come the
-    /// *spares*, which are all certificates that any Ingress lists for the name in `spec.tls`. A spare that is valid
-    /// for the name is preferred. The last resort is the self-signed default.
+    /// The first choice is the best match among the certificates that are configured for the name. If there is none,
+    /// any certificate that an Ingress lists for the name in `spec.tls` is used (`fallback_certificates`), preferably
+    /// one that is valid for the name. The last resort is the self-signed default.
     pub fn certificate(&self, host: &str, schemes: &[SignatureScheme]) -> Option<&Arc<Certificate>> {
         let is_usable = |certificate: &&Arc<Certificate>| {
+            let private_key = &certificate.key.key;
             // A namespace must not present its certificate for a host name that another namespace owns.
-            self.owners.admits(host, &certificate.namespace) && certificate.key.key.choose_scheme(schemes).is_some()
+            self.owners.admits(host, &certificate.namespace) && private_key.choose_scheme(schemes).is_some()
         };
         // `matching` yields the most specific entry first, and only that entry counts.
         let listed = self.certificates.matching(host).take(1).flatten().filter(is_usable);
-        let spares = || self.spare_certificates.matching(host).flatten().filter(is_usable);
-        listed
-            .min_by_key(|certificate| std::cmp::Reverse(certificate.name_match(host)))
-            .or_else(|| spares().find(|certificate| certificate.is_for(host)))
-            .or_else(|| spares().next())
-            .or_else(|| if self.has_default_certificate { DEFAULT.as_ref() } else { None })
+        // This picks the first of several equally good matches, whereas `max_by_key` would pick the last.
+        if let Some(best) = listed.min_by_key(|certificate| std::cmp::Reverse(certificate.name_match(host))) {
+            return Some(best);
+        }
+        let fallbacks = || self.fallback_certificates.matching(host).flatten().filter(is_usable);
+        if let Some(valid) = fallbacks().find(|certificate| certificate.is_for(host)) {
+            return Some(valid);
+        }
+        if let Some(first) = fallbacks().next() {
+            return Some(first);
+        }
+        if self.has_default_certificate { DEFAULT.as_ref() } else { None }
     }
 }

@@ -134,14 +134,18 @@ fn md5_crypt(password: &[u8], salt: &[u8], prefix: &str) -> Vec<u8> {
     input.extend(Md5::digest([password, salt, password].concat()).iter().cycle().take(password.len()));
     // Append one byte for each bit of the password's length, lowest bit first: NUL for a 1, and the password's first
     // byte for a 0.
-    let bits = std::iter::successors(Some(password.len()), |rest| Some(rest / 2)).take_while(|rest| *rest > 0);
-    input.extend(bits.map(|rest| if rest % 2 == 1 { 0 } else { password[0] }));
-    let digest = (0..1000).fold(Md5::digest(input), |digest, round| {
+    let mut bits = password.len();
+    while bits > 0 {
+        input.push(if bits % 2 == 1 { 0 } else { password[0] });
+        bits /= 2;
+    }
+    let mut digest = Md5::digest(input);
+    for round in 0..1000 {
         let (first, last) = if round % 2 == 1 { (password, &digest[..]) } else { (&digest[..], password) };
         let salt = if round % 3 == 0 { &[] } else { salt };
         let middle = if round % 7 == 0 { &[] } else { password };
-        Md5::digest([first, salt, middle, last].concat())
-    });
+        digest = Md5::digest([first, salt, middle, last].concat());
+    }
     // Permute the 16 bytes by `ORDER`, and encode them as 22 characters of 6 bits each, the lowest bits first.
     let number = u128::from_le_bytes(ORDER.map(|index| digest[index]));
     (0..22).map(|place| ALPHABET[(number >> (6 * place)) as usize % 64]).collect()

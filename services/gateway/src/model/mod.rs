@@ -58,7 +58,7 @@ pub struct Listener {
     pub certificates: Hosts<Vec<Arc<Certificate>>>,
     /// All certificates that Ingresses list for a host, even without a rule for it. They are used if `certificates` has
     /// none for the host.
-    pub spare_certificates: Hosts<Vec<Arc<Certificate>>>,
+    pub fallback_certificates: Hosts<Vec<Arc<Certificate>>>,
     /// True if a host without any certificate gets a self-signed one.
     pub has_default_certificate: bool,
     /// True if routes see a path with all escapes decoded, as in nginx.
@@ -236,8 +236,8 @@ impl Rule {
         self.source.split('/').nth(1).unwrap_or_default()
     }
 
-    /// For a rule with a policy, returns true if that policy restricts access. For any other rule, returns true if it
-    /// has no valid backend to which it could forward a request.
+    /// Returns true if the rule's policy restricts access. A rule without a policy counts as restricted if it has no
+    /// valid backend, because that is how all requests for an Ingress that cannot be served safely are rejected.
     fn is_restricted(&self) -> bool {
         match &self.policy {
             Some(policy) => policy.annotations.access.is_restricted(),

@@ -83,7 +83,7 @@ impl PathMatch {
             PathMatch::Prefix(prefix) => path.strip_prefix(prefix.as_str()).is_some_and(ends_segment),
             PathMatch::Start(start) => path.starts_with(start.as_str()),
             PathMatch::CaselessStart(start) => {
-                path.get(..start.len()).is_some_and(|own| own.eq_ignore_ascii_case(start))
+                path.get(..start.len()).is_some_and(|path_start| path_start.eq_ignore_ascii_case(start))
             }
             PathMatch::Search(regex) => {
                 regex.is_match(path.as_bytes())?
@@ -94,8 +94,8 @@ impl PathMatch {
             }
             PathMatch::AnyExact(paths) => paths.contains(path),
             PathMatch::AnyPrefix(length, prefixes) => {
-                let parts = path.split_at_checked(*length);
-                parts.is_some_and(|(start, rest)| ends_segment(rest) && prefixes.contains(start))
+                let Some((prefix, rest)) = path.split_at_checked(*length) else { return Ok(false) };
+                ends_segment(rest) && prefixes.contains(prefix)
             }
         })
     }

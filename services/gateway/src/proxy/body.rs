@@ -284,10 +284,10 @@ impl BodySender {
                     break;
                 }
             }
-            match ready!(Pin::new(&mut *body).poll_frame(cx)).map(|next| next.map(Frame::into_data)) {
-                Some(Ok(Ok(data))) => self.waiting = data,
+            match ready!(Pin::new(&mut *body).poll_frame(cx)) {
+                Some(Ok(frame)) if frame.is_data() => self.waiting = frame.into_data().unwrap_or_default(),
                 // A frame that is not data holds the trailers.
-                Some(Ok(Err(frame))) => {
+                Some(Ok(frame)) => {
                     let mut trailers = frame.into_trailers().unwrap_or_default();
                     headers::remove_hop_by_hop(&mut trailers);
                     let _ = self.stream.send_trailers(trailers);

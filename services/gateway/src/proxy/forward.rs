@@ -143,7 +143,10 @@ async fn proxy(client: &Client, route: &Route, call: backend::Call<'_>) -> Resul
     // All filters are applied, and the first redirect wins.
     let mut redirect = None;
     for filter in filters() {
-        redirect = redirect.or(apply(filter, &client.bound.port(), route, call.head)?);
+        let response = apply(filter, &client.bound.port(), route, call.head)?;
+        if redirect.is_none() {
+            redirect = response;
+        }
     }
     let mut response = if let Some(redirect) = redirect {
         redirect
@@ -237,6 +240,7 @@ fn mirror(client: &Client, upstream: &Arc<Upstream>, head: &Parts, upload: &mut 
         let Ok(body) = body.await else { return };
         let mut upload = RequestBody::new(Source::Whole(body), Rc::default());
         let transport = &Transport::default();
+        // `inform: &drop` discards informational (1xx) responses.
         let call =
             backend::Call { head: &mut head, upload: &mut upload, transport, inform: &drop, deadline: &mut None };
         if let Ok(response) = backend::send(&pool, &upstream, None, call).await {

@@ -19,16 +19,22 @@ const KINDS: [&str; 3] = ["Ingress", "HTTPRoute", "GRPCRoute"];
 pub struct RouteMetrics {
     /// Counted on arrival, so that an autoscaler also sees the requests that an overloaded backend never answers.
     arrived: AtomicU64,
-    /// The number of responses in each of the status [`CLASSES`], and a histogram of the response times.
-    answered: Mutex<([u64; 5], Histogram)>,
+    responses: Mutex<Responses>,
+}
+
+#[derive(Clone)]
+struct Responses {
+    /// The number of responses in each of the status [`CLASSES`].
+    by_class: [u64; 5],
+    durations: Histogram,
 }
 
 impl RouteMetrics {
     pub fn count_response(&self, status: StatusCode, elapsed: Duration) {
-        let (classes, durations) = &mut *self.answered.lock();
+        let mut responses = self.responses.lock();
         // A status above 599 counts as 5xx.
-        classes[usize::from(status.as_u16() / 100 - 1).min(CLASSES.len() - 1)] += 1;
-        durations.observe(elapsed.as_secs_f64());
+        responses.by_class[usize::from(status.as_u16() / 100 - 1).min(CLASSES.len() - 1)] += 1;
+        responses.durations.observe(elapsed.as_secs_f64());
     }
 }
 
@@ -49,8 +55,8 @@ impl Metrics {
         for source in sources.iter().cloned().chain(["".into()]) {
             routes.entry(source).or_insert_with(|| {
                 // There are 8 buckets, from 1 ms up to about 16 s.
-                let answered = Mutex::new(([0; 5], Histogram::exponential(0.001, 4.0, 8)));
-                Arc::new(RouteMetrics { arrived: AtomicU64::new(0), answered })
+                let responses = Responses { by_class: [0; 5], durations: Histogram::exponential(0.001, 4.0, 8) };
+                Arc::new(RouteMetrics { arrived: AtomicU64::new(0), responses: Mutex::new(responses) })
             });
         }
     }
@@ -76,18 +82,20 @@ impl Metrics {
                 page.sample(family, &labels, route.arrived.load(Ordering::Relaxed));
             }
         }
-        let routes: Vec<_> = all.iter().map(|(source, route)| (source, route.answered.lock().clone())).collect();
+        let routes: Vec<_> = all.iter().map(|(source, route)| (source, route.responses.lock().clone())).collect();
         let name = "gateway_requests_total";
         page.family(name, Kind::Counter, "Answered requests, by route and class of status.");
-        for (source, (classes, _)) in &routes {
-            for (class, count) in CLASSES.iter().zip(classes).filter(|(_, count)| **count > 0) {
+        for (source, responses) in &routes {
+            for (class, count) in CLASSES.iter().zip(&responses.by_class).filter(|(_, count)| **count > 0) {
                 page.sample(name, &[("route", source), ("code", class)], count);
             }
         }
         let name = "gateway_request_duration_seconds";
         page.family(name, Kind::Histogram, "Time from a request's head to that of its response.");
-        for (source, (_, durations)) in routes.iter().filter(|(_, (_, durations))| durations.count() > 0) {
-            page.histogram(name, &[("route", source)], durations);
+        for (source, responses) in &routes {
+            if responses.durations.count() > 0 {
+                page.histogram(name, &[("route", source)], &responses.durations);
+            }
         }
         page.single("gateway_connections", Kind::Gauge, "Open connections of clients.", connections);
         let help = "Connections that were closed at once because of a limit.";

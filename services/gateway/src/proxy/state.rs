@@ -77,7 +77,8 @@ pub fn network(client: IpAddr) -> IpAddr {
     }
 }
 
-/// A counter of resources in use. Each user holds a clone, so the count is the number of extra references.
+/// Counts the resources in use by means of an `Arc`'s reference count. The original value is the counter. Each clone
+/// from [`Slots::take`] is a guard that occupies one slot, like the permit of a semaphore.
 #[derive(Clone, Default)]
 pub struct Slots(Arc<()>);
 

@@ -69,6 +69,9 @@ async fn a_secret_is_parsed_once_per_version_and_a_pending_request_does_not_keep
         (credentials, Arc::clone(&rule.policy.as_ref().unwrap().referents.users))
     });
     // The parsed values are reused while the Secret is unchanged, and are parsed again after the update.
-    assert!(Arc::ptr_eq(&first.0, &same.0) && Arc::ptr_eq(&first.1, &same.1));
-    assert!(!Arc::ptr_eq(&first.0, &changed.0) && !Arc::ptr_eq(&first.1, &changed.1));
+    let (credentials, users) = first;
+    let (same_credentials, same_users) = same;
+    let (changed_credentials, changed_users) = changed;
+    assert!(Arc::ptr_eq(&credentials, &same_credentials) && Arc::ptr_eq(&users, &same_users));
+    assert!(!Arc::ptr_eq(&credentials, &changed_credentials) && !Arc::ptr_eq(&users, &changed_users));
 }

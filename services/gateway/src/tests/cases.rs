@@ -134,27 +134,26 @@ async fn run_on(mut rig: Rig, text: &str) {
         let (kind, key) = subject.split_once(' ').unwrap_or_default();
         // Objects are compiled lazily: a change discards the result, and the next check compiles them again.
         if matches!(mark, "==" | "+" | "*" | "-") {
+            match mark {
+                "==" => {
+                    rig.world = start.clone();
+                    case = line;
+                }
+                "+" => rig.world.put(line),
+                "*" => rig.world.put_ingress(line),
+                _ => rig.world.remove(kind, key),
+            }
             settled = None;
-        } else if settled.is_none() {
+            continue;
+        }
+        if settled.is_none() {
             settled = Some(rig.settle().await);
         }
         let words = match mark {
             "?" => status(&rig.world.find(kind, key).expect(line), settled.as_ref().unwrap()),
             ">" => rig.ask(subject).await,
             "%" => shares(&rig, subject, expected).await,
-            _ => {
-                match mark {
-                    "==" => {
-                        rig.world = start.clone();
-                        case = line;
-                    }
-                    "+" => rig.world.put(line),
-                    "*" => rig.world.put_ingress(line),
-                    "-" => rig.world.remove(kind, key),
-                    _ => panic!("the line starts with an unknown mark: {mark} {line}"),
-                }
-                continue;
-            }
+            _ => panic!("the line starts with an unknown mark: {mark} {line}"),
         };
         let holds = |wanted: &str| match wanted.strip_prefix('!') {
             Some(start) => !words.iter().any(|word| word.starts_with(start)),

@@ -88,9 +88,13 @@ async fn clients_that_do_not_read_are_closed() {
     let rig = rig().await;
     assert_others_are_served(&rig, async {
         let mut flood = JoinSet::new();
-        for (client, (mut backend, _)) in
-            [(rig.send(GET).await, rig.accept().await), (rig.send(GET).await, rig.accept().await)]
-        {
+        let mut connections = Vec::new();
+        for _ in 0..2 {
+            let client = rig.send(GET).await;
+            let (backend, _) = rig.accept().await;
+            connections.push((client, backend));
+        }
+        for (client, mut backend) in connections {
             flood.spawn(async move {
                 let _client = client;
                 write(&mut backend, "HTTP/1.1 200 OK\n\n").await;

@@ -95,7 +95,7 @@ async fn the_location_of_a_backend_is_replaced() {
 }
 
 /// Creates or updates the Service `many`, whose endpoints are those of `services`.
-fn gather(rig: &mut Rig, services: &[&str]) {
+fn put_service_many(rig: &mut Rig, services: &[&str]) {
     let endpoint = |name: &&str| {
         let slice = rig.world.find("EndpointSlice", &format!("edge/{name}-0")).unwrap();
         SocketAddr::new(rig.ip, crate::cluster::port_number(&slice["ports"][0]["port"]).unwrap())
@@ -117,7 +117,7 @@ async fn visit(rig: &Rig, cookie: &str) -> (String, Option<String>) {
 #[tokio::test]
 async fn a_cookie_keeps_a_client_with_its_endpoint_and_with_the_canary() {
     let mut rig = Rig::new().await;
-    gather(&mut rig, &["a", "b"]);
+    put_service_many(&mut rig, &["a", "b"]);
     rig.world.put_ingress("canary corten a.test / Prefix c canary: 'true', canary-weight: '33'");
     let affinity = "affinity: cookie, session-cookie-name: s, session-cookie-max-age: '9', session-cookie-expires: '9'";
     serve(&mut rig, "many", affinity).await;
@@ -133,7 +133,7 @@ async fn a_cookie_keeps_a_client_with_its_endpoint_and_with_the_canary() {
     // The sessions have reached all three endpoints: a, b and the canary c.
     assert_eq!(sessions.iter().map(|session| &session.0).collect::<BTreeSet<_>>().len(), 3);
     // Replace the endpoint b. Only its sessions may move, and only they get a new cookie.
-    gather(&mut rig, &["a", "h2"]);
+    put_service_many(&mut rig, &["a", "h2"]);
     serve(&mut rig, "many", &format!("{affinity}, affinity-mode: persistent")).await;
     for (before, cookie) in sessions {
         let (after, new) = visit(&rig, &cookie).await;
@@ -146,7 +146,7 @@ async fn a_cookie_keeps_a_client_with_its_endpoint_and_with_the_canary() {
 #[tokio::test]
 async fn equal_keys_lead_to_one_endpoint() {
     let mut rig = Rig::new().await;
-    gather(&mut rig, &["a", "b"]);
+    put_service_many(&mut rig, &["a", "b"]);
     serve(&mut rig, "many", "upstream-hash-by: $cookie_user").await;
     let mut seen = BTreeSet::new();
     for cookie in (0..40).map(|user| format!("user={user}")) {

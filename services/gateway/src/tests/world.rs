@@ -54,8 +54,8 @@ impl Cluster for World {
         self.get(kind, namespace, name)
     }
 
-    fn certificate(&self, key: &Key) -> Option<Arc<Certificate>> {
-        Certificate::from_secret(&*self.get("Secret", &key.0, &key.1)?).map(Arc::new)
+    fn certificate(&self, (namespace, name): &Key) -> Option<Arc<Certificate>> {
+        Certificate::from_secret(&*self.get("Secret", namespace, name)?).map(Arc::new)
     }
 
     fn may_dial(&self, address: IpAddr) -> bool {
@@ -107,7 +107,10 @@ impl World {
         let words: Vec<&str> = line.split(' ').collect();
         let [name, class, host, path, kind, service, rest @ ..] = &words[..] else { panic!("{line}") };
         let (pairs, _) = apimachinery::yaml::parse(format!("{{{}}}", rest.join(" ")).as_bytes()).expect(line);
-        let full_key = |key: &str| [if key.contains('/') { "" } else { gateway_class::NGINX_PREFIX }, key].concat();
+        let full_key = |key: &str| {
+            let prefix = if key.contains('/') { "" } else { gateway_class::NGINX_PREFIX };
+            format!("{prefix}{key}")
+        };
         let annotations: Value =
             pairs.as_object().unwrap().iter().map(|(key, value)| (full_key(key), value.clone())).collect();
         let backend = json!({"service": {"name": service, "port": {"number": 80}}});

@@ -75,7 +75,7 @@ pub async fn send(
 ) -> Result<Response<BodySource>, ProxyError> {
     let mut connection =
         if is_pooled { pool.take(peer).ok_or(ProxyError::Refused)? } else { super::open(peer, call).await? };
-    let encoder = write_head(call, &mut connection.0.output)?;
+    let encoder = write_head(call, &mut connection.inner.output)?;
     // A backend may stop reading a larger body for a while, which must not trigger the TCP user timeout.
     let is_small_body = matches!(encoder, Encoder::Length(..=SMALL_BODY));
     connection.allow_pauses(!is_small_body);
@@ -149,7 +149,7 @@ impl Exchange {
 
     /// Sends as much of the request as has arrived from the client and as the backend accepts without blocking.
     fn send(&mut self, cx: &mut Context<'_>, upload: &mut RequestBody) -> Result<(), ProxyError> {
-        let Some(Connection(connection)) = &mut self.connection else { return Ok(()) };
+        let Some(Connection { inner: connection }) = &mut self.connection else { return Ok(()) };
         let Buffered { stream, output, .. } = &mut **connection;
         while self.encoder != Encoder::Broken {
             if self.continue_deadline.is_some() && has_passed(&mut self.continue_deadline, cx) {
@@ -224,7 +224,7 @@ impl Exchange {
     fn poll_head(&mut self, cx: &mut Context<'_>, call: &mut Call<'_>) -> Poll<Result<StatusLine, ProxyError>> {
         loop {
             self.send(cx, call.upload)?;
-            let Some(Connection(connection)) = &mut self.connection else {
+            let Some(Connection { inner: connection }) = &mut self.connection else {
                 return Poll::Ready(Err(ProxyError::Backend));
             };
             let header_block = loop {
@@ -281,7 +281,7 @@ impl Exchange {
         upload: &mut RequestBody,
         deadline: &mut Deadline,
     ) -> Poll<Result<(), ProxyError>> {
-        while let Some(Connection(connection)) = &mut self.connection
+        while let Some(Connection { inner: connection }) = &mut self.connection
             && !self.decoder.may_end_within(&connection.input)?
             && connection.input.len() < PREREAD_SIZE
         {
@@ -300,7 +300,7 @@ impl Exchange {
 
     pub fn poll_frame(&mut self, cx: &mut Context<'_>, upload: &mut RequestBody) -> Next {
         self.send(cx, upload)?;
-        let Some(Connection(connection)) = &mut self.connection else { return Poll::Ready(None) };
+        let Some(Connection { inner: connection }) = &mut self.connection else { return Poll::Ready(None) };
         loop {
             let frame = self.decoder.next(&mut connection.input)?;
             if frame.is_some() || self.decoder == Decoder::Length(0) {
@@ -328,7 +328,7 @@ fn poll_fill(connection: &mut Buffered, cx: &mut Context<'_>) -> Poll<std::io::R
 impl Drop for Exchange {
     fn drop(&mut self) {
         let is_finished = self.is_reusable && self.is_complete() && self.encoder == Encoder::Length(0);
-        let is_clean = |connection: &Connection| connection.0.input.is_empty() && connection.0.output.is_empty();
+        let is_clean = |Connection { inner }: &Connection| inner.input.is_empty() && inner.output.is_empty();
         if let Some(connection) = self.connection.take()
             && is_finished
             && is_clean(&connection)

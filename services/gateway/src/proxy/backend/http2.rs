@@ -26,11 +26,11 @@ const SEND_BUFFER_BYTES: usize = 64 << 10;
 
 /// A request whose response headers have arrived. The request's body may still be uploading.
 pub struct Exchange {
-    response: RecvStream,
+    response_body: RecvStream,
     /// The first frame of the response's body, if it arrived together with the response's headers.
     first: Option<Frame<Bytes>>,
     /// Uploads the request's body. `None` if there is nothing left to send.
-    request: Option<BodySender>,
+    body_sender: Option<BodySender>,
     /// Keeps the connection alive until the exchange ends.
     _connection: Rc<Multiplexed>,
 }
@@ -47,31 +47,31 @@ pub async fn send(
         if is_pooled { pool.share(peer).ok_or(ProxyError::Refused)? } else { open(pool, peer, call).await? };
     let is_empty = call.upload.is_end_stream();
     let sent = connection.sender.clone().send_request(http2_request(call).ok_or(ProxyError::Client)?, is_empty);
-    let (mut answer, stream) = sent.map_err(|_| {
+    let (mut pending_response, stream) = sent.map_err(|_| {
         connection.is_usable.set(false);
         ProxyError::Refused
     })?;
-    let mut request = if is_empty { None } else { Some(BodySender::new(stream)) };
+    let mut body_sender = if is_empty { None } else { Some(BodySender::new(stream)) };
     let mut interim = 0;
     let response = call.wait(|cx, call| {
-        poll_upload(&mut request, cx, call.upload)?;
+        poll_upload(&mut body_sender, cx, call.upload)?;
         // Forward interim (1xx) responses to the client. Status 101 is not allowed in HTTP/2.
-        while let Poll::Ready(Some(Ok(response))) = answer.poll_informational(cx) {
+        while let Poll::Ready(Some(Ok(response))) = pending_response.poll_informational(cx) {
             interim += 1;
             if interim > MAX_INTERIM_RESPONSES || response.status() == StatusCode::SWITCHING_PROTOCOLS {
                 return Poll::Ready(Err(ProxyError::Backend));
             }
             (call.inform)(response);
         }
-        Pin::new(&mut answer).poll(cx).map_err(|error| failure(&error))
+        Pin::new(&mut pending_response).poll(cx).map_err(|error| failure(&error))
     });
-    let (mut head, mut response) = response.await?.into_parts();
+    let (mut head, mut response_body) = response.await?.into_parts();
     // Look at the body once without waiting: if the stream has failed already, the client can still get status 502.
     let first = std::future::poll_fn(|cx| {
-        if response.is_end_stream() {
+        if response_body.is_end_stream() {
             return Poll::Ready(Ok(None));
         }
-        match poll_stream(&mut response, cx) {
+        match poll_stream(&mut response_body, cx) {
             Poll::Ready(first) => Poll::Ready(first.map_err(|_| ProxyError::Backend)),
             Poll::Pending => Poll::Ready(Ok(None)),
         }
@@ -82,7 +82,7 @@ pub async fn send(
     head.version = Version::HTTP_11;
     Ok(Response::from_parts(
         head,
-        BodySource::Http2(Box::new(Exchange { response, first, request, _connection: connection })),
+        BodySource::Http2(Box::new(Exchange { response_body, first, body_sender, _connection: connection })),
     ))
 }
 
@@ -134,19 +134,19 @@ async fn open(pool: &Pool, peer: &Peer, call: &mut Call<'_>) -> Result<Rc<Multip
 
 /// Sends more of the request's body, and selects the timeout according to which side the request is waiting for.
 fn poll_upload(
-    request: &mut Option<BodySender>,
+    body_sender: &mut Option<BodySender>,
     cx: &mut Context<'_>,
     upload: &mut RequestBody,
 ) -> Result<(), ProxyError> {
-    if let Some(sender) = request.as_mut()
+    if let Some(sender) = body_sender.as_mut()
         && let Poll::Ready(outcome) = sender.poll(cx, upload)
     {
-        *request = None;
+        *body_sender = None;
         outcome?;
     }
     // `Read` waits for the backend's response, `Send` waits for the backend to accept more of the body, and `Client`
     // waits for the client to send more of it.
-    upload.begin(match request {
+    upload.begin(match body_sender {
         None => WaitState::Read,
         Some(sender) if sender.is_blocked() => WaitState::Send,
         Some(_) => WaitState::Client,
@@ -156,14 +156,14 @@ fn poll_upload(
 
 impl Exchange {
     pub fn is_complete(&self) -> bool {
-        self.first.is_none() && self.response.is_end_stream()
+        self.first.is_none() && self.response_body.is_end_stream()
     }
 
     pub fn poll_frame(&mut self, cx: &mut Context<'_>, upload: &mut RequestBody) -> Next {
-        poll_upload(&mut self.request, cx, upload)?;
+        poll_upload(&mut self.body_sender, cx, upload)?;
         if let Some(first) = self.first.take() {
             return Poll::Ready(Some(Ok(first)));
         }
-        poll_stream(&mut self.response, cx).map(|next| next.map_err(|_| ProxyError::Backend).transpose())
+        poll_stream(&mut self.response_body, cx).map(|next| next.map_err(|_| ProxyError::Backend).transpose())
     }
 }

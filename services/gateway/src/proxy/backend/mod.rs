@@ -181,14 +181,14 @@ pub enum BodySource {
 /// The body of a response. Reading it also sends the rest of the request, since a backend may answer before the upload
 /// is complete.
 pub struct ResponseBody {
-    answer: BodySource,
+    source: BodySource,
     upload: RequestBody,
     deadline: Deadline,
 }
 
 impl ResponseBody {
-    pub fn new(answer: BodySource, upload: RequestBody, deadline: Deadline) -> ResponseBody {
-        ResponseBody { answer, upload, deadline }
+    pub fn new(source: BodySource, upload: RequestBody, deadline: Deadline) -> ResponseBody {
+        ResponseBody { source, upload, deadline }
     }
 
     /// Reads to the end, so that the connection can be used again.
@@ -208,11 +208,11 @@ impl Body for ResponseBody {
     type Error = ProxyError;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Next {
-        let ResponseBody { answer, upload, deadline } = &mut *self;
+        let ResponseBody { source, upload, deadline } = &mut *self;
         if has_passed(deadline, cx) {
             return Poll::Ready(Some(Err(ProxyError::Timeout)));
         }
-        let next = match answer {
+        let next = match source {
             BodySource::Whole(bytes) if bytes.is_empty() => None,
             BodySource::Whole(bytes) => Some(Ok(Frame::data(std::mem::take(bytes)))),
             BodySource::Http1(exchange) => ready!(exchange.poll_frame(cx, upload)),
@@ -223,7 +223,7 @@ impl Body for ResponseBody {
         if let Some(Err(failure)) = next {
             // Store the error and yield once, so that the HTTP server flushes its buffer. Returning the error now would
             // make the server discard that buffer, which may still hold the response's headers.
-            *answer = BodySource::Broken(failure);
+            *source = BodySource::Broken(failure);
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
@@ -233,7 +233,7 @@ impl Body for ResponseBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        match &self.answer {
+        match &self.source {
             BodySource::Whole(bytes) => bytes.is_empty(),
             BodySource::Http1(exchange) => exchange.is_complete(),
             BodySource::Http2(exchange) => exchange.is_complete(),
@@ -243,7 +243,7 @@ impl Body for ResponseBody {
     }
 
     fn size_hint(&self) -> SizeHint {
-        match &self.answer {
+        match &self.source {
             BodySource::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
             BodySource::Http1(exchange) => exchange.length().map(SizeHint::with_exact).unwrap_or_default(),
             _ => SizeHint::default(),

@@ -33,7 +33,9 @@ pub const STREAMS: u32 = 100;
 const IDLE_BUFFER_BYTES: usize = 8 << 10;
 
 /// A backend connection with its buffers. It is boxed because it is moved often.
-pub struct Connection(pub(super) Box<Buffered>);
+pub struct Connection {
+    pub(super) inner: Box<Buffered>,
+}
 
 pub struct Buffered {
     pub(super) stream: MaybeTlsStream,
@@ -60,7 +62,7 @@ impl Connection {
         let _ = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
         let _ = SockRef::from(&stream).set_tcp_user_timeout(Some(USER_TIMEOUT));
         let stream = MaybeTlsStream::new(stream, &peer).await.ok_or(ProxyError::Handshake)?;
-        Ok(Connection(Box::new(Buffered {
+        let inner = Box::new(Buffered {
             stream,
             peer,
             input: BytesMut::new(),
@@ -68,33 +70,34 @@ impl Connection {
             idle: 0,
             may_pause: false,
             idle_timeout: None,
-        })))
+        });
+        Ok(Connection { inner })
     }
 
     /// Prepares for an upgrade to another protocol, such as WebSocket, which may have an idle timeout of its own.
     pub(super) fn upgrade(&mut self, idle_timeout: Option<Duration>) {
         let may_pause = true;
         self.allow_pauses(may_pause);
-        self.0.idle_timeout = idle_timeout;
+        self.inner.idle_timeout = idle_timeout;
     }
 
     pub fn idle_timeout(&self) -> Option<Duration> {
-        self.0.idle_timeout
+        self.inner.idle_timeout
     }
 
     /// Disables [`USER_TIMEOUT`] if `may_pause` is true, and enables it if not. The timeout is meant for dead backends,
     /// but the kernel also applies it to a healthy backend that merely stops reading.
     pub fn allow_pauses(&mut self, may_pause: bool) {
-        if self.0.may_pause != may_pause {
-            self.0.may_pause = may_pause;
+        if self.inner.may_pause != may_pause {
+            self.inner.may_pause = may_pause;
             let user_timeout = if may_pause { None } else { Some(USER_TIMEOUT) };
-            let _ = SockRef::from(self.0.stream.tcp()).set_tcp_user_timeout(user_timeout);
+            let _ = SockRef::from(self.inner.stream.tcp()).set_tcp_user_timeout(user_timeout);
         }
     }
 
     /// Returns the socket, and the bytes that were read from it but not used.
     pub fn into_parts(self) -> (MaybeTlsStream, BytesMut) {
-        (self.0.stream, self.0.input)
+        (self.inner.stream, self.inner.input)
     }
 }
 
@@ -136,7 +139,7 @@ impl Pool {
         let of_peer = all.get_mut(peer)?;
         while let Some(connection) = of_peer.pop() {
             self.idle_count.update(|count| count - 1);
-            if connection.0.stream.is_idle() {
+            if connection.inner.stream.is_idle() {
                 return Some(connection);
             }
         }
@@ -145,10 +148,10 @@ impl Pool {
 
     pub(super) fn keep(&self, mut connection: Connection) {
         let mut all = self.http1.borrow_mut();
-        let of_peer = all.entry(connection.0.peer.clone()).or_default();
+        let of_peer = all.entry(connection.inner.peer.clone()).or_default();
         if of_peer.len() < MAX_IDLE_PER_ENDPOINT && self.idle_count.get() < self.max_idle {
-            connection.0.idle = 0;
-            connection.0.output.shrink_to(IDLE_BUFFER_BYTES);
+            connection.inner.idle = 0;
+            connection.inner.output.shrink_to(IDLE_BUFFER_BYTES);
             of_peer.push(connection);
             self.idle_count.update(|count| count + 1);
         }
@@ -177,9 +180,9 @@ impl Pool {
         let mut http1 = self.http1.borrow_mut();
         http1.retain(|_, of_peer| {
             for connection in of_peer.iter_mut() {
-                connection.0.idle += 1;
+                connection.inner.idle += 1;
             }
-            of_peer.retain(|connection| connection.0.idle <= IDLE_TICKS && connection.0.stream.is_idle());
+            of_peer.retain(|connection| connection.inner.idle <= IDLE_TICKS && connection.inner.stream.is_idle());
             !of_peer.is_empty()
         });
         self.idle_count.set(http1.values().map(Vec::len).sum());
@@ -212,7 +215,7 @@ mod tests {
     #[tokio::test(flavor = "local")]
     async fn a_dead_backend_is_noticed_within_half_a_minute() {
         let (mut connection, _backend) = connect().await;
-        let socket = SockRef::from(connection.0.stream.tcp()).try_clone().unwrap();
+        let socket = SockRef::from(connection.inner.stream.tcp()).try_clone().unwrap();
         assert!(socket.keepalive().unwrap());
         let probing = socket.tcp_keepalive_interval().unwrap() * socket.tcp_keepalive_retries().unwrap();
         assert!(socket.tcp_keepalive_time().unwrap() + probing <= Duration::from_secs(30));
@@ -226,7 +229,7 @@ mod tests {
     async fn a_connection_is_kept_for_a_while_after_each_use() {
         let (mut connection, _backend) = connect().await;
         let pool = Pool::new(1, Arc::default());
-        let peer = connection.0.peer.clone();
+        let peer = connection.inner.peer.clone();
         for _ in 0..2 {
             pool.keep(connection);
             for _ in 0..IDLE_TICKS {
@@ -245,10 +248,10 @@ mod tests {
     async fn a_connection_that_the_backend_has_closed_is_not_reused() {
         let (mut connection, backend) = connect().await;
         let pool = Pool::new(1, Arc::default());
-        let peer = connection.0.peer.clone();
+        let peer = connection.inner.peer.clone();
         drop(backend);
         // Wait until the backend's close has arrived.
-        soon(connection.0.stream.read_u8()).await.unwrap_err();
+        soon(connection.inner.stream.read_u8()).await.unwrap_err();
         pool.keep(connection);
         assert!(pool.take(&peer).is_none() && pool.idle_count.get() == 0);
     }

@@ -31,8 +31,9 @@ const BODY_TIMEOUT: Duration = Duration::from_millis(200);
 const ADDRESS_LIFETIME: Duration = Duration::from_secs(30);
 /// How long a failed DNS lookup is cached.
 const FAILURE_LIFETIME: Duration = Duration::from_secs(1);
-/// The name and value of the header that marks a subrequest. Some servers use it to recognize ingress-nginx's format.
-const SENT_FROM: (&str, &str) = ("x-sent-from", "nginx-ingress-controller");
+/// The header that marks a subrequest. Some servers use it to recognize ingress-nginx's format.
+const SENT_FROM_HEADER: &str = "x-sent-from";
+const SENT_FROM_VALUE: &str = "nginx-ingress-controller";
 
 fn failure(text: &'static str) -> Rejection {
     (StatusCode::INTERNAL_SERVER_ERROR, text.into())
@@ -48,7 +49,7 @@ pub async fn ask(
 ) -> Result<(StatusCode, HeaderMap), Rejection> {
     let server = policy.auth_server.as_ref().ok_or(failure("the route has no valid authentication server"))?;
     // If the request is itself a subrequest, sending another one would loop forever.
-    if request.header(SENT_FROM.0) == SENT_FROM.1 {
+    if request.header(SENT_FROM_HEADER) == SENT_FROM_VALUE {
         return Err(failure("the authentication server is itself behind auth-url"));
     }
     let mut head = subrequest(request, policy, auth, server)?;
@@ -95,7 +96,7 @@ fn subrequest(
     let url = format!("{}://{}{target}", request.scheme(), request.header("host"));
     let redirect = auth.request_redirect.as_ref().map(|template| request.render(template));
     for (name, value) in [
-        SENT_FROM,
+        (SENT_FROM_HEADER, SENT_FROM_VALUE),
         ("x-original-url", &url),
         ("x-original-uri", target),
         ("x-forwarded-uri", target),
@@ -106,7 +107,7 @@ fn subrequest(
         head.headers.insert(name, header_value(value.to_owned())?);
     }
     // Add the headers that the Ingress configures. They must not replace the marker that detects loops.
-    for (name, template) in policy.referents.auth_headers.iter().filter(|(name, _)| name != SENT_FROM.0) {
+    for (name, template) in policy.referents.auth_headers.iter().filter(|(name, _)| name != SENT_FROM_HEADER) {
         head.headers.insert(name, header_value(request.render(template))?);
         // Each template can expand to the size of a whole head, so limit the total.
         if headers::size(&head.headers) > 4 * headers::MAX_HEAD_BYTES {

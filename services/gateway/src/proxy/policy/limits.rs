@@ -13,17 +13,23 @@ use super::lru::LruMap;
 const CLIENTS: usize = 65_536;
 
 #[derive(Default)]
-pub struct Limiter(Mutex<LruMap<(Arc<str>, IpAddr), Usage, CLIENTS>>);
+pub struct Limiter {
+    /// The usage by Ingress and client address.
+    clients: Mutex<LruMap<(Arc<str>, IpAddr), Usage, CLIENTS>>,
+}
 
 /// Counts as a request in flight until it is dropped.
 #[derive(Clone, Default)]
-pub struct Permit(Arc<()>);
+pub struct Permit {
+    /// Only the reference count is used.
+    references: Arc<()>,
+}
 
 #[derive(Default)]
 struct Usage {
     /// The times at which the leaky buckets of the two rate limits will be empty.
-    second_drained_at: Option<Instant>,
-    minute_drained_at: Option<Instant>,
+    per_second_drained_at: Option<Instant>,
+    per_minute_drained_at: Option<Instant>,
     in_flight: Permit,
 }
 
@@ -33,18 +39,19 @@ impl Limiter {
         if limits.exempt.iter().any(|network| network.contains(&client)) {
             return Some(Permit::default());
         }
-        let mut clients = self.0.lock();
+        let mut clients = self.clients.lock();
         let usage = clients.entry((Arc::clone(source), client));
         // A limit of zero means no limit. `usage` holds one reference and each request in flight holds another, so the
         // reference count is the number of requests including this new request.
-        if limits.connections > 0 && Arc::strong_count(&usage.in_flight.0) > limits.connections as usize {
+        if limits.connections > 0 && Arc::strong_count(&usage.in_flight.references) > limits.connections as usize {
             return None;
         }
         // The buckets are updated only if the request passes both limits.
-        let (mut second, mut minute) = (usage.second_drained_at, usage.minute_drained_at);
+        let mut per_second = usage.per_second_drained_at;
+        let mut per_minute = usage.per_minute_drained_at;
         for (bucket, rate, period) in [
-            (&mut second, limits.per_second, Duration::from_secs(1)),
-            (&mut minute, limits.per_minute, Duration::from_secs(60)),
+            (&mut per_second, limits.per_second, Duration::from_secs(1)),
+            (&mut per_minute, limits.per_minute, Duration::from_secs(60)),
         ] {
             // A rate of zero means no limit.
             let Some(interval) = period.checked_div(rate) else { continue };
@@ -56,8 +63,8 @@ impl Limiter {
             }
             *bucket = Some(now + backlog + interval);
         }
-        usage.second_drained_at = second;
-        usage.minute_drained_at = minute;
+        usage.per_second_drained_at = per_second;
+        usage.per_minute_drained_at = per_minute;
         Some(usage.in_flight.clone())
     }
 }
