@@ -237,7 +237,7 @@ impl Agent {
                     self.driver.update(kind, id, change).await.map_err(to_problem)?;
                 }
                 Step::Undelete => self.driver.undelete(id).await.map_err(to_problem)?,
-                Step::Purge => self.driver.empty_trash_of(id).await.map_err(to_problem)?,
+                Step::Purge => self.driver.erase_from_trash(id).await.map_err(to_problem)?,
                 Step::Expand => {
                     self.driver.expand(id, spec.bytes).await.map_err(to_problem)?;
                 }

@@ -8,9 +8,8 @@ use storage_api::{BackupId, Kind, LocalData, LocalVolume, RESTORE_ANNOTATION, So
 
 use super::kinds::{Claim, UnscheduledPod, VolumeSnapshot};
 
-/// Finds the LocalVolumes or LocalSnapshots of a namespace on a node. The limit on their number is called the
-/// *budget*.
-pub fn budget(node: &str, namespace: &str) -> String {
+/// Finds the LocalVolumes or LocalSnapshots of a namespace on a node, so that their number can be limited.
+pub fn of_namespace_on_node(node: &str, namespace: &str) -> String {
     format!("budget/{node}/{namespace}")
 }
 
@@ -94,7 +93,7 @@ pub fn backup_awaited_by_data(local: &impl LocalData) -> Option<&BackupId> {
 
 pub fn keys_of_local_data(local: &impl LocalData) -> Vec<String> {
     let spec = local.spec();
-    let mut keys = vec![on_node(&spec.node_name), budget(&spec.node_name, &spec.claim_ref.namespace)];
+    let mut keys = vec![on_node(&spec.node_name), of_namespace_on_node(&spec.node_name, &spec.claim_ref.namespace)];
     if local.status().created.is_none() && !local.metadata().is_terminating() {
         match &spec.source {
             Some(Source::Volume(name)) => keys.push(unfinished_copies_of(Kind::Volume, name)),

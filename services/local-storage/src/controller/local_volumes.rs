@@ -85,11 +85,11 @@ fn reconcile_provisioned_volume(plan: &mut Plan<'_>, local: &LocalVolume) {
 }
 
 fn is_being_replaced(plan: &mut Plan<'_>, local: &LocalVolume) -> bool {
-    // The lookup of successors fails if any LocalVolume is unreadable, so skip it where the answer cannot matter.
+    // The lookup of replacements fails if any LocalVolume is unreadable, so skip it where the answer cannot matter.
     if !local.spec.sealed && local.newer_ownership().is_none() {
         return false;
     }
-    !replace::successors(plan, local.name()).is_empty()
+    !replace::replacements(plan, local.name()).is_empty()
 }
 
 pub fn reconcile_snapshot(plan: &mut Plan<'_>, local: &LocalSnapshot) {

@@ -1,9 +1,9 @@
 //! The cluster-wide controller, which runs in one elected process on the control plane. It does the work that the CSI
 //! sidecars (provisioner, resizer, snapshotter) and the snapshot controller do for other drivers.
 //!
-//! [`run`] lists the kinds that are cached, and the function that decides about the objects of each. Such a function is
-//! pure: it reads the caches through a [`Plan`], and adds the writes that it wants to that plan. The [`executor`]
-//! carries the plan out, and calls the function again whenever an object that the function has read changes.
+//! [`run`] registers an informer for each cached kind, and a reconcile function for each reconciled kind. A reconcile
+//! function is pure: it reads the caches through a [`Plan`], and adds the writes that it wants to that plan. The
+//! [`executor`] carries the plan out, and calls the function again whenever an object that it has read changes.
 
 mod backups;
 mod caches;
@@ -97,8 +97,8 @@ fn named<T: Object>(client: &Client, name: &str) -> InformerBuilder<T> {
 }
 
 fn reconcile_storage_node(plan: &mut Plan<'_>, storage_node: &StorageNode) {
-    // Plan the capacities first. Writes stop at the first failure, and creating the object for an orphan (data without
-    // an object) can fail, because the node may have reported invalid values.
+    // Orphan recovery creates objects for data that has none, and can fail if the node has reported invalid values. A
+    // failed write skips all later writes, so the capacities are planned first.
     capacity::reconcile_storage_node(plan, storage_node);
     recovery::recover_orphans(plan, storage_node);
 }

@@ -85,7 +85,7 @@ pub fn node_with_most_space(plan: &mut Plan<'_>, spec: &Spec, class: &StorageCla
 /// Returns true if a namespace may have one more volume or snapshot on a node. Otherwise plans a warning for `subject`,
 /// which is the claim or VolumeSnapshot that asks for it.
 pub fn check_budget(plan: &mut Plan<'_>, node: &str, namespace: &str, subject: Value) -> bool {
-    let key = indexes::budget(node, namespace);
+    let key = indexes::of_namespace_on_node(node, namespace);
     let count = plan.count_by_index::<LocalVolume>(&key) + plan.count_by_index::<LocalSnapshot>(&key);
     let namespace = plan.get::<Namespace>("", namespace);
     let factor = Factor::of(namespace.as_ref().and_then(|namespace| namespace.metadata.label(budget::LABEL)));

@@ -123,6 +123,7 @@ fn follow_disk(plan: &mut Plan<'_>, local: &LocalVolume, on_disk: &Ownership, is
         return;
     }
     let mut spec = json!(on_disk);
+    // No further pod may start to use a sealed volume.
     spec["sealed"] = json!(!is_claimed);
     spec["bindRequested"] = false.into();
     if !is_claimed {
@@ -176,7 +177,8 @@ pub fn check_no_data_is_waiting(plan: &mut Plan<'_>, claim: &Claim) -> Result<()
 
 /// Describes one of the LocalVolumes that have an index key, or returns `None` if there are none.
 fn describe_waiting_data(plan: &mut Plan<'_>, key: &str) -> Option<String> {
-    // Counting makes the decision depend on the index. Unlike a tracked read, it tolerates unreadable LocalVolumes.
+    // `count_by_index` makes the controller reconcile again when the index changes. `by_index` would do so too, but it
+    // would discard the whole plan if any LocalVolume could not be deserialized.
     if plan.count_by_index::<LocalVolume>(key) == 0 {
         return None;
     }

@@ -7,7 +7,7 @@
 //! 2. For a move, the old volume's node takes a final backup, which becomes the source of the new volume.
 //! 3. Once the new volume has its data, the old volume's node records on its disk that the volume is replaced, and
 //!    the new volume's node records that its volume is the claim's.
-//! 4. The future PersistentVolume is saved in an annotation of the new volume.
+//! 4. The future PersistentVolume (the *successor*) is saved in an annotation of the new volume.
 //! 5. The PersistentVolume is deleted, and created again from that annotation under the same name. This is necessary
 //!    because neither a claim's volume name nor a PersistentVolume's source can change. The claim is Lost for a moment.
 //!
@@ -70,9 +70,9 @@ pub fn reconcile(plan: &mut Plan<'_>, new: &LocalVolume, old_name: &str) {
     // A lost volume can make no final backup, and its node cannot tell whether an earlier one has all the data.
     let cannot_move = old.is_lost() && (!has_source || is_move(&old, new));
     // A move cannot start if another replacement has already sealed the old volume. That is the case if `new` is not
-    // the only successor, and the old volume's backup request does not name `new`.
+    // the only replacement, and the old volume's backup request does not name `new`.
     let is_preceded_by_another =
-        successors(plan, old_name).len() > 1 && !has_source && old.spec.sealed && !is_move(&old, new);
+        replacements(plan, old_name).len() > 1 && !has_source && old.spec.sealed && !is_move(&old, new);
     if new.metadata.is_terminating()
         || is_backup_outdated
         || cannot_move
@@ -148,7 +148,7 @@ fn hand_over(plan: &mut Plan<'_>, old: &LocalVolume, new: &LocalVolume) -> bool 
 }
 
 /// Lists the LocalVolumes that are about to replace the one with this name.
-pub fn successors(plan: &mut Plan<'_>, name: &str) -> Vec<Arc<LocalVolume>> {
+pub fn replacements(plan: &mut Plan<'_>, name: &str) -> Vec<Arc<LocalVolume>> {
     plan.by_index("", &indexes::successors_of(name))
 }
 

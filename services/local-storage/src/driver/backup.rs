@@ -21,6 +21,13 @@ const INDEX_FILE: &str = "backup-index";
 /// Lets async code drop a value whose destructor does blocking I/O, such as a [`Draft`] (an unfinished volume).
 struct DropOnBlockingThread<T: Send + 'static>(Option<T>);
 
+impl<T: Send + 'static> DropOnBlockingThread<T> {
+    /// Moves the value out. The caller must be on a blocking thread when it drops the value.
+    fn take(&mut self) -> Option<T> {
+        self.0.take()
+    }
+}
+
 impl<T: Send + 'static> Drop for DropOnBlockingThread<T> {
     fn drop(&mut self) {
         if let (Some(value), Ok(runtime)) = (self.0.take(), tokio::runtime::Handle::try_current()) {
@@ -64,11 +71,11 @@ impl Driver {
             let draft = Draft::new(driver, record, content_bytes)?;
             Ok((draft.image(), DropOnBlockingThread(Some((draft, guard)))))
         };
-        // The lock travels with the draft, so that after a cancellation it is held until the draft has been removed.
+        // The guard is dropped after the draft, so a cancelled restore holds the lock until the draft has been removed.
         let (image, mut draft_and_guard) = self.blocking(start).await?;
         let restored = repository.restore(&backup, &image).await;
         self.blocking(move |driver| {
-            let (draft, _guard) = draft_and_guard.0.take().ok_or(Error::Closed)?;
+            let (draft, _guard) = draft_and_guard.take().ok_or(Error::Closed)?;
             restored?;
             driver.commit(draft)
         })
@@ -175,7 +182,7 @@ impl Driver {
             sent = repository.back_up(&backup, &about, &origin, &image, &index) => sent.map_err(Error::from),
             error = space.until_failure(self) => Err(error),
         };
-        tokio::task::spawn_blocking(move || drop(snapshot.0.take())).await?;
+        tokio::task::spawn_blocking(move || drop(snapshot.take())).await?;
         Ok((backup, sent_bytes?))
     }
 

@@ -102,9 +102,10 @@ impl ImageUsage {
 fn unreserved_bytes(free: u64, disk_free: u64, images: &[ImageUsage]) -> u64 {
     // The quota's limit was already lowered by the reservations of the exempt images, so only the outstanding space of
     // the non-exempt images is subtracted from `free`. All images are subtracted from `disk_free`.
-    let uncharged = images.iter().filter(|image| !image.is_exempt).map(ImageUsage::outstanding);
-    let outstanding = images.iter().map(ImageUsage::outstanding);
-    free.saturating_sub(uncharged.sum()).min(disk_free.saturating_sub(outstanding.sum()))
+    let non_exempt = images.iter().filter(|image| !image.is_exempt);
+    let left_in_quota = free.saturating_sub(non_exempt.map(ImageUsage::outstanding).sum());
+    let left_on_disk = disk_free.saturating_sub(images.iter().map(ImageUsage::outstanding).sum());
+    left_in_quota.min(left_on_disk)
 }
 
 pub fn total_bytes(statistics: &Statvfs) -> u64 {

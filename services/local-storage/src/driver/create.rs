@@ -123,8 +123,8 @@ impl Driver {
             && self.is_xfs(&layout.disk)
         {
             // Copying to another disk is slow. A quick local snapshot keeps the source from being frozen for that long.
-            let (snapshot, space) = temporary::snapshot(self, &source)?;
-            let check = || self.freezer.check().and_then(|()| space.run(self));
+            let (snapshot, space_check) = temporary::snapshot(self, &source)?;
+            let check = || self.freezer.check().and_then(|()| space_check.run(self));
             image::copy(&snapshot.file, &draft.file, &draft.image(), check)?;
         } else {
             source.copy_to(&draft.file, &draft.image(), &self.freezer)?;
@@ -196,10 +196,10 @@ impl Driver {
         // Removing a directory tree can take minutes, so the number of concurrent removals is limited.
         let is_directory = self.record(kind, id).is_some_and(|record| record.layout.format == Format::Directory);
         let permit = if is_directory { Some(self.slow_step_permit().await?) } else { None };
-        let key = (kind, id.to_owned());
-        self.locked(vec![key.clone()], move |driver| {
+        let id = id.to_owned();
+        self.locked(vec![(kind, id.clone())], move |driver| {
             let _permit = permit;
-            match driver.volume(kind, &key.1) {
+            match driver.volume(kind, &id) {
                 Err(Error::NotFound { .. }) => Ok(()),
                 volume => driver.erase(&volume?),
             }

@@ -31,10 +31,16 @@ impl Draft {
     /// Reserves the size of `record`. A sparse image reserves only `content_bytes`, the amount of data with which it
     /// starts.
     pub fn new(driver: &Arc<Driver>, record: Record, content_bytes: u64) -> Result<Draft, Error> {
-        Draft::start(driver, record, content_bytes, Lifetime::Permanent)
+        Draft::with_lifetime(driver, record, content_bytes, Lifetime::Permanent)
     }
 
-    pub fn start(driver: &Arc<Driver>, record: Record, content_bytes: u64, lifetime: Lifetime) -> Result<Draft, Error> {
+    /// Like [`Draft::new`], but can also create a temporary image, which exists only during a backup or a copy.
+    pub fn with_lifetime(
+        driver: &Arc<Driver>,
+        record: Record,
+        content_bytes: u64,
+        lifetime: Lifetime,
+    ) -> Result<Draft, Error> {
         let store = driver.store(&record.layout.disk)?;
         // The image file does not exist yet. It is added to the reservation below.
         let mut reservation = Reservation { lifetime, ..Reservation::of(&record, Image::None) };
@@ -47,6 +53,8 @@ impl Draft {
         let file = Arc::new(File::options().read(true).write(true).create_new(true).mode(0o600).open(&path).at(&path)?);
         let draft = Draft { driver: Arc::clone(driver), record, file, work, is_committed: false };
         let is_copy = reservation.is_copy;
+        // The disk's project quota limits the writes of pods. If the image does not count against that quota, the limit
+        // is lowered by the image's reservation instead.
         if reservation.is_exempt() {
             quota::exempt(store, &path)?;
             quota::lower_limit(store, reservation.bytes)?;

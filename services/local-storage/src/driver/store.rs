@@ -81,6 +81,7 @@ impl Store {
 
     /// Returns the size and the free space of the whole file system, regardless of any quota.
     pub fn statistics(&self) -> Result<Statvfs, Error> {
+        // Under a project quota, statvfs(3) reports the quota's size. `load` has exempted the trash from that.
         let path = if self.has_quota() { self.directory.join(TRASH) } else { self.base_dir().to_owned() };
         statvfs(&path).at(&path)
     }
@@ -147,7 +148,7 @@ impl Store {
     /// Creates an empty directory in `work/`.
     pub fn work(&self) -> Result<WorkDir, Error> {
         self.create_directories()?;
-        let work = self.work_name();
+        let work = self.unused_work_dir();
         DirBuilder::new().mode(0o700).create(&work.0).at(&work.0)?;
         Ok(work)
     }
@@ -155,13 +156,13 @@ impl Store {
     /// Moves a directory to `work/`. Dropping the result removes the directory. This works even if the disk is full.
     pub fn discard(&self, dir: &Path) -> Result<WorkDir, Error> {
         self.create_directories()?;
-        let work = self.work_name();
+        let work = self.unused_work_dir();
         fs::rename(dir, &work.0).at(dir)?;
         Ok(work)
     }
 
     /// Picks an unused path in `work/`, without creating the directory.
-    fn work_name(&self) -> WorkDir {
+    fn unused_work_dir(&self) -> WorkDir {
         static SERIAL: AtomicU64 = AtomicU64::new(0);
         let (now, serial) = (jiff::Timestamp::now().as_microsecond(), SERIAL.fetch_add(1, Ordering::Relaxed));
         WorkDir(self.directory.join(WORK).join(format!("{now}-{serial}")))

@@ -47,7 +47,7 @@ pub fn snapshot(driver: &Arc<Driver>, volume: &Volume) -> Result<(Draft, SpaceCh
         let bytes = driver.outstanding_bytes(store)? + cushion;
         check.floor = Some(Floor { bytes, copy_bytes: driver.copy_bytes(store) });
     }
-    let draft = Draft::start(driver, record, content_bytes, Lifetime::Temporary)?;
+    let draft = Draft::with_lifetime(driver, record, content_bytes, Lifetime::Temporary)?;
     volume.copy_to(&draft.file, &draft.image(), &driver.freezer)?;
     Ok((draft, check))
 }

@@ -108,7 +108,7 @@ impl Driver {
     }
 
     /// Erases a volume that is in the trash. Does nothing if it is not there.
-    pub async fn empty_trash_of(self: &Arc<Self>, id: &str) -> Result<(), Error> {
+    pub async fn erase_from_trash(self: &Arc<Self>, id: &str) -> Result<(), Error> {
         let id = id.to_owned();
         self.blocking(move |driver| driver.purge(&id)).await
     }
@@ -142,8 +142,8 @@ impl Driver {
             drop(discarded);
             info!(id, "erased a deleted volume");
             self.notify();
-            // Erasing an image that was exempt from the quota frees no quota, so raise the limit to give pods the
-            // space.
+            // If the image did not count towards the disk's quota, pods can use the freed space only after the quota's
+            // limit has been raised.
             self.update_quota(store)?;
         }
         Ok(())

@@ -53,8 +53,9 @@ fn create_claim(world: &World, name: &str, source: Value) {
 fn nodes_of<const N: usize>(world: &World, claims: [&str; N]) -> [String; N] {
     let volumes = world.cluster.list::<LocalVolume>();
     claims.map(|name| {
-        let own = volumes.iter().filter(|volume| volume.spec.claim_ref.name == name);
-        own.map(|volume| volume.spec.node_name.as_str()).collect()
+        let of_claim = volumes.iter().filter(|volume| volume.spec.claim_ref.name == name);
+        // The node names are concatenated, so that an unexpected second volume fails the caller's assertion.
+        of_claim.map(|volume| volume.spec.node_name.as_str()).collect()
     })
 }
 

@@ -19,8 +19,10 @@ const PREVIOUS_STORAGE_NODE: &str = include_str!("../../../../../lib/machine/sto
 
 /// Returns the CRDs of LocalVolume, LocalSnapshot and StorageNode as the previous release installed them.
 pub fn previous_definitions() -> [Value; 3] {
-    let parse =
-        |resource: Resource, yaml: &str| definition(resource, apimachinery::yaml::parse(yaml.as_bytes()).unwrap().0);
+    let parse = |resource: Resource, yaml: &str| {
+        let (fixture, _warnings) = apimachinery::yaml::parse(yaml.as_bytes()).unwrap();
+        definition(resource, fixture)
+    };
     [
         parse(LocalVolume::RESOURCE, PREVIOUS_LOCAL_VOLUME),
         // A LocalSnapshot has the same schema as a LocalVolume.
@@ -88,7 +90,7 @@ fn the_derived_definitions_are_valid_and_only_add_to_those_of_the_previous_relea
         ];
         let mut found = differences(&previous, &derived);
         found.retain(|difference| !additions.iter().any(|path| difference.contains(&format!(".{path}: null -> "))));
-        assert_eq!(found, [""; 0]);
+        assert_eq!(found, Vec::<String>::new());
     }
 }
 
@@ -100,7 +102,8 @@ fn no_status_that_a_node_can_write_makes_an_object_unreadable() {
     let volume: LocalVolume = client::nulls::from_value(&volume).unwrap();
     // The float is read as an integer, and the invalid backup ID is dropped.
     assert_eq!((volume.status.bytes, volume.status.backup.last), (2, None));
-    let status = json!({"disks": [{"totalBytes": 1e30, "availableBytes": 1.0}], "orphans": [{"bytes": 1e30, "ownership": {"generation": 2.0}}]});
+    let status = json!({"disks": [{"totalBytes": 1e30, "availableBytes": 1.0}],
+        "orphans": [{"bytes": 1e30, "ownership": {"generation": 2.0}}]});
     let node = json!({"metadata": {}, "spec": {"nodeName": "a"}, "status": status});
     let node: StorageNode = client::nulls::from_value(&node).unwrap();
     // A number that is too large saturates.

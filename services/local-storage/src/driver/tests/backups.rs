@@ -116,6 +116,7 @@ fn a_backup_is_recorded_and_restored_only_in_its_namespace() {
         let pruned = first.last.unwrap();
         let last = second.last.unwrap();
         lab.driver.prune(&last, std::slice::from_ref(&pruned)).await.unwrap();
+        // This object is named `manifests/BACKUP.from.CLUSTER`. The ID of the cluster is `.1a2b`, as its name is empty.
         assert!(server.objects.lock().contains_key(&format!("manifests/{pruned}.from..1a2b")));
         lab.driver.prune(&last, &[]).await.unwrap();
         assert_fails(lab.driver.create(restored("b", OLD, &pruned)).await, Code::NotFound, "no backup");

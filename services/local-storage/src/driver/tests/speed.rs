@@ -12,7 +12,9 @@ const PAGE: usize = 8192;
 
 /// A buffer with the alignment that direct I/O requires.
 #[repr(align(4096))]
-struct Page([u8; PAGE]);
+struct Page {
+    bytes: [u8; PAGE],
+}
 
 #[test]
 #[ignore = "needs root, xfsprogs and e2fsprogs"]
@@ -27,7 +29,11 @@ fn a_large_and_fragmented_volume_is_copied_while_it_is_written() {
             shell(&path, "fallocate -l 8G table");
             let table = File::options().write(true).custom_flags(nix::libc::O_DIRECT).open(path.join("table")).unwrap();
             // Multiplying by a prime scatters the writes over the file's 2^20 pages, which fragments the image.
-            let scatter = |number: u64| table.write_all_at(&Page([1; PAGE]).0, number * 7919 % (1 << 20) * PAGE as u64);
+            let scatter = |number: u64| {
+                let page = Page { bytes: [1; PAGE] };
+                let page_index = number * 7919 % (1 << 20);
+                table.write_all_at(&page.bytes, page_index * PAGE as u64)
+            };
             for number in 0..5000 {
                 scatter(number).unwrap();
             }
@@ -46,9 +52,10 @@ fn a_large_and_fragmented_volume_is_copied_while_it_is_written() {
                     }
                     longest
                 });
-                let copy = crate::driver::temporary::snapshot(&lab.driver, &source);
+                let result = crate::driver::temporary::snapshot(&lab.driver, &source);
                 is_done.store(true, Ordering::Relaxed);
-                (copy.unwrap().0, writer.join().unwrap())
+                let (copy, _) = result.unwrap();
+                (copy, writer.join().unwrap())
             });
             println!("{format}: a snapshot held a write for {longest_write:?}");
             // Check the copy's file system. e2fsck exits with 1 after harmless repairs, and XFS needs a mount to replay
