@@ -96,9 +96,12 @@ fn the_pod_ca_is_deterministic_and_only_the_controller_manager_reads_it() {
     let again = all_files(&config);
     let path = "/etc/kubernetes/pki/spiffe-ca.crt";
     assert_eq!(files[path], again[path]);
-    let paths_with =
-        |text: &str| files.iter().filter(|(_, all)| all.contains(text)).map(|(at, _)| at).collect::<Vec<_>>();
+    let paths_with = |text: &str| {
+        let matching = files.iter().filter(|(_, content)| content.contains(text));
+        matching.map(|(path, _)| path).collect::<Vec<_>>()
+    };
     assert_eq!(paths_with(files[path].trim()), [path]);
+    // Only one file mentions the CA by name, and that file belongs to the controller manager.
     assert!(matches!(paths_with("spiffe-ca")[..], [reader] if reader.contains("kube-controller-manager")));
 }
 
@@ -427,7 +430,7 @@ async fn serve() -> Served {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (stop, shutdown) = Shutdown::pair();
-    let api = Api::running(machine.clone(), applier);
+    let api = Api::joined(machine.clone(), applier);
     tokio::spawn(api::serve(listener, tls, api, shutdown));
     Served { address, dir, machine, ca, _stop: stop }
 }

@@ -191,7 +191,11 @@ async fn change(
     }
     if !request.dry_run {
         let mut transition = transition(machine, &applier.running(), &proposal, request).await;
-        let event = response.changes.iter().fold(response.message.clone(), |text, change| format!("{text}; {change}"));
+        let mut event = response.message.clone();
+        for change in &response.changes {
+            event.push_str("; ");
+            event.push_str(change);
+        }
         let timeout = proposal.timeout(request);
         let (machine, applier) = (machine.clone(), applier.clone());
         let committing = uncancellable(async move {
@@ -318,7 +322,12 @@ fn fallback_note(proposal: &Proposal, request: &apply::Request<'_>) -> Option<St
 }
 
 fn with_notes(message: &str, notes: &[String]) -> String {
-    notes.iter().fold(message.to_owned(), |text, note| format!("{text}\n  {note}"))
+    let mut text = message.to_owned();
+    for note in notes {
+        text.push_str("\n  ");
+        text.push_str(note);
+    }
+    text
 }
 
 /// Describes the outcome of a proposal to the user.

@@ -93,7 +93,7 @@ impl Api {
         Self { machine, state: State::Joining(Arc::new(unjoined)) }
     }
 
-    pub(crate) fn running(machine: Arc<Machine>, applier: Arc<Applier>) -> Self {
+    pub(crate) fn joined(machine: Arc<Machine>, applier: Arc<Applier>) -> Self {
         Self { machine, state: State::Running(applier) }
     }
 
@@ -107,7 +107,7 @@ impl Api {
     }
 
     /// Returns the configuration in effect. Fails unless the machine is a member of a cluster.
-    fn member(&self) -> Result<Arc<Running>, Status> {
+    fn running(&self) -> Result<Arc<Running>, Status> {
         Ok(self.applier()?.running())
     }
 
@@ -259,15 +259,15 @@ impl MachineService for Api {
 
     async fn cluster_logs(&self, request: Request<ClusterLogsRequest>) -> Result<Response<telemetry::Lines>, Status> {
         let is_admin = access::is_admin(&request);
-        telemetry::logs(&self.machine, &*self.member()?, is_admin, request.get_ref()).await.map(Response::new)
+        telemetry::logs(&self.machine, &*self.running()?, is_admin, request.get_ref()).await.map(Response::new)
     }
 
     async fn alerts(&self, _: Request<AlertsRequest>) -> Result<Response<AlertsResponse>, Status> {
-        telemetry::own_alerts(&self.machine, &*self.member()?).await.map(Response::new)
+        telemetry::own_alerts(&self.machine, &*self.running()?).await.map(Response::new)
     }
 
     async fn cluster_alerts(&self, _: Request<AlertsRequest>) -> Result<Response<AlertsResponse>, Status> {
-        telemetry::cluster_alerts(&self.machine, &*self.member()?).await.map(Response::new)
+        telemetry::cluster_alerts(&self.machine, &*self.running()?).await.map(Response::new)
     }
 
     async fn dmesg(&self, request: Request<DmesgRequest>) -> Result<Response<DataStream>, Status> {
@@ -287,26 +287,26 @@ impl MachineService for Api {
     }
 
     async fn kubeconfig(&self, request: Request<KubeconfigRequest>) -> Result<Response<KubeconfigResponse>, Status> {
-        kubeconfig::call(&*self.member()?, request.get_ref()).map(Response::new)
+        kubeconfig::call(&*self.running()?, request.get_ref()).map(Response::new)
     }
 
     async fn credentials_create(
         &self,
         request: Request<CredentialsCreateRequest>,
     ) -> Result<Response<CredentialsResponse>, Status> {
-        client_certificates::create(&self.machine, &*self.member()?, request.get_ref()).map(Response::new)
+        client_certificates::create(&self.machine, &*self.running()?, request.get_ref()).map(Response::new)
     }
 
     async fn credentials_renew(
         &self,
         request: Request<CredentialsRenewRequest>,
     ) -> Result<Response<CredentialsResponse>, Status> {
-        client_certificates::renew(&self.machine, &*self.member()?, access::caller(&request)?, &request.get_ref().csr)
+        client_certificates::renew(&self.machine, &*self.running()?, access::caller(&request)?, &request.get_ref().csr)
             .map(Response::new)
     }
 
     async fn sign_in_link(&self, request: Request<SignInLinkRequest>) -> Result<Response<SignInLinkResponse>, Status> {
-        sign_in::link(&self.machine, &*self.member()?, access::caller(&request)?).map(Response::new)
+        sign_in::link(&self.machine, &*self.running()?, access::caller(&request)?).map(Response::new)
     }
 
     async fn credentials_revoke(
@@ -356,7 +356,7 @@ impl MachineService for Api {
 
     async fn layers(&self, _: Request<LayersRequest>) -> Result<Response<LayersResponse>, Status> {
         Ok(Response::new(LayersResponse {
-            layers: crate::subsystems::layers::list(&self.machine, &self.member()?.config).await,
+            layers: crate::subsystems::layers::list(&self.machine, &self.running()?.config).await,
         }))
     }
 
@@ -404,33 +404,33 @@ impl MachineService for Api {
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
         let peer = request.extensions().get::<Peer>().cloned();
-        join::call(&self.machine, &*self.member()?, peer.as_ref(), request.into_inner()).await.map(Response::new)
+        join::call(&self.machine, &*self.running()?, peer.as_ref(), request.into_inner()).await.map(Response::new)
     }
 
     async fn leave(&self, request: Request<LeaveRequest>) -> Result<Response<LeaveResponse>, Status> {
-        join::leave(&self.machine, &*self.member()?, request.get_ref()).await.map(Response::new)
+        join::leave(&self.machine, &*self.running()?, request.get_ref()).await.map(Response::new)
     }
 
     async fn token_create(
         &self,
         request: Request<TokenCreateRequest>,
     ) -> Result<Response<TokenCreateResponse>, Status> {
-        tokens::create(&self.machine, &*self.member()?, request.get_ref()).await.map(Response::new)
+        tokens::create(&self.machine, &*self.running()?, request.get_ref()).await.map(Response::new)
     }
 
     async fn token_list(&self, _: Request<TokenListRequest>) -> Result<Response<TokenListResponse>, Status> {
-        tokens::list(&self.machine, &*self.member()?).await.map(Response::new)
+        tokens::list(&self.machine, &*self.running()?).await.map(Response::new)
     }
 
     async fn token_delete(
         &self,
         request: Request<TokenDeleteRequest>,
     ) -> Result<Response<TokenDeleteResponse>, Status> {
-        tokens::delete(&self.machine, &*self.member()?, &request.get_ref().id).await.map(Response::new)
+        tokens::delete(&self.machine, &*self.running()?, &request.get_ref().id).await.map(Response::new)
     }
 
     async fn machines(&self, _: Request<MachinesRequest>) -> Result<Response<MachinesResponse>, Status> {
-        machines::call(&self.machine, &*self.member()?).await.map(Response::new)
+        machines::call(&self.machine, &*self.running()?).await.map(Response::new)
     }
 
     async fn disks(&self, _: Request<DisksRequest>) -> Result<Response<DisksResponse>, Status> {
@@ -453,14 +453,14 @@ impl MachineService for Api {
         &self,
         request: Request<UpgradeStatusRequest>,
     ) -> Result<Response<UpgradeStatusResponse>, Status> {
-        upgrade::status(&self.machine, &*self.member()?, request.get_ref()).await.map(Response::new)
+        upgrade::status(&self.machine, &*self.running()?, request.get_ref()).await.map(Response::new)
     }
 
     async fn upgrade_stage(
         &self,
         request: Request<Streaming<UpgradeStageRequest>>,
     ) -> Result<Response<UpgradeStageResponse>, Status> {
-        upgrade::stage(&self.machine, &*self.member()?, request.into_inner()).await.map(Response::new)
+        upgrade::stage(&self.machine, &*self.running()?, request.into_inner()).await.map(Response::new)
     }
 
     async fn upgrade_start(
@@ -470,18 +470,18 @@ impl MachineService for Api {
         // This runs in a separate task, so that a disconnect cannot cancel it between selecting the new image for the
         // next boot and rebooting.
         let machine = self.machine.clone();
-        let running = self.member()?;
+        let running = self.running()?;
         let starting =
             tokio::spawn(task::isolated(async move { upgrade::start(&machine, &running, request.get_ref()).await }));
         starting.await.map_err(|error| Status::internal(error.to_string()))?.map(Response::new)
     }
 
     async fn drain(&self, request: Request<DrainRequest>) -> Result<Response<DrainResponse>, Status> {
-        upgrade::drain(&self.machine, &*self.member()?, request.get_ref()).await.map(Response::new)
+        upgrade::drain(&self.machine, &*self.running()?, request.get_ref()).await.map(Response::new)
     }
 
     async fn uncordon(&self, request: Request<UncordonRequest>) -> Result<Response<UncordonResponse>, Status> {
-        upgrade::uncordon(&self.machine, &*self.member()?, &request.get_ref().node).await.map(Response::new)
+        upgrade::uncordon(&self.machine, &*self.running()?, &request.get_ref().node).await.map(Response::new)
     }
 
     async fn unlock(&self, request: Request<UnlockRequest>) -> Result<Response<UnlockResponse>, Status> {
@@ -497,17 +497,17 @@ impl MachineService for Api {
     }
 
     async fn devices(&self, _: Request<DevicesRequest>) -> Result<Response<DevicesResponse>, Status> {
-        let config = self.member().ok().map(|running| running.config.clone());
+        let config = self.running().ok().map(|running| running.config.clone());
         devices::call(&self.machine, config.as_ref().map(|config| &config.machine.devices)).await.map(Response::new)
     }
 
     async fn bgp(&self, request: Request<BgpRequest>) -> Result<Response<BgpResponse>, Status> {
-        let config = self.member()?.config.clone();
+        let config = self.running()?.config.clone();
         bgp::call(&self.machine, &config, request.get_ref().routes).await.map(Response::new)
     }
 
     async fn fleet(&self, _: Request<FleetRequest>) -> Result<Response<FleetResponse>, Status> {
-        fleet::call(&self.machine, &*self.member()?).await.map(Response::new)
+        fleet::call(&self.machine, &*self.running()?).await.map(Response::new)
     }
 
     async fn boot_report(&self, _: Request<BootReportRequest>) -> Result<Response<BootReportResponse>, Status> {
@@ -519,50 +519,50 @@ impl MachineService for Api {
     }
 
     async fn volume_records(&self, request: Request<VolumesRequest>) -> Result<Response<VolumesResponse>, Status> {
-        let running = self.member().ok();
+        let running = self.running().ok();
         Ok(Response::new(volumes::records(&self.machine, running.as_deref(), access::is_admin(&request)).await))
     }
 
     async fn volumes(&self, _: Request<VolumesRequest>) -> Result<Response<VolumesResponse>, Status> {
-        volumes::list(&self.machine, &*self.member()?).await.map(Response::new)
+        volumes::list(&self.machine, &*self.running()?).await.map(Response::new)
     }
 
     async fn volume_backups(
         &self,
         request: Request<VolumeBackupsRequest>,
     ) -> Result<Response<VolumeBackupsResponse>, Status> {
-        volumes::backups(&self.machine, &*self.member()?, request.get_ref()).await.map(Response::new)
+        volumes::backups(&self.machine, &*self.running()?, request.get_ref()).await.map(Response::new)
     }
 
     async fn volume_pin(&self, request: Request<VolumePinRequest>) -> Result<Response<VolumePinResponse>, Status> {
-        volumes::pin(&*self.member()?, request.get_ref()).await.map(Response::new)
+        volumes::pin(&*self.running()?, request.get_ref()).await.map(Response::new)
     }
 
     async fn volume_back_up(&self, request: Request<VolumeClaim>) -> Result<Response<volumes::Progress>, Status> {
-        volumes::back_up(&self.machine, &*self.member()?, request.into_inner()).map(Response::new)
+        volumes::back_up(&self.machine, &*self.running()?, request.into_inner()).map(Response::new)
     }
 
     async fn volume_restore(
         &self,
         request: Request<VolumeRestoreRequest>,
     ) -> Result<Response<volumes::Progress>, Status> {
-        volumes::restore(&self.machine, &*self.member()?, request.into_inner()).map(Response::new)
+        volumes::restore(&self.machine, &*self.running()?, request.into_inner()).map(Response::new)
     }
 
     async fn volume_bind(&self, request: Request<VolumeBindRequest>) -> Result<Response<volumes::Progress>, Status> {
-        volumes::bind(&self.machine, &*self.member()?, request.into_inner()).map(Response::new)
+        volumes::bind(&self.machine, &*self.running()?, request.into_inner()).map(Response::new)
     }
 
     async fn volume_move(&self, request: Request<VolumeMoveRequest>) -> Result<Response<volumes::Progress>, Status> {
-        volumes::move_to(&self.machine, &*self.member()?, request.into_inner()).map(Response::new)
+        volumes::move_to(&self.machine, &*self.running()?, request.into_inner()).map(Response::new)
     }
 
     async fn store_members(&self, _: Request<StoreRequest>) -> Result<Response<StoreMembersResponse>, Status> {
-        store::members(&self.machine, &*self.member()?).await.map(Response::new)
+        store::members(&self.machine, &*self.running()?).await.map(Response::new)
     }
 
     async fn bootstrap(&self, _: Request<BootstrapRequest>) -> Result<Response<BootstrapResponse>, Status> {
-        let running = self.member()?;
+        let running = self.running()?;
         store::require_control_plane(&running)?;
         membership::bootstrap(&self.machine, &running).await.map(|()| Response::new(BootstrapResponse {}))
     }
@@ -571,7 +571,7 @@ impl MachineService for Api {
         &self,
         request: Request<StoreRemoveMemberRequest>,
     ) -> Result<Response<StoreMember>, Status> {
-        let running = self.member()?;
+        let running = self.running()?;
         store::require_control_plane(&running)?;
         let machine = self.machine.clone();
         let member = request.into_inner().member;
@@ -579,51 +579,51 @@ impl MachineService for Api {
     }
 
     async fn store_status(&self, _: Request<StoreRequest>) -> Result<Response<StoreStatusResponse>, Status> {
-        store::status(&self.machine, &*self.member()?).await.map(Response::new)
+        store::status(&self.machine, &*self.running()?).await.map(Response::new)
     }
 
     async fn store_snapshot(&self, _: Request<StoreRequest>) -> Result<Response<store::SnapshotStream>, Status> {
-        store::snapshot(&self.machine, &*self.member()?).await.map(Response::new)
+        store::snapshot(&self.machine, &*self.running()?).await.map(Response::new)
     }
 
     async fn store_restore(&self, request: Request<Streaming<Data>>) -> Result<Response<StoreRestoreResponse>, Status> {
-        uninterrupted(restore::from_snapshot(self.machine.clone(), self.member()?, request.into_inner())).await
+        uninterrupted(restore::from_snapshot(self.machine.clone(), self.running()?, request.into_inner())).await
     }
 
     async fn store_undo_restore(
         &self,
         request: Request<StoreBackup>,
     ) -> Result<Response<StoreRestoreResponse>, Status> {
-        uninterrupted(restore::undo(self.machine.clone(), self.member()?, request.into_inner().name)).await
+        uninterrupted(restore::undo(self.machine.clone(), self.running()?, request.into_inner().name)).await
     }
 
     async fn store_backups(
         &self,
         request: Request<StoreBackupsRequest>,
     ) -> Result<Response<StoreBackupsResponse>, Status> {
-        store::backups(&self.machine, &*self.member()?, request.get_ref().set_aside_only).await.map(Response::new)
+        store::backups(&self.machine, &*self.running()?, request.get_ref().set_aside_only).await.map(Response::new)
     }
 
     async fn store_fetch(&self, request: Request<StoreBackup>) -> Result<Response<store::SnapshotStream>, Status> {
-        store::fetch(&self.machine, &*self.member()?, request.get_ref()).await.map(Response::new)
+        store::fetch(&self.machine, &*self.running()?, request.get_ref()).await.map(Response::new)
     }
 
     async fn store_defragment(&self, _: Request<StoreRequest>) -> Result<Response<StoreDefragmentResponse>, Status> {
-        store::defragment(&self.machine, &*self.member()?).await.map(Response::new)
+        store::defragment(&self.machine, &*self.running()?).await.map(Response::new)
     }
 
     async fn store_alarms(
         &self,
         request: Request<StoreAlarmsRequest>,
     ) -> Result<Response<StoreAlarmsResponse>, Status> {
-        store::alarms(&self.machine, &*self.member()?, request.get_ref().clear).await.map(Response::new)
+        store::alarms(&self.machine, &*self.running()?, request.get_ref().clear).await.map(Response::new)
     }
 
     async fn store_move_leader(
         &self,
         request: Request<StoreMoveLeaderRequest>,
     ) -> Result<Response<StoreMoveLeaderResponse>, Status> {
-        store::move_leader(&self.machine, &*self.member()?, request.get_ref().to).await.map(Response::new)
+        store::move_leader(&self.machine, &*self.running()?, request.get_ref().to).await.map(Response::new)
     }
 }
 

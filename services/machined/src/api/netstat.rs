@@ -99,8 +99,10 @@ fn tcp_state_name(state: &TcpState) -> &'static str {
 /// meanwhile.
 fn owners() -> HashMap<u64, i32> {
     let mut owners = HashMap::new();
-    for process in all_processes().into_iter().flatten().flatten() {
-        for descriptor in process.fd().into_iter().flatten().flatten() {
+    let Ok(processes) = all_processes() else { return owners };
+    for process in processes.flatten() {
+        let Ok(descriptors) = process.fd() else { continue };
+        for descriptor in descriptors.flatten() {
             if let FDTarget::Socket(inode) = descriptor.target {
                 owners.entry(inode).or_insert(process.pid);
             }

@@ -4,8 +4,8 @@ use machine_api::v1::{Process, ProcessesResponse};
 use procfs::ProcessCGroups;
 
 pub(super) fn call() -> ProcessesResponse {
-    let all = procfs::process::all_processes().into_iter().flatten().flatten();
-    let mut processes: Vec<Process> = all.filter_map(|process| describe(&process)).collect();
+    let Ok(all) = procfs::process::all_processes() else { return ProcessesResponse::default() };
+    let mut processes: Vec<Process> = all.filter_map(Result::ok).filter_map(|process| describe(&process)).collect();
     processes.sort_by(|a, b| b.rss_bytes.cmp(&a.rss_bytes).then(a.pid.cmp(&b.pid)));
     ProcessesResponse { processes }
 }

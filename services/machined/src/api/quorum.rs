@@ -25,7 +25,11 @@ pub(super) async fn transfer_leadership(machine: &Machine, running: &Running) {
         match survey(machine, running).await? {
             Some((quorum, healthy_voters)) if quorum.is_leader && !healthy_voters.is_empty() => {
                 let moved = timeout(TIMEOUT, store::move_leader(machine, running, healthy_voters[0])).await;
-                moved.map_err(|_| Status::deadline_exceeded("timed out"))?.map(drop)
+                match moved {
+                    Ok(Ok(_)) => Ok(()),
+                    Ok(Err(status)) => Err(status),
+                    Err(_) => Err(Status::deadline_exceeded("timed out")),
+                }
             }
             _ => Ok(()),
         }
@@ -37,21 +41,21 @@ pub(super) async fn transfer_leadership(machine: &Machine, running: &Running) {
 
 /// Like [`observe`], but also returns the IDs of the other voters that are up.
 async fn survey(machine: &Machine, running: &Running) -> Result<Option<(Quorum, Vec<u64>)>, Status> {
-    let local = async { tokio::try_join!(store::status(machine, running), membership::cluster(machine, running)) };
-    let (own, cluster) =
-        timeout(TIMEOUT, local).await.map_err(|_| Status::unavailable("the store has no quorum"))??;
+    let queries = async { tokio::try_join!(store::status(machine, running), membership::cluster(machine, running)) };
+    let (this_member, cluster) =
+        timeout(TIMEOUT, queries).await.map_err(|_| Status::unavailable("the store has no quorum"))??;
     if !cluster.has_quorum {
         return Err(Status::unavailable("the store has no quorum"));
     }
-    if own.learner {
+    if this_member.learner {
         return Ok(None);
     }
     let (up, down): (Vec<&StoreMember>, Vec<_>) =
-        voters(&cluster.members).filter(|member| member.id != own.id).partition(|member| member.healthy);
+        voters(&cluster.members).filter(|member| member.id != this_member.id).partition(|member| member.healthy);
     let quorum = Quorum {
         voters: voters(&cluster.members).count() as u32,
         down: down.iter().map(|member| member.name.clone()).collect(),
-        is_leader: own.leader == own.id,
+        is_leader: this_member.leader == this_member.id,
     };
     Ok(Some((quorum, up.iter().map(|member| member.id).collect())))
 }

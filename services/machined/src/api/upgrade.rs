@@ -77,7 +77,7 @@ pub(super) async fn stage(
     if !options.dry_run && !is_running {
         upgrade.stage(manifest, download).await.inspect_err(|e| machine.console_warn(&format!("upgrade: {e}")))?;
         // Remove the layers that neither slot needs any more.
-        layers::collect(machine, &running.config).await;
+        layers::remove_unused_images(machine, &running.config).await;
         // Fetch the layers only after the image has been received. If they were fetched first, the sender of the image
         // would time out in the meantime.
         let dry_run = false;

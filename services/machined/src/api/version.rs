@@ -19,7 +19,7 @@ pub(super) async fn call(api: &Api) -> VersionResponse {
         State::Running(_) => (Mode::ControlPlane, None),
     };
     // This is empty unless the machine is a member of the store (Corten's etcd).
-    let store_address = match api.member() {
+    let store_address = match api.running() {
         Ok(running) if mode == Mode::ControlPlane && membership::has_store(&api.machine).await => {
             running.node.ip.to_string()
         }
@@ -27,7 +27,7 @@ pub(super) async fn call(api: &Api) -> VersionResponse {
     };
     let secure_boot = crate::disks::secure_boot_state(&api.machine).await.ok();
     // If the cluster has a virtual IP, the client also learns this machine's own address.
-    let (virtual_ip, own_address) = if let Ok(running) = api.member()
+    let (virtual_ip, own_address) = if let Ok(running) = api.running()
         && let Some(virtual_ip) = running.config.cluster.virtual_ip
     {
         (virtual_ip.address.to_string(), running.node.ip.to_string())

@@ -114,7 +114,7 @@ async fn serve(machine: &Arc<Machine>, supervisor: &mut Supervisor, applier: Arc
     supervisor.reach(Stage::Listening)?;
 
     images::load(machine);
-    let api = Api::running(machine.clone(), applier);
+    let api = Api::joined(machine.clone(), applier);
     machine.phase.send_replace(Phase::Running);
     // PID 1's *target* selects the services that run. The RPC Bootstrap changes the target, and takes this lock to do
     // so. Holding the lock here keeps the initial target, which is set below, from overwriting a target that Bootstrap

@@ -20,6 +20,10 @@ use crate::machine::Paths;
 pub(super) struct Mounted(pub(super) PathBuf);
 
 impl Mounted {
+    pub(super) fn path(&self) -> &Path {
+        &self.0
+    }
+
     pub(super) fn new(paths: &Paths, device: &Path, fstype: &str, flags: MsFlags) -> Result<Mounted, Error> {
         let target = paths.at("/run/corten/install").join(fstype);
         mount::mount_dir(&device.to_string_lossy(), &target, fstype, flags | MsFlags::MS_NOEXEC, None)?;

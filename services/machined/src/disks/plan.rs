@@ -16,7 +16,8 @@ use crate::host::glob;
 pub(super) enum Plan {
     /// Erase the disk and partition it.
     Partition,
-    /// Keep the partitions of a disk that was flashed, installed or reset.
+    /// Keep the partitions of a disk that was flashed, installed or reset, and complete its setup by repairing the
+    /// partition table, installing the system and formatting STATE and DATA, where needed.
     Complete(Table),
     /// Format this device again. An earlier version of Corten set it up, and the machine has since been reset.
     FormatLegacy(String),
@@ -72,7 +73,7 @@ pub(super) fn for_configuration<'a>(
     }
     let disk = match install {
         Some(install) => select(disks, &install.disk)?,
-        None => prepared(disks)?,
+        None => find_prepared(disks)?,
     };
     match check_writable_and_size(disk) {
         // Earlier versions accepted smaller disks.
@@ -108,7 +109,7 @@ pub(super) fn for_install<'a>(disks: &'a [Disk], request: &Install) -> Result<&'
 }
 
 /// Finds the disk that is laid out for Corten. If there are several, it takes the one that the machine booted from.
-fn prepared(disks: &[Disk]) -> Result<&Disk, Error> {
+fn find_prepared(disks: &[Disk]) -> Result<&Disk, Error> {
     let is_prepared = |disk: &&Disk| matches!(disk.contents, Contents::Corten(_) | Contents::Legacy { .. });
     let all: Vec<&Disk> = disks.iter().filter(is_prepared).collect();
     let booted: Vec<&Disk> = all.iter().copied().filter(|disk| disk.is_boot_medium).collect();
@@ -184,7 +185,8 @@ pub(super) fn unsuitable(disk: &Disk, reason: &'static str) -> Error {
 }
 
 pub(super) fn listed<'a>(disks: impl IntoIterator<Item = &'a Disk>) -> String {
-    disks.into_iter().map(Disk::to_string).reduce(|list, disk| format!("{list}; {disk}")).unwrap_or("none".to_owned())
+    let descriptions: Vec<String> = disks.into_iter().map(Disk::to_string).collect();
+    if descriptions.is_empty() { "none".to_owned() } else { descriptions.join("; ") }
 }
 
 #[cfg(test)]

@@ -110,7 +110,8 @@ pub(crate) async fn spare(machine: &Arc<Machine>) -> Result<Slot, Error> {
 pub(crate) async fn copy_running(machine: &Arc<Machine>, to: PathBuf) -> Result<(), Error> {
     exclusively(machine, move |machine| {
         let esp = Esp::find(machine)?;
-        let directory = SlotDirectory(Mounted::new(&machine.paths, &esp.device, "vfat", MsFlags::MS_RDONLY)?);
+        let mounted = Mounted::new(&machine.paths, &esp.device, "vfat", MsFlags::MS_RDONLY)?;
+        let directory = SlotDirectory { mounted };
         let files = directory.files()?;
         let image = esp.running.image(&files).ok_or(Error::Slots("the image that it runs is no longer on its disk"))?;
         let partial = to.with_extension("new");
@@ -307,7 +308,8 @@ impl<'a> Esp<'a> {
     }
 
     fn mount(&self) -> Result<SlotDirectory, Error> {
-        Mounted::new(&self.machine.paths, &self.device, "vfat", MsFlags::MS_NOATIME).map(SlotDirectory)
+        let mounted = Mounted::new(&self.machine.paths, &self.device, "vfat", MsFlags::MS_NOATIME)?;
+        Ok(SlotDirectory { mounted })
     }
 
     fn keep_running(&self) -> Result<(), Error> {
@@ -346,11 +348,13 @@ impl<'a> Esp<'a> {
 }
 
 /// The directory of the slots, on a mounted ESP.
-struct SlotDirectory(Mounted);
+struct SlotDirectory {
+    mounted: Mounted,
+}
 
 impl SlotDirectory {
     fn esp(&self) -> &Path {
-        &self.0.0
+        self.mounted.path()
     }
 
     /// Returns the boot loader of an image, or `None` if it has none or that loader is installed already.
@@ -359,7 +363,7 @@ impl SlotDirectory {
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.0.0.join(DIRECTORY).join(name)
+        self.esp().join(DIRECTORY).join(name)
     }
 
     fn files(&self) -> Result<Vec<String>, Error> {
@@ -369,7 +373,7 @@ impl SlotDirectory {
     }
 
     fn free_bytes(&self) -> Result<u64, Error> {
-        let stat = nix::sys::statvfs::statvfs(&self.0.0).map_err(|errno| Error::at(&self.0.0)(errno.into()))?;
+        let stat = nix::sys::statvfs::statvfs(self.esp()).map_err(|errno| Error::at(self.esp())(errno.into()))?;
         Ok(stat.blocks_available() * stat.fragment_size())
     }
 

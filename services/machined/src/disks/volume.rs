@@ -66,7 +66,11 @@ fn fat_label(device: &File, boot_sector: &[u8]) -> Option<String> {
     const ARCHIVE: u8 = 0x20;
     const DELETED: u8 = 0xe5;
     // Reads a little-endian number from the boot sector.
-    let number = |at: usize, bytes| boot_sector[at..][..bytes].iter().rfold(0, |n, byte| (n << 8) | u64::from(*byte));
+    let number = |offset: usize, size: usize| {
+        let mut bytes = [0; 8];
+        bytes[..size].copy_from_slice(&boot_sector[offset..offset + size]);
+        u64::from_le_bytes(bytes)
+    };
     // These are fields of the BIOS parameter block, each given by its offset and size.
     let sector_bytes = number(11, 2);
     let cluster_sectors = number(13, 1);

@@ -126,9 +126,12 @@ impl Writer<'_> {
     /// chosen in the firmware's menu.
     fn boot_first(&self, table: &Table) {
         let Some(partition) = table.find(ESP) else { return };
-        let entered = Variables::open(self.paths)
-            .and_then(|variables| variables.map(|v| v.boot_first(partition, table.sector_size)).transpose());
-        (self.report)(&match entered {
+        let outcome = match Variables::open(self.paths) {
+            Ok(Some(variables)) => variables.boot_first(partition, table.sector_size).map(Some),
+            Ok(None) => Ok(None),
+            Err(error) => Err(error),
+        };
+        (self.report)(&match outcome {
             Ok(Some(())) => format!("{} is first in the firmware's boot order", self.disk.device),
             Ok(None) => "warning: the disk needs UEFI to boot, but the machine did not start through UEFI".to_owned(),
             Err(error) => format!("warning: failed to change the firmware's boot order: {error}"),
@@ -150,10 +153,13 @@ impl Writer<'_> {
     }
 
     pub(super) fn device_of(&self, table: &Table, kind: Guid) -> Result<PathBuf, Error> {
-        let current = block::Disk::read(&self.disk.sysfs);
-        let device = current.as_ref().zip(table.find(kind)).and_then(|(disk, wanted)| disk.partition(wanted.number));
-        let missing = || Error::Unsuitable { disk: self.disk.device.clone(), reason: "lacks a partition of its table" };
-        device.map(|device| self.paths.at(device)).ok_or_else(missing)
+        if let Some(disk) = block::Disk::read(&self.disk.sysfs)
+            && let Some(partition) = table.find(kind)
+            && let Some(device) = disk.partition(partition.number)
+        {
+            return Ok(self.paths.at(device));
+        }
+        Err(Error::Unsuitable { disk: self.disk.device.clone(), reason: "lacks a partition of its table" })
     }
 }
 

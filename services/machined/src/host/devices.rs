@@ -81,7 +81,7 @@ pub(crate) async fn review(machine: &Machine, old: Option<&Config>, new: &Config
     // create. If the configuration asks for such devices, a class that selects nothing in the scan may be correct.
     let adds_functions = !new.sriov.is_empty() && old.is_none_or(|old| old.sriov != new.sriov);
     if new.settings.mig.is_empty() && !adds_functions {
-        notes.extend(changed.iter().filter_map(|class| selects_nothing(class, &found)));
+        notes.extend(changed.iter().filter_map(|class| empty_class_note(class, &found)));
     }
     let own: Vec<IpNet> = machine.network.borrow().addresses.iter().filter_map(|net| net.parse().ok()).collect();
     for net in own {
@@ -108,7 +108,7 @@ fn overlap_notes(classes: &[Class], changed: &[&Class], found: &[Device]) -> Vec
 
 /// Returns a note if a class selects no device. The selector `false` gets no note, since it is the way to switch a
 /// default class off.
-fn selects_nothing(class: &Class, found: &[Device]) -> Option<String> {
+fn empty_class_note(class: &Class, found: &[Device]) -> Option<String> {
     let selects = |device: &Device| class.selector.matches(device).unwrap_or(false);
     if String::from(class.selector.clone()).trim() == "false" || found.iter().any(selects) {
         return None;
@@ -122,8 +122,10 @@ fn selects_nothing(class: &Class, found: &[Device]) -> Option<String> {
 /// Returns a note if an address pool of the class could assign the machine's address `own` to a pod. A pool never
 /// assigns its gateway address, so there is no note if the machine is the pool's gateway.
 fn own_address_note(class: &Class, own: IpAddr) -> Option<String> {
-    let mut pools = class.network.pools.iter();
-    let pool = pools.find(|pool| (pool.range.0..=pool.range.1).contains(&own) && pool.gateway != Some(own))?;
+    let pool = class.network.pools.iter().find(|pool| {
+        let (first, last) = pool.range;
+        (first..=last).contains(&own) && pool.gateway != Some(own)
+    })?;
     Some(format!(
         "the pool {} of class {} contains the machine's own address {own}: give it a range without that address",
         pool.subnet, class.name
@@ -137,12 +139,12 @@ fn own_address_note(class: &Class, own: IpAddr) -> Option<String> {
 /// machined cannot resolve the conflict by excluding the selected NICs from its own network, since one of them may be
 /// the only way to reach the machine.
 fn review_nics(before: &[Class], classes: &[Class], found: &[Device]) -> Result<Vec<String>, Conflicts> {
-    let uncontested_before = found.iter().filter(|device| contested(before, device).is_none());
-    let errors: Vec<String> = uncontested_before.filter_map(|device| contested(classes, device)).collect();
+    let without_old_conflict = found.iter().filter(|device| nic_conflict(before, device).is_none());
+    let errors: Vec<String> = without_old_conflict.filter_map(|device| nic_conflict(classes, device)).collect();
     if !errors.is_empty() {
         return Err(Conflicts(errors));
     }
-    Ok(found.iter().filter_map(|device| contested(classes, device)).collect())
+    Ok(found.iter().filter_map(|device| nic_conflict(classes, device)).collect())
 }
 
 /// Returns the classes that compete with the machine's own network for NICs. They compete only if no interfaces are
@@ -153,7 +155,7 @@ fn competing_classes(config: &Config) -> &[Class] {
 }
 
 /// Returns a message if the device is a whole NIC, not a virtual function, and one of the classes selects it.
-fn contested(classes: &[Class], device: &Device) -> Option<String> {
+fn nic_conflict(classes: &[Class], device: &Device) -> Option<String> {
     if device.kind != Kind::Network || device.function.is_some() || device.interfaces.is_empty() {
         return None;
     }
@@ -270,7 +272,7 @@ mod tests {
         ] {
             let class = serde_json::json!({"name": "fast", "selector": selector, "resourceName": "a/b", "replicas": 1});
             let class: Class = serde_json::from_value(class).unwrap();
-            let note = contested(&[class], &device).unwrap_or_default();
+            let note = nic_conflict(&[class], &device).unwrap_or_default();
             assert_eq!(note.starts_with("class fast selects the card pci-1"), expected, "{selector} {device:?}");
         }
     }

@@ -23,7 +23,7 @@ pub(crate) type Out = Sender<io::Result<Vec<u8>>>;
 /// Sends the last `tail_lines` of a log. If `tail_lines` is 0, sends the whole log, including rotated files. With
 /// `follow`, keeps sending new output across rotation, like `tail -F`.
 pub(crate) async fn send_file(path: PathBuf, tail_lines: usize, follow: bool, out: Out) {
-    if let Err(error) = file(&path, tail_lines, follow, &out).await {
+    if let Err(error) = try_send_file(&path, tail_lines, follow, &out).await {
         let _ = out.send(Err(error)).await;
     }
 }
@@ -53,7 +53,7 @@ async fn open_at_start(path: &Path) -> io::Result<Arc<File>> {
 }
 
 /// Does the work of [`send_file`], but returns an error instead of sending it.
-async fn file(path: &Path, tail_lines: usize, follow: bool, out: &Out) -> io::Result<()> {
+async fn try_send_file(path: &Path, tail_lines: usize, follow: bool, out: &Out) -> io::Result<()> {
     if tail_lines > 0 {
         let current = open(path, move |file| tail_start(file, tail_lines).map(SeekFrom::Start)).await?;
         return send_rest(path, current, follow, out).await;
@@ -190,12 +190,13 @@ fn tail_start(file: &mut File, lines: usize) -> io::Result<u64> {
 
 /// Sends the kernel's log from its beginning.
 pub(crate) async fn send_kernel(follow: bool, out: Out) {
-    if let Err(error) = kernel(follow, &out).await {
+    if let Err(error) = try_send_kernel(follow, &out).await {
         let _ = out.send(Err(error)).await;
     }
 }
 
-async fn kernel(follow: bool, out: &Out) -> io::Result<()> {
+/// Does the work of [`send_kernel`], but returns an error instead of sending it.
+async fn try_send_kernel(follow: bool, out: &Out) -> io::Result<()> {
     let device = std::fs::OpenOptions::new().read(true).custom_flags(nix::libc::O_NONBLOCK).open("/dev/kmsg")?;
     let device = daemon::fs::register(OwnedFd::from(device), Interest::READABLE)?;
     // Each read returns one record of at most this size.

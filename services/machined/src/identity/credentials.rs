@@ -124,7 +124,7 @@ impl Identity {
         let node_name = format!("system:node:{hostname}");
         match self.kind {
             Kind::Machine => {
-                let (mut names, mut ips) = split(extra_names);
+                let (mut names, mut ips) = split_names_and_ips(extra_names);
                 names.insert(0, hostname.to_owned());
                 ips.extend_from_slice(addresses);
                 IssueRequest {
@@ -190,18 +190,29 @@ pub(crate) fn node_files(config: &Config, issued: &PerIdentity<Issued>) -> Vec<E
     files
 }
 
-/// Issues and renders all credentials of this control-plane machine. `machine` is the machine's fingerprint, which
-/// becomes the organizational unit (OU) of its node certificates.
+/// Issues and renders all credentials of this control-plane machine. The machine's `fingerprint` becomes the
+/// organizational unit (OU) of its node certificates.
 ///
 /// # Errors
 /// A CA or key of the configuration is invalid, or signing fails.
-pub(crate) fn own_files(config: &Config, keys: &ControlPlane, node: &Node, machine: &str) -> Result<Vec<Entry>, Error> {
-    Ok([node_files(config, &issue_own(config, keys, node, machine)?), control_plane_files(config, keys, node)?]
-        .concat())
+pub(crate) fn own_files(
+    config: &Config,
+    keys: &ControlPlane,
+    node: &Node,
+    fingerprint: &str,
+) -> Result<Vec<Entry>, Error> {
+    let mut files = node_files(config, &issue_own(config, keys, node, fingerprint)?);
+    files.extend(control_plane_files(config, keys, node)?);
+    Ok(files)
 }
 
 /// Issues a control-plane machine's own node certificates.
-fn issue_own(config: &Config, keys: &ControlPlane, node: &Node, machine: &str) -> Result<PerIdentity<Issued>, Error> {
+fn issue_own(
+    config: &Config,
+    keys: &ControlPlane,
+    node: &Node,
+    fingerprint: &str,
+) -> Result<PerIdentity<Issued>, Error> {
     let authorities = Authorities::new(config, keys)?;
     let mut names = config.machine.cert_sans.clone();
     names.extend(config.machine.network.fqdn());
@@ -210,7 +221,7 @@ fn issue_own(config: &Config, keys: &ControlPlane, node: &Node, machine: &str) -
     names.extend([Ipv4Addr::LOCALHOST.to_string(), Ipv6Addr::LOCALHOST.to_string()]);
     node_requests(&node.hostname, &node.addresses, &names)
         .into_iter()
-        .map(|(identity, request)| (identity, IssueRequest { unit: machine.to_owned(), ..request }))
+        .map(|(identity, request)| (identity, IssueRequest { unit: fingerprint.to_owned(), ..request }))
         .map(|(identity, request)| Ok((identity, authorities.of(identity).issue(request)?)))
         .collect()
 }
@@ -277,7 +288,7 @@ pub(crate) fn front_proxy_ca(service_account_key: &str) -> Result<Ca, Error> {
 }
 
 fn front_proxy_files(keys: &ControlPlane, client: IssueRequest) -> Result<Vec<Entry>, Error> {
-    let (ca, bundle) = derived(keys, front_proxy_ca)?;
+    let (ca, bundle) = derive_with_bundle(keys, front_proxy_ca)?;
     let mut files = vec![Entry::public(format!("{PKI}/front-proxy-ca.crt"), bundle)];
     files.extend(pair(FRONT_PROXY_CLIENT, &ca.issue(client)?));
     Ok(files)
@@ -286,7 +297,7 @@ fn front_proxy_files(keys: &ControlPlane, client: IssueRequest) -> Result<Vec<En
 /// Renders the CA for pod certificates, which only pods may trust. Deriving it from the service account key is safe,
 /// because whoever has that key can already act as any service account.
 fn spiffe_files(keys: &ControlPlane) -> Result<[Entry; 2], Error> {
-    let (ca, bundle) = derived(keys, |key| Ca::derive("spiffe-ca", key))?;
+    let (ca, bundle) = derive_with_bundle(keys, |key| Ca::derive("spiffe-ca", key))?;
     // The current CA must come first, because the signer uses the first certificate of the bundle.
     let bundle = ca.cert_pem().to_owned() + &bundle.replace(ca.cert_pem(), "");
     Ok([
@@ -297,7 +308,7 @@ fn spiffe_files(keys: &ControlPlane) -> Result<[Entry; 2], Error> {
 
 /// Derives a CA from the current service account key. Also returns a bundle with that CA and the CAs that are derived
 /// from the other accepted keys.
-fn derived(keys: &ControlPlane, derive: fn(&str) -> Result<Ca, Error>) -> Result<(Ca, String), Error> {
+fn derive_with_bundle(keys: &ControlPlane, derive: fn(&str) -> Result<Ca, Error>) -> Result<(Ca, String), Error> {
     let ca = derive(&keys.service_account_key)?;
     let accepted = keys.accepted_service_account_keys.iter().map(|key| Ok(derive(key)?.cert_pem().to_owned()));
     let bundle = machine_config::pem_bundle(ca.cert_pem(), &accepted.collect::<Result<Vec<_>, Error>>()?);
@@ -311,7 +322,7 @@ pub(crate) fn api_server(config: &Config, node: &Node) -> IssueRequest {
     wanted.extend(config.machine.network.fqdn());
     wanted.push(config.cluster.endpoint.host.clone());
     wanted.extend(config.cluster.virtual_ip.map(|shared| shared.address.to_string()));
-    let (mut names, mut ips) = split(&wanted);
+    let (mut names, mut ips) = split_names_and_ips(&wanted);
     names.extend([
         node.hostname.clone(),
         "localhost".to_owned(),
@@ -348,7 +359,7 @@ fn with_loopback(mut ips: Vec<IpAddr>) -> Vec<IpAddr> {
 }
 
 /// Separates DNS names from IP addresses.
-fn split(names: &[String]) -> (Vec<String>, Vec<IpAddr>) {
+fn split_names_and_ips(names: &[String]) -> (Vec<String>, Vec<IpAddr>) {
     let ips = names.iter().filter_map(|n| n.parse().ok()).collect();
     (names.iter().filter(|n| n.parse::<IpAddr>().is_err()).cloned().collect(), ips)
 }

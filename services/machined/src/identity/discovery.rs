@@ -96,7 +96,7 @@ fn merged(old: &[IpAddr], current: &[IpAddr], limit: usize) -> Option<Vec<IpAddr
 pub(crate) async fn follow(machine: &Machine) -> std::convert::Infallible {
     let mut backoff = Backoff::default();
     loop {
-        let watched = async {
+        let watch = async {
             let client = Client::from_kubeconfig(&machine.paths.at(KUBECONFIG))?.with_watch_proxy();
             let params = WatchParams { field_selector: SLICE_SELECTOR.to_owned(), ..WatchParams::default() };
             let mut events = client.watch(ENDPOINTSLICES, Some("default"), &params).await?;
@@ -107,7 +107,7 @@ pub(crate) async fn follow(machine: &Machine) -> std::convert::Infallible {
             }
             Ok::<(), client::Error>(())
         };
-        if let Err(error) = watched.await {
+        if let Err(error) = watch.await {
             tracing::debug!("watching the API servers: {error}");
         }
         tokio::time::sleep(backoff.next_delay()).await;
@@ -121,12 +121,12 @@ fn addresses(slice: &Value) -> Vec<IpAddr> {
 
 /// Asks the endpoint for the API servers. Returns `None` unless it answers in time, with a certificate of this cluster.
 pub(crate) async fn through_endpoint(paths: &Paths, config: &Config, limit: Duration) -> Option<Vec<IpAddr>> {
-    let listed = async {
+    let list = async {
         let client = Client::for_server(&paths.at(KUBECONFIG), &config.cluster.endpoint.to_string())?;
         let params = ListParams { field_selector: SLICE_SELECTOR.to_owned(), ..ListParams::default() };
         client.list(ENDPOINTSLICES, Some("default"), &params).await
     };
-    match timeout(limit, listed).await.ok()? {
+    match timeout(limit, list).await.ok()? {
         Ok(slices) => Some(slices.items.iter().flat_map(addresses).collect()),
         // An error status still proves that an API server of this cluster has answered.
         Err(error) => error.status().map(|_| Vec::new()),
@@ -167,7 +167,7 @@ async fn broadcast_address(own: IpAddr) -> std::io::Result<SocketAddr> {
 pub(crate) async fn broadcast(config: &Config, node: &Node, window: Duration) -> Vec<IpAddr> {
     let deadline = Instant::now() + window;
     let mut found = Vec::new();
-    let asked = async {
+    let collect_answers = async {
         let socket = UdpSocket::bind((node.ip, 0)).await?;
         socket.set_broadcast(true)?;
         socket.send_to(&query(config), broadcast_address(node.ip).await?).await?;
@@ -181,27 +181,27 @@ pub(crate) async fn broadcast(config: &Config, node: &Node, window: Duration) ->
         }
         Ok::<(), std::io::Error>(())
     };
-    if let Err(error) = asked.await {
+    if let Err(error) = collect_answers.await {
         tracing::debug!("the broadcast to find the control plane has failed: {error}");
     }
     found
 }
 
 /// Listens for broadcasts that ask for the cluster of `config`, and records their senders. Each broadcast is answered
-/// with the address that `own` returns, or left unanswered if `own` returns `None`. Returns only if the socket fails.
+/// with the result of `own_address`, or left unanswered if that is `None`. Returns only if the socket fails.
 pub(crate) async fn answer<F: Future<Output = Option<IpAddr>>>(
     machine: &Machine,
     config: impl Fn() -> std::sync::Arc<Config>,
-    own: impl Fn() -> F,
+    own_address: impl Fn() -> F,
 ) -> std::io::Result<std::convert::Infallible> {
     // A socket on `::` also receives IPv4, which a sender uses if it has no IPv6 address.
     let has_ipv6 = config().cluster.pod_subnets.iter().any(|net| net.addr().is_ipv6());
     let any: IpAddr = if has_ipv6 { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, PORT)).await?;
-    let mut asked = [0; 128];
+    let mut datagram = [0; 128];
     loop {
-        let (length, peer) = socket.recv_from(&mut asked).await?;
-        if query(&config()) != asked[..length] {
+        let (length, peer) = socket.recv_from(&mut datagram).await?;
+        if query(&config()) != datagram[..length] {
             continue;
         }
         let discovery_clients = &machine.membership.discovery_clients;
@@ -210,7 +210,7 @@ pub(crate) async fn answer<F: Future<Output = Option<IpAddr>>>(
             *old = all;
             true
         });
-        if let Some(address) = own().await {
+        if let Some(address) = own_address().await {
             // A peer that gets no answer asks again.
             let _ = socket.send_to(address.to_string().as_bytes(), peer).await;
         }

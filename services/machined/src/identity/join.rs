@@ -57,23 +57,26 @@ pub(crate) enum JoinError {
 pub(crate) async fn certificates(machine: &Machine, config: &Config, node: &Node) -> PerIdentity<Issued> {
     let stored = stored(&machine.paths, config, node).await;
     let now = pki::now();
-    let valid = stored.filter(|all| every(all, |info| info.not_after > now));
-    if let Some(all) = valid {
+    let valid = stored.filter(|stored| all_certificates(stored, |info| info.not_after > now));
+    if let Some(stored) = valid {
         let is_of_current_ca = |(identity, issued_pair): &(Identity, Issued)| {
             let (current, trusted) = identity.authorities(config);
-            // If only the current CA is trusted, `stored` has already checked the issuer.
+            // If only the current CA is trusted, `load` has already checked the issuer.
             current == trusted || pki::is_issued_by(&issued_pair.cert_pem, current)
         };
         // A worker that joined with an older version may lack the certificates of these newer services.
-        let has = |name: &str| all.iter().any(|(identity, _)| identity.name == name);
+        let has = |name: &str| stored.iter().any(|(identity, _)| identity.name == name);
         let is_complete = has("watch-proxy") && (has("gateway-proxy") || !config.cluster.gateway_enabled);
-        if is_complete && every(&all, |info| !info.needs_renewal(now)) && all.iter().all(is_of_current_ca) {
-            return all;
+        if is_complete
+            && all_certificates(&stored, |info| !info.needs_renewal(now))
+            && stored.iter().all(is_of_current_ca)
+        {
+            return stored;
         }
         // Try to renew, but fall back to the stored certificates, which are still valid.
         return match tokio::time::timeout(RENEWAL_TIMEOUT, request_with_retry(machine, config, node)).await {
             Ok(new) => new,
-            Err(_) => all,
+            Err(_) => stored,
         };
     }
     request_with_retry(machine, config, node).await
@@ -139,7 +142,7 @@ async fn request_certificates(
         csrs,
     };
     proof::sign(&mut request, &own_key)?;
-    let mut granted = ask(machine, config, node, request).await?.certificates;
+    let mut granted = send_join(machine, config, node, request).await?.certificates;
     let mut issued = PerIdentity::new();
     for (identity, key) in keys {
         let cert_pem = match granted.remove(identity.name) {
@@ -181,7 +184,12 @@ pub(crate) fn leave_request(paths: &Paths, hostname: &str) -> Result<LeaveReques
 
 /// Sends the request to the control-plane machines in the order in which they accept a connection, until one grants or
 /// definitely rejects it. If none does, the error from the cluster's endpoint is returned.
-async fn ask(machine: &Machine, config: &Config, node: &Node, request: JoinRequest) -> Result<JoinResponse, JoinError> {
+async fn send_join(
+    machine: &Machine,
+    config: &Config,
+    node: &Node,
+    request: JoinRequest,
+) -> Result<JoinResponse, JoinError> {
     let paths = &machine.paths;
     files::write_all(paths, &[Entry::public(MACHINE_CA, config.machine.trusted_cas())])?;
     let authenticated = STATE_WRITES.run_with(paths, authenticated_tls).await;
@@ -267,8 +275,9 @@ fn machine_key(paths: &Paths) -> Result<KeyPair, JoinError> {
     Ok(key)
 }
 
-fn every(all: &PerIdentity<Issued>, test: impl Fn(&CertInfo) -> bool) -> bool {
-    all.iter().all(|(_, issued_pair)| CertInfo::from_pem(&issued_pair.cert_pem).is_ok_and(|info| test(&info)))
+/// Returns true if every certificate can be parsed and passes `test`.
+fn all_certificates(issued: &PerIdentity<Issued>, test: impl Fn(&CertInfo) -> bool) -> bool {
+    issued.iter().all(|(_, issued_pair)| CertInfo::from_pem(&issued_pair.cert_pem).is_ok_and(|info| test(&info)))
 }
 
 #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]

@@ -8,7 +8,7 @@ use pki::Issued;
 
 /// The path of the scheduler's kubeconfig, which points to this machine's own API server instead of the load-balancing
 /// proxy.
-pub(crate) const OWN_SERVER: &str = "/etc/kubernetes/kube-scheduler.conf";
+pub(crate) const LOCAL_PATH: &str = "/etc/kubernetes/kube-scheduler.conf";
 
 /// Renders a kubeconfig with one context and embedded credentials.
 pub(crate) fn render(cluster: &str, user: &str, server: &str, ca_pem: &str, identity: &Issued) -> String {
@@ -16,7 +16,8 @@ pub(crate) fn render(cluster: &str, user: &str, server: &str, ca_pem: &str, iden
     // When kubectl merges several files, it keeps only the first entry of each name.
     let context = format!("{user}@{cluster}");
     format!(
-        "apiVersion: v1\nkind: Config\ncurrent-context: {context:?}\ncontexts:\n- name: {context:?}\n  context:\n    cluster: {cluster:?}\n    user: {context:?}\n\
+        "apiVersion: v1\nkind: Config\ncurrent-context: {context:?}\n\
+         contexts:\n- name: {context:?}\n  context:\n    cluster: {cluster:?}\n    user: {context:?}\n\
          clusters:\n- name: {cluster:?}\n  cluster:\n    server: {server:?}\n    certificate-authority-data: {}\n\
          users:\n- name: {context:?}\n  user:\n    client-certificate-data: {}\n    client-key-data: {}\n",
         STANDARD.encode(ca_pem),
@@ -47,7 +48,7 @@ fn pem(text: &str, name: &str) -> Option<String> {
 }
 
 /// Reduces the output of [`render`] to the server and its CAs.
-pub(crate) fn server(text: &str) -> String {
+pub(crate) fn server_and_cas(text: &str) -> String {
     let is_wanted = |line: &&str| ["server: ", "certificate-authority-data: "].iter().any(|key| line.starts_with(key));
     text.lines().map(str::trim).filter(is_wanted).collect()
 }

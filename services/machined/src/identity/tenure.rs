@@ -129,13 +129,13 @@ async fn follow(machine: &Machine, name: &str) -> Result<(), client::Error> {
     // This uses the machine's own API server on purpose. A machine that was removed from the control plane cannot write
     // through that server, and so cannot take its name back.
     let api = Client::for_server(&machine.paths.at("/etc/kubernetes/machined.conf"), OWN_API)?;
-    let entry = |lease: &Value| Some((meta::name(lease).strip_prefix(PREFIX)?.to_owned(), read(lease)));
+    let node_and_tenure = |lease: &Value| Some((meta::name(lease).strip_prefix(PREFIX)?.to_owned(), read(lease)));
     let labelled = ListParams { label_selector: LABEL.to_owned(), ..ListParams::default() };
     let all = api.list(LEASES, Some(NAMESPACE), &labelled).await?;
-    machine.tenures.send_replace(all.items.iter().filter_map(entry).collect());
-    let own = own_fingerprint(&machine.paths);
+    machine.tenures.send_replace(all.items.iter().filter_map(node_and_tenure).collect());
+    let fingerprint = own_fingerprint(&machine.paths);
     let record = Record::get(&api, name).await?;
-    let is_taken = !record.tenure.is_vacant() && !record.tenure.is_held_by(&own);
+    let is_taken = !record.tenure.is_vacant() && !record.tenure.is_held_by(&fingerprint);
     // This machine never claims a name that belongs to a worker, so that a mistyped host name cannot revoke the
     // worker's certificates. A running worker is recognized by the Lease that reserved its name when it joined, which
     // is separate from the tenure's Lease. A worker that the autoscaler has powered off has no such reservation, and is
@@ -146,7 +146,7 @@ async fn follow(machine: &Machine, name: &str) -> Result<(), client::Error> {
         return Ok(());
     }
     let since = STATE_READS.run_with(&machine.paths, machine_id_time).await.unwrap_or_default();
-    record.change(&api, |tenure| tenure.hand_to(&own, since)).await?;
+    record.change(&api, |tenure| tenure.hand_to(&fingerprint, since)).await?;
     let params = WatchParams {
         label_selector: LABEL.to_owned(),
         resource_version: all.resource_version,
@@ -154,12 +154,14 @@ async fn follow(machine: &Machine, name: &str) -> Result<(), client::Error> {
     };
     let mut events = api.watch(LEASES, Some(NAMESPACE), &params).await?;
     while let Some(event) = events.next().await.transpose()? {
-        let Some((node, tenure)) = entry(&event.object) else { continue };
+        let Some((node, tenure)) = node_and_tenure(&event.object) else { continue };
         // Start over, which lists the tenures and claims the name again.
-        if event.kind == WatchKind::Deleted || (node == name && !tenure.is_held_by(&own)) {
+        if event.kind == WatchKind::Deleted || (node == name && !tenure.is_held_by(&fingerprint)) {
             break;
         }
-        machine.tenures.send_modify(|all| _ = all.insert(node, tenure));
+        machine.tenures.send_modify(|tenures| {
+            tenures.insert(node, tenure);
+        });
     }
     Ok(())
 }

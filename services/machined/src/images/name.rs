@@ -24,7 +24,9 @@ impl Reference {
         let host = if host == "index.docker.io" { "docker.io" } else { host };
         let (rest, digest) = split_off(rest, '@');
         let (path, tag) = split_off(rest, ':');
-        if path.contains(char::is_uppercase) || !path.split('/').chain(tag.as_deref()).all(is_word) {
+        let is_valid_path = !path.contains(char::is_uppercase) && path.split('/').all(is_word);
+        let is_valid_tag = tag.as_deref().is_none_or(is_word);
+        if !is_valid_path || !is_valid_tag {
             return Err(ImportError::Name(text.to_owned()));
         }
         let library = if host == "docker.io" && !path.contains('/') { "library/" } else { "" };
@@ -35,8 +37,14 @@ impl Reference {
     /// reference that has neither gets the tag `latest`.
     pub(super) fn names(&self) -> Vec<String> {
         let tag = if self.tag.is_none() && self.digest.is_none() { Some("latest") } else { self.tag.as_deref() };
-        let tagged = tag.map(|tag| format!("{}:{tag}", self.repository));
-        tagged.into_iter().chain(self.digest.as_deref().map(|digest| self.at(digest))).collect()
+        let mut names = Vec::new();
+        if let Some(tag) = tag {
+            names.push(format!("{}:{tag}", self.repository));
+        }
+        if let Some(digest) = &self.digest {
+            names.push(self.at(digest));
+        }
+        names
     }
 
     /// Returns the name of `digest` in this reference's repository.

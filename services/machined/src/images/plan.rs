@@ -57,7 +57,7 @@ pub(super) fn plan(archive: &mut Archive, fallback: &str) -> Result<Plan, Import
     let mut images = Vec::new();
     // The names of the images that cannot run here, each with the platforms that the archive has for it.
     let mut foreign: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for (target, names) in listed(archive)? {
+    for (target, names) in top_level_entries(archive)? {
         let mut content = Content::default();
         let nesting_depth = 0;
         // `root` is `None` if the entry has no manifest for this machine's platform.
@@ -99,23 +99,24 @@ pub(super) fn plan(archive: &mut Archive, fallback: &str) -> Result<Plan, Import
 }
 
 /// Lists the archive's top-level indexes and manifests, each with its names.
-fn listed(archive: &mut Archive) -> Result<Vec<(Descriptor, Vec<String>)>, ImportError> {
+fn top_level_entries(archive: &mut Archive) -> Result<Vec<(Descriptor, Vec<String>)>, ImportError> {
     let saved: Vec<Saved> = if archive.has("manifest.json") { archive.json("manifest.json")? } else { Vec::new() };
     let tags = |image: &Saved| image.repo_tags.clone().unwrap_or_default();
     if archive.has("index.json") {
         let index: Document = archive.json("index.json")?;
         // Some tools write both index.json and manifest.json, but not all names to both. The entries of the two files
         // are matched by the path of the image's config blob.
-        let named = |target: Descriptor| {
+        let mut entries = Vec::new();
+        for target in index.manifests.into_iter().flatten() {
             let manifest: serde_json::Value = archive.json(&blob_path(&target.digest))?;
             let config = manifest["config"]["digest"].as_str().map(blob_path);
             // OCI's annotation counts as a name only if it is more than a bare tag.
             let annotated = annotation(&target, NAME).or(annotation(&target, REF_NAME).filter(|name| !is_word(name)));
-            let same = saved.iter().filter(|image| Some(&image.config) == config.as_ref());
-            let names = same.flat_map(tags).chain(annotated.cloned()).collect();
-            Ok((target, names))
-        };
-        return index.manifests.into_iter().flatten().map(named).collect();
+            let same_config = saved.iter().filter(|image| Some(&image.config) == config.as_ref());
+            let names: Vec<String> = same_config.flat_map(tags).chain(annotated.cloned()).collect();
+            entries.push((target, names));
+        }
+        return Ok(entries);
     }
     if saved.is_empty() {
         let reason = "found neither index.json (OCI layout) nor manifest.json (docker save, unlike docker export)";

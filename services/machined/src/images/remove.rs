@@ -35,7 +35,7 @@ async fn remove_with_all_names(machine: Arc<Machine>, reference: String) -> Resu
 
 /// Removes one name of an image. The image itself is removed too, unless it was imported or shipped under another name.
 /// The name of a shipped image is left alone. The caller must hold the lock `Images::changes`.
-pub(super) async fn name(machine: &Machine, name: &str) -> Result<(), ImportError> {
+pub(super) async fn remove_name(machine: &Machine, name: &str) -> Result<(), ImportError> {
     let mut store = Store::connect(&machine.paths.containerd());
     let shipped_names = shipped::names(machine).await?;
     let is_needed =

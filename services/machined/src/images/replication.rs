@@ -126,7 +126,7 @@ async fn adopt_without_transfer(machine: Arc<Machine>, theirs: Entries) -> Resul
                 new_versions.insert(name, CatalogEntry { version: entry.version, ..own });
             }
             Step::Remove => {
-                remove::name(&machine, &name).await?;
+                remove::remove_name(&machine, &name).await?;
                 catalog::record(&machine, [(name, entry)].into()).await?;
             }
             Step::Fetch | Step::Ignore => {}

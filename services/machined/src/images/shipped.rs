@@ -18,8 +18,9 @@ const DIRECTORY: &str = "/usr/share/corten/images";
 const RETRIES: u32 = 60;
 
 fn archives(machine: &Machine) -> BTreeSet<PathBuf> {
-    let files = std::fs::read_dir(machine.paths.at(DIRECTORY)).into_iter().flatten().flatten();
-    files.map(|file| file.path()).filter(|path| path.extension().is_some_and(|end| end == "tar")).collect()
+    let Ok(entries) = std::fs::read_dir(machine.paths.at(DIRECTORY)) else { return BTreeSet::new() };
+    let paths = entries.flatten().map(|entry| entry.path());
+    paths.filter(|path| path.extension().is_some_and(|extension| extension == "tar")).collect()
 }
 
 /// Lists the names of all shipped images.

@@ -36,14 +36,14 @@ impl Layout {
         manifest
     }
 
-    /// Packs the layout into an archive, and plans its import. `tops` has the name and descriptor of each entry of
+    /// Packs the layout into an archive, and plans its import. `entries` has the name and descriptor of each entry of
     /// index.json. `fallback` is the name for entries that have only a tag, or no name at all.
-    fn plan(&self, tops: &[(&str, &Value)], fallback: &str) -> Result<Plan, ImportError> {
-        let named = |(name, top): &(&str, &Value)| {
+    fn plan(&self, entries: &[(&str, &Value)], fallback: &str) -> Result<Plan, ImportError> {
+        let named = |(name, descriptor): &(&str, &Value)| {
             let annotations = json!({"org.opencontainers.image.ref.name": name});
-            json!({"digest": top["digest"], "size": top["size"], "annotations": annotations})
+            json!({"digest": descriptor["digest"], "size": descriptor["size"], "annotations": annotations})
         };
-        let index = json!({"manifests": Vec::from_iter(tops.iter().map(named))});
+        let index = json!({"manifests": Vec::from_iter(entries.iter().map(named))});
         let mut tar = tar::Builder::new(tempfile::tempfile()?);
         for (name, text) in self.0.iter().chain([&("index.json".to_owned(), index.to_string())]) {
             let mut header = tar::Header::new_gnu();
@@ -110,7 +110,7 @@ fn each_entry_is_named_or_refused() {
     let artifact = layout.blob(&json!({"config": config, "layers": null}));
     let hash = own["digest"].as_str().unwrap();
     // Each row has the entries of index.json, the fallback name, the imported name, and the number of refused images.
-    for (tops, fallback, name, refused) in [
+    for (entries, fallback, name, refused) in [
         // Nothing counts as refused here: a runnable image has the same name as `other`, and the artifact has no name.
         (vec![("a.io/b:1", &own), ("a.io/b:1", &other), ("", &artifact)], "x", "a.io/b:1".to_owned(), 0),
         (vec![("a.io/b:1", &own), ("a.io/c:1", &other), ("a.io/d:1", &artifact)], "", "a.io/b:1".to_owned(), 2),
@@ -120,9 +120,9 @@ fn each_entry_is_named_or_refused() {
         // The generated name has the 12 hex digits that follow `sha256:`.
         (vec![("v1", &own)], "", format!("localhost/import-{}:v1", &hash[7..19]), 0),
     ] {
-        let plan = layout.plan(&tops, fallback).unwrap();
+        let plan = layout.plan(&entries, fallback).unwrap();
         assert_eq!(Vec::from_iter(plan.images.iter().flat_map(Image::names)), [name]);
-        assert_eq!(plan.refused.len(), refused, "{tops:?}");
+        assert_eq!(plan.refused.len(), refused, "{entries:?}");
     }
 }
 

@@ -97,12 +97,12 @@ fn check_is_free(holder: Option<&Value>, volume: &str, claim: &Claim) -> Result<
 }
 
 /// Builds the claim. It names a PersistentVolume from the start, so that no provisioner gives it an empty volume.
-fn new_claim(state: &ClaimState, name: &Claim, found: &Found, class: &str) -> Result<Value, Error> {
+fn new_claim(state: &ClaimState, claim: &Claim, found: &Found, class: &str) -> Result<Value, Error> {
     let Record { id, claim_ref, layout, bytes, generation, .. } = &found.record;
     let mut template = found.record.claim_template.clone().unwrap_or_default();
     // A node has written the template, and must not be able to steer the provisioning through it.
     template.sanitize();
-    if claim_ref.to_string() != name.to_string() {
+    if claim_ref.to_string() != claim.to_string() {
         // The new claim has another name than the original, so operators and deployment tools must not adopt it.
         template.labels.clear();
         template.annotations.clear();
@@ -111,15 +111,20 @@ fn new_claim(state: &ClaimState, name: &Claim, found: &Found, class: &str) -> Re
         template.access_modes.push("ReadWriteOnce".to_owned());
     }
     let size = if requested_bytes(&template.storage) == 0 { plan::quantity(*bytes) } else { template.storage };
-    let class = if class.is_empty() { template.storage_class_name.as_str() } else { class };
-    let class = if class.is_empty() { plan::own_class(state, None)? } else { class };
+    let class = if !class.is_empty() {
+        class
+    } else if !template.storage_class_name.is_empty() {
+        template.storage_class_name.as_str()
+    } else {
+        plan::restorable_class(state, None)?
+    };
     check_class(state, class)?;
     Ok(json!({
         "apiVersion": "v1",
         "kind": "PersistentVolumeClaim",
         "metadata": {
-            "namespace": name.namespace,
-            "name": name.name,
+            "namespace": claim.namespace,
+            "name": claim.name,
             "labels": template.labels,
             "annotations": template.annotations,
         },

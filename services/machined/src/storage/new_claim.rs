@@ -6,7 +6,7 @@ use volume_backup::About;
 
 use super::Error;
 use super::objects::{Claim, ClaimState};
-use super::plan::{Restore, annotations, own_class, quantity};
+use super::plan::{Restore, annotations, quantity, restorable_class};
 
 /// Builds the claim as it was at the time of the backup, so that tools such as Helm recognize it as theirs. If the
 /// backup has no template of the claim, default values are used.
@@ -26,7 +26,7 @@ pub(super) fn build(state: &ClaimState, name: &Claim, request: &Restore, about: 
         template.storage = quantity(about.bytes);
     }
     let former_class = Some(template.storage_class_name.as_str()).filter(|class| !class.is_empty());
-    let class = own_class(state, request.class.as_deref().or(former_class))?;
+    let class = restorable_class(state, request.class.as_deref().or(former_class))?;
     template.annotations.extend(annotations(request));
     Ok(json!({
         "apiVersion": "v1",

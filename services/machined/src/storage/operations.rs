@@ -32,7 +32,7 @@ pub(crate) struct Operation {
 impl Operation {
     pub(crate) async fn back_up(&self) -> Result<String, Error> {
         let state = self.observe().await?;
-        let name = &plan::back_up(&state)?.metadata.name;
+        let name = &plan::volume_to_back_up(&state)?.metadata.name;
         let patch = Patch::Merge(json!({"spec": {"backupRequest": jiff::Timestamp::now().to_string()}}));
         let patched = with_timeout(self.api.patch(LOCAL_VOLUMES, None, name, None, &patch)).await?;
         let generation = serde_json::from_value::<LocalVolume>(patched)?.metadata.generation;
@@ -88,11 +88,11 @@ impl Operation {
                     .await?
             }
         };
-        // Only a restore gets here, because a move always replaces a volume. If the claim has no selected node, no
-        // volume is provisioned until a pod is scheduled. In that case, the command does not wait for the volume, but
-        // only until the backup is protected from pruning.
-        let has_node = claim["metadata"]["annotations"][SELECTED_NODE].is_string();
+        // Only a restore gets here, because a move always replaces a volume.
         let Some(backup) = backup else { return Err(Error::NotLocal) };
+        // If the claim has no selected node, no volume is provisioned until a pod is scheduled. In that case, the
+        // command does not wait for the volume, but only until the backup is protected from pruning.
+        let has_node = claim["metadata"]["annotations"][SELECTED_NODE].is_string();
         let stage = || async {
             let claim = objects::find(api, PERSISTENTVOLUMECLAIMS, Some(namespace), name).await?;
             let claim = claim.ok_or(Error::NoClaim)?;

@@ -53,7 +53,7 @@ pub(super) enum Stage {
 }
 
 /// Returns the claim's volume, or an error if that volume cannot be backed up now.
-pub(super) fn back_up(state: &ClaimState) -> Result<&LocalVolume, Error> {
+pub(super) fn volume_to_back_up(state: &ClaimState) -> Result<&LocalVolume, Error> {
     // A move makes a backup request of its own, which must not be overwritten.
     if let Some(other) = replacement(state, claim(state)?) {
         return Err(Error::UnderWay(other.metadata.name.clone()));
@@ -78,7 +78,7 @@ pub(super) fn move_to(state: &ClaimState, node: &str) -> Result<Start, Error> {
         return Ok(Start::Resume(there.metadata.name.clone()));
     }
     // A move copies the data through a backup, so the volume must meet the conditions for a backup.
-    let old = back_up(state)?;
+    let old = volume_to_back_up(state)?;
     let min_bytes = 0;
     replace(state, old, node, None, min_bytes)
 }
@@ -187,7 +187,7 @@ fn replace(
 /// has already been provisioned, or if the claim is too small for the backup.
 fn claim_patch(state: &ClaimState, claim: &Value, request: &Restore, about: &About) -> Result<Value, Error> {
     // Fails if the claim's class cannot restore a backup.
-    own_class(state, claim["spec"]["storageClassName"].as_str())?;
+    restorable_class(state, claim["spec"]["storageClassName"].as_str())?;
     if provisioned(&state.volumes, claim).is_some_and(|volume| !is_restored_from(volume, &request.backup)) {
         return Err(Error::OtherContent);
     }
@@ -203,11 +203,11 @@ fn claim_patch(state: &ClaimState, claim: &Value, request: &Restore, about: &Abo
 
 /// Returns `name`, or the name of the default StorageClass if `name` is `None`. Fails unless the class provisions
 /// `local-storage` volumes in image files, because any other class would ignore the backup and provide an empty volume.
-pub(super) fn own_class<'a>(state: &'a ClaimState, name: Option<&'a str>) -> Result<&'a str, Error> {
+pub(super) fn restorable_class<'a>(state: &'a ClaimState, name: Option<&'a str>) -> Result<&'a str, Error> {
     let name = name.or(newest_class(state.classes.iter().filter(|class| is_default_class(class)))).unwrap_or_default();
     let has_images = |class: &Value| class["provisioner"] == DRIVER && class["parameters"]["type"] != "directory";
-    let is_own = state.classes.iter().any(|class| class["metadata"]["name"] == name && has_images(class));
-    if is_own { Ok(name) } else { Err(Error::ForeignClass(name.to_owned())) }
+    let can_restore = state.classes.iter().any(|class| class["metadata"]["name"] == name && has_images(class));
+    if can_restore { Ok(name) } else { Err(Error::ForeignClass(name.to_owned())) }
 }
 
 pub(super) fn annotations(request: &Restore) -> BTreeMap<String, String> {

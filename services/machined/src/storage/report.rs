@@ -25,7 +25,7 @@ pub(crate) async fn list(api: &Client) -> Result<Vec<Volume>, Error> {
         size_bytes: if volume.status.bytes > 0 { volume.status.bytes } else { volume.spec.bytes },
         state: state(volume, &volumes, &nodes, &persistent_volumes).to_owned(),
         problem: problem(volume).unwrap_or_default(),
-        ..base(&volume.spec.claim_ref, &volume.status.backup)
+        ..partial_row(&volume.spec.claim_ref, &volume.status.backup)
     };
     Ok(volumes.iter().map(row).collect())
 }
@@ -34,7 +34,7 @@ fn problem(volume: &LocalVolume) -> Option<String> {
     volume.disagreement().or_else(|| volume.status.problem.as_ref().map(|problem| problem.message.clone()))
 }
 
-/// Describes how the cluster's objects disagree with the volumes `on_disks` of the node `node`.
+/// Describes how the cluster's objects disagree with `on_disks`, which lists the volumes found on the disks of `node`.
 pub(crate) async fn disagreements(api: &Client, node: &str, on_disks: &[Volume]) -> Result<Vec<String>, Error> {
     let params = ListParams { field_selector: format!("spec.nodeName={node}"), ..ListParams::default() };
     let items = match api.list(LOCAL_VOLUMES, None, &params).await {
@@ -72,7 +72,7 @@ pub(super) fn compare(objects: &[Value], on_disks: &[Volume]) -> Vec<String> {
 }
 
 /// Fills in the fields of a row that are the same for a LocalVolume and for a volume's record on the disk.
-pub(super) fn base(claim: &ClaimRef, backup: &BackupStatus) -> Volume {
+pub(super) fn partial_row(claim: &ClaimRef, backup: &BackupStatus) -> Volume {
     Volume {
         claim: Some(VolumeClaim { namespace: claim.namespace.clone(), name: claim.name.clone() }),
         last_backup_time: backup.last.as_ref().map(|id| id.time.to_string()).unwrap_or_default(),

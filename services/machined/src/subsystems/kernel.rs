@@ -103,8 +103,11 @@ pub(crate) async fn load_layer(machine: &Machine, config: &Config, name: &str, r
     let _guard = LOADING.lock().await;
     let mut outcome = Ok(());
     let index = tokio::fs::read_to_string(root.join("usr/lib/modules/corten/modules.dep")).await.unwrap_or_default();
-    for module in config.machine.settings.kernel.modules.iter().filter(|module| lists(&index, &module.name)) {
-        outcome = outcome.and(load(machine, module).await);
+    for module in &config.machine.settings.kernel.modules {
+        if has_module(&index, &module.name) {
+            // A failure does not stop the remaining steps. The first error is kept and returned at the end.
+            outcome = outcome.and(load(machine, module).await);
+        }
     }
     // `hotplug` runs last, because it would load the modules without their configured parameters.
     outcome.and(run_loader(machine, "/sbin/hotplug", name, &[]).await)
@@ -112,7 +115,7 @@ pub(crate) async fn load_layer(machine: &Machine, config: &Config, name: &str, r
 
 /// Returns true if the text of a `modules.dep` has a line for this module. A line starts with `DIRECTORY/NAME.ko`, and
 /// `-` and `_` are interchangeable in the name.
-fn lists(index: &str, module: &str) -> bool {
+fn has_module(index: &str, module: &str) -> bool {
     index.lines().any(|line| {
         let Some((path, _)) = line.split_once(".ko") else { return false };
         let name = path.rsplit('/').next().unwrap_or(path);
@@ -225,7 +228,7 @@ mod tests {
         let index = "updates/nvidia-uvm.ko: updates/nvidia.ko\nkernel/drm.ko.xz:\n";
         // `nvidia` appears only as a dependency, and `uvm` is only a part of a name.
         for (module, expected) in [("nvidia_uvm", true), ("drm", true), ("nvidia", false), ("uvm", false)] {
-            assert_eq!(super::lists(index, module), expected, "{module}");
+            assert_eq!(super::has_module(index, module), expected, "{module}");
         }
     }
 }

@@ -161,7 +161,11 @@ impl<'a> Upgrade<'a> {
         let source = move |file: &mut std::fs::File| download.copy_to(file, size);
         slots::write_spare(self.machine, size, sha256.clone(), source, forget_old_image).await?;
         let image = Image { release, sha256, has_run: false };
-        Ok(Record::update(&self.machine.paths, move |record| drop(record.slots.insert(spare, image))).await?)
+        Record::update(&self.machine.paths, move |record| {
+            record.slots.insert(spare, image);
+        })
+        .await?;
+        Ok(())
     }
 
     /// Returns the image in the spare slot. For an upgrade, the image must have the given `sha256`. For a rollback,

@@ -45,8 +45,11 @@ pub(crate) async fn guard(machine: Arc<Machine>) {
         never = reboot_after(&machine, length) => match never {},
     }
     // The software watchdog is already running. `arm` only opens it, to get a handle with which to disarm it.
-    let armed = [Some(Watchdog::arm(&machine.paths.at(SOFTWARE_WATCHDOG))), hardware.map(Ok)];
-    for watchdog in armed.into_iter().flatten() {
+    let mut watchdogs = vec![Watchdog::arm(&machine.paths.at(SOFTWARE_WATCHDOG))];
+    if let Some(hardware) = hardware {
+        watchdogs.push(Ok(hardware));
+    }
+    for watchdog in watchdogs {
         if let Err(error) = watchdog.and_then(Watchdog::disarm) {
             machine.console_warn(&format!("upgrade: a watchdog may reset the machine: {error}"));
         }

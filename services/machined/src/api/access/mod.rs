@@ -57,8 +57,8 @@ impl Guard {
         }
         let rule = rule(path).ok_or_else(|| Status::unimplemented(format!("this machine does not serve {path}")))?;
         let peer = request.extensions().get::<Peer>().cloned();
-        let admission = peer.as_ref().and_then(|peer| admit(&self.api, peer));
-        let call = Arc::new(Call { api: self.api, rule, peer, _admission: admission });
+        let firewall_guard = peer.as_ref().and_then(|peer| open_firewall_to(&self.api, peer));
+        let call = Arc::new(Call { api: self.api, rule, peer, _firewall_guard: firewall_guard });
         if call.user().is_some() {
             // The user's credentials may have been revoked while this machine was off, so wait until the machine has
             // fetched the current revocations.
@@ -118,7 +118,7 @@ fn rule(path: &str) -> Option<&'static Rule> {
 
 /// If the caller is a machine of the cluster, opens the firewall to it until the returned guard is dropped. A worker
 /// never opens its firewall this way, since it cannot know whether the caller's certificate is revoked.
-fn admit(api: &Api, peer: &Peer) -> Option<Arc<()>> {
+fn open_firewall_to(api: &Api, peer: &Peer) -> Option<Arc<()>> {
     let identity = peer.identity.as_ref().filter(|identity| is_in(identity, &[machine_api::MACHINE]))?;
     let is_revoked = tenure::is_revoked(&api.machine.tenures.borrow(), identity);
     if !is_control_plane(api) || is_revoked {
@@ -129,7 +129,7 @@ fn admit(api: &Api, peer: &Peer) -> Option<Arc<()>> {
 
 /// Returns true if this machine has joined its cluster and belongs to the control plane.
 fn is_control_plane(api: &Api) -> bool {
-    api.member().is_ok_and(|running| running.config.role != Role::Worker)
+    api.running().is_ok_and(|running| running.config.role != Role::Worker)
 }
 
 /// One RPC in progress, with all that is needed to authorize it again while it streams.
@@ -137,8 +137,8 @@ struct Call {
     api: Arc<Api>,
     rule: &'static Rule,
     peer: Option<Peer>,
-    /// Keeps the firewall open to the caller while the call lasts. See [`admit`].
-    _admission: Option<Arc<()>>,
+    /// Keeps the firewall open to the caller while the call lasts. See [`open_firewall_to`].
+    _firewall_guard: Option<Arc<()>>,
 }
 
 impl Call {

@@ -69,7 +69,7 @@ pub(super) async fn call(
         ));
     };
     let peer = peer.ok_or_else(|| Status::internal("the request has no peer address"))?;
-    let certificate = certificate(peer, &request);
+    let certificate = matching_certificate(peer, &request);
     let has_machine_objects = running.config.cluster.machines_enabled;
     let is_signed = has_machine_objects && is_signed_by_holder(machine, &request);
     let needs_token = certificate.is_none() && !is_signed;
@@ -90,7 +90,7 @@ pub(super) async fn call(
     }
     let api = api_client(machine, running)?;
     let name = &request.hostname;
-    let token = token(&api, &request.token).await.map_err(|error| {
+    let token = review_token(&api, &request.token).await.map_err(|error| {
         tracing::debug!("checking a bootstrap token: {error}");
         Status::unavailable("the API server cannot check the token")
     })?;
@@ -130,7 +130,7 @@ pub(super) async fn call(
 
 /// Describes the caller's machine certificate, provided that it was issued for the host name and the machine key in the
 /// request.
-fn certificate(peer: &Peer, request: &JoinRequest) -> Option<Certificate> {
+fn matching_certificate(peer: &Peer, request: &JoinRequest) -> Option<Certificate> {
     let identity = peer.identity.as_ref()?;
     let key = pki::csr_key_fingerprint(request.csrs.get(credentials::MACHINE)?).ok()?;
     let matches_request = identity.common_name == request.hostname
@@ -218,7 +218,7 @@ pub(crate) fn sign(
 }
 
 /// Validates a bootstrap token with a SelfSubjectReview.
-async fn token(api: &Client, token: &str) -> Result<Token, client::Error> {
+async fn review_token(api: &Client, token: &str) -> Result<Token, client::Error> {
     if token.is_empty() {
         return Ok(Token::Missing);
     }

@@ -55,7 +55,7 @@ fn sources(command_line: &str) -> Result<Vec<Source>, ConfigError> {
     if let Some(hash) = sha256.filter(|hash| hash.len() != 64 || !hash.bytes().all(|b| b.is_ascii_hexdigit())) {
         return Err(wrong(hash, "a SHA-256 of 64 hexadecimal digits"));
     }
-    let url = |text: &str| {
+    let url_source = |text: &str| {
         let url = text.parse().ok().filter(|url: &Uri| matches!(url.scheme_str(), Some("http" | "https")));
         let url = url.ok_or_else(|| wrong(text, "an http or https URL"))?;
         Ok::<_, ConfigError>(Source::Url { url, sha256: sha256.map(str::to_owned) })
@@ -63,10 +63,15 @@ fn sources(command_line: &str) -> Result<Vec<Source>, ConfigError> {
     let explicit = match argument(ARGUMENT) {
         // A checksum applies only to URLs. A path with a checksum falls through, and is rejected as an invalid URL.
         Some(path) if path.starts_with('/') && sha256.is_none() => Some(Source::File(path.into())),
-        other => other.map(url).transpose()?,
+        Some(url) => Some(url_source(url)?),
+        None => None,
     };
-    let seed = argument("ds=").and_then(seed).map(|seed| url(&format!("{seed}user-data"))).transpose()?;
-    Ok(explicit.into_iter().chain(VOLUMES).chain(seed).collect())
+    let mut sources = Vec::from_iter(explicit);
+    sources.extend(VOLUMES);
+    if let Some(prefix) = argument("ds=").and_then(seed) {
+        sources.push(url_source(&format!("{prefix}user-data"))?);
+    }
+    Ok(sources)
 }
 
 /// Extracts the *seed*, which is the URL prefix of the file `user-data`, from `nocloud;s=URL`. It accepts each of

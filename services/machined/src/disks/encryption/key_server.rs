@@ -18,6 +18,7 @@ const MAX_BYTES: usize = 1 << 16;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
+    /// The request has failed, or its response is not JSON. The message lists the boxed error and all its causes.
     #[error("{}", daemon::chain(&**.0))]
     Request(Failure),
     #[error("it answers {0}")]

@@ -149,12 +149,12 @@ pub(crate) async fn unlock(machine: &Arc<Machine>, key_source: KeySource) -> Res
         let (keys, secret_name) = match key_source {
             KeySource::Tokens { is_online } => volumes.open_with_tokens(paths, is_online)?,
             KeySource::Passphrase { passphrase, reseal } => {
-                let opened = volumes.open(None, &passphrase, "the passphrase")?;
+                let (keys, secret_name) = volumes.open(None, &passphrase, "the passphrase")?;
                 if reseal {
-                    let state_key = &opened.0[0];
+                    let state_key = &keys[0];
                     volumes.reseal(paths, state_key)?;
                 }
-                opened
+                (keys, secret_name)
             }
         };
         map_both(paths, &volumes.partitions, &keys)?;
@@ -186,7 +186,7 @@ impl Volumes {
         }
         let partitions = partitions(&disk, &table)?;
         let headers = [read_header(paths, &partitions[0])?, read_header(paths, &partitions[1])?];
-        require_same(paths, &[headers[0].identity(), headers[1].identity()].concat())?;
+        require_same_disk(paths, &[headers[0].identity(), headers[1].identity()].concat())?;
         Ok(Volumes { partitions, headers })
     }
 
@@ -246,19 +246,20 @@ impl Volumes {
     }
 
     /// Returns true if the key slots match the settings in `wanted`.
-    fn has(&self, wanted: &Encryption) -> bool {
+    fn has_key_slots(&self, wanted: &Encryption) -> bool {
         let header = &self.headers[0];
         let text = |token: &Value, field: &str| token[field].as_str().unwrap_or_default().to_owned();
         let server = |token: &Value| KeyServer { url: text(token, "url"), thumbprint: text(token, "thumbprint") };
+        let opens_volume = |passphrase: &str| header.open(None, passphrase.as_bytes()).is_some();
         header.token(tpm::TOKEN).is_some() == wanted.tpm
             && header.token(tang::TOKEN).map(server) == wanted.key_server
-            && wanted.recovery_passphrase.iter().all(|passphrase| header.open(None, passphrase.as_bytes()).is_some())
+            && wanted.recovery_passphrase.as_deref().is_none_or(opens_volume)
     }
 }
 
 /// Fails if this boot has already seen another encrypted disk. Without this check, an attacker could swap in their own
 /// disk after the first disk has been opened, and then gain access to the open volumes with their own passphrase.
-fn require_same(paths: &Paths, identity: &str) -> Result<(), Error> {
+fn require_same_disk(paths: &Paths, identity: &str) -> Result<(), Error> {
     match fs::read_to_string(paths.at(FIRST_SEEN)) {
         Ok(first) if first == identity => Ok(()),
         Ok(_) => Err(EncryptionError::Exchanged.into()),
@@ -278,7 +279,7 @@ pub(crate) fn check_tpm(paths: &Paths, wanted: Option<&Encryption>) -> Result<()
 pub(crate) async fn check_unchanged(machine: &Arc<Machine>, wanted: Option<Encryption>) -> Result<(), Error> {
     exclusively(machine, move |machine| match (wanted, is_open(&machine.paths)) {
         (None, false) => Ok(()),
-        (Some(wanted), true) if Volumes::find(machine)?.has(&wanted) => Ok(()),
+        (Some(wanted), true) if Volumes::find(machine)?.has_key_slots(&wanted) => Ok(()),
         _ => Err(EncryptionError::Changed.into()),
     })
     .await
@@ -450,7 +451,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let paths = &Machine::new(root.path().to_owned()).paths;
         for (identity, is_accepted) in [("first", true), ("second", false), ("first", true)] {
-            assert_eq!(require_same(paths, identity).is_ok(), is_accepted, "{identity}");
+            assert_eq!(require_same_disk(paths, identity).is_ok(), is_accepted, "{identity}");
         }
     }
 }

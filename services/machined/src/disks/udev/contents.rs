@@ -38,8 +38,8 @@ pub(super) fn examine(file: &File, disk: &Disk) -> Found {
     let mut found = Found::new();
     for device in disk.devices() {
         let mut facts = match &device.partition {
-            None => format(&whole),
-            Some(_) => ends(file, device).map(|ends| format(&ends)).unwrap_or_default(),
+            None => describe_format(&whole),
+            Some(_) => ends(file, device).map(|ends| describe_format(&ends)).unwrap_or_default(),
         };
         let number = device.partition.as_ref().map(|partition| partition.number);
         if let Some(table) = &table {
@@ -101,7 +101,7 @@ fn little_endian_hex(bytes: &[u8]) -> String {
 
 /// Describes the file system or other format of a device. Every recognized format gets an `ID_FS_TYPE`, since lsblk
 /// reports what udev has recorded, and Rook treats a disk without a type as empty.
-fn format(ends: &Ends) -> Facts {
+fn describe_format(ends: &Ends) -> Facts {
     let mut facts = Facts::default();
     let Some(name) = ends.format() else { return facts };
     let bytes = |range: Range<usize>| ends.head.get(range).unwrap_or_default();
@@ -115,8 +115,11 @@ fn format(ends: &Ends) -> Facts {
     };
     // FAT has a 4-byte volume ID at `at`, which is shown as two halves, followed by an 11-byte label.
     let fat = |at: usize| {
-        let id = [at + 2..at + 4, at..at + 2].map(|half| little_endian_hex(bytes(half))).join("-").to_uppercase();
-        (id, Some(text(at + 4..at + 15)).filter(|label| label != "NO NAME").unwrap_or_default())
+        let low = little_endian_hex(bytes(at..at + 2));
+        let high = little_endian_hex(bytes(at + 2..at + 4));
+        let id = format!("{high}-{low}").to_uppercase();
+        let label = text(at + 4..at + 15);
+        if label == "NO NAME" { (id, String::new()) } else { (id, label) }
     };
     let none = || (String::new(), String::new());
     // The numbers are the byte offsets of the UUID and the label in each format's superblock.

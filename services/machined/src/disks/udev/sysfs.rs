@@ -63,10 +63,10 @@ fn disk(directory: &Path) -> Option<Disk> {
     partitions.sort_by(|left, right| left.name.cmp(&right.name));
     let mut facts = Facts::default();
     match whole.name.trim_end_matches(|character: char| character.is_ascii_digit()) {
-        "dm-" => mapping(directory, &mut facts),
-        name if name.starts_with("nvme") => nvme(directory, &mut facts),
-        name if name.starts_with("sd") || name == "sr" => scsi(directory, &mut facts),
-        name if name.starts_with("vd") => identify(&mut facts, "virtio", &sanitize(&text(directory, "serial"))),
+        "dm-" => add_device_mapper_facts(directory, &mut facts),
+        name if name.starts_with("nvme") => add_nvme_facts(directory, &mut facts),
+        name if name.starts_with("sd") || name == "sr" => add_scsi_facts(directory, &mut facts),
+        name if name.starts_with("vd") => set_serial(&mut facts, "virtio", &sanitize(&text(directory, "serial"))),
         _ => {}
     }
     let path = path_id(directory).unwrap_or_default();
@@ -90,13 +90,20 @@ fn disk(directory: &Path) -> Option<Disk> {
 
 fn device(directory: &Path) -> Option<Device> {
     let bytes = |file| Some(text(directory, file).parse::<u64>().ok()?.saturating_mul(UNIT));
-    let partition = text(directory, "partition").parse().ok().zip(bytes("start"));
+    let partition = match (text(directory, "partition").parse(), bytes("start")) {
+        (Ok(number), Some(start)) => Some(Partition { number, start }),
+        _ => None,
+    };
+    let numbers = text(directory, "dev");
+    if numbers.is_empty() {
+        return None;
+    }
     Some(Device {
         // sysfs writes a slash in a device's name as `!`.
         name: file_name(directory).replace('!', "/"),
-        numbers: Some(text(directory, "dev")).filter(|numbers| !numbers.is_empty())?,
+        numbers,
         bytes: bytes("size")?,
-        partition: partition.map(|(number, start)| Partition { number, start }),
+        partition,
     })
 }
 
@@ -110,7 +117,7 @@ fn file_name(path: &Path) -> &str {
 }
 
 /// Sets the serial number, and adds the link in `by-id` for it.
-fn identify(facts: &mut Facts, prefix: &str, serial: &str) {
+fn set_serial(facts: &mut Facts, prefix: &str, serial: &str) {
     if !serial.is_empty() {
         facts.set("ID_SERIAL", serial);
         facts.link("by-id", &format!("{prefix}-{serial}"));
@@ -118,7 +125,7 @@ fn identify(facts: &mut Facts, prefix: &str, serial: &str) {
 }
 
 /// Adds the facts of a device-mapper device.
-fn mapping(directory: &Path, facts: &mut Facts) {
+fn add_device_mapper_facts(directory: &Path, facts: &mut Facts) {
     let name = text(directory, "dm/name");
     let uuid = text(directory, "dm/uuid");
     for (key, prefix, value) in [("DM_NAME", "dm-name", &name), ("DM_UUID", "dm-uuid", &uuid)] {
@@ -136,7 +143,7 @@ fn mapping(directory: &Path, facts: &mut Facts) {
     }
 }
 
-fn nvme(directory: &Path, facts: &mut Facts) {
+fn add_nvme_facts(directory: &Path, facts: &mut Facts) {
     let wwid = text(directory, "wwid");
     let model = text(directory, "device/model");
     let serial = text(directory, "device/serial");
@@ -144,20 +151,20 @@ fn nvme(directory: &Path, facts: &mut Facts) {
     facts.set("ID_MODEL", &model);
     facts.set("ID_SERIAL_SHORT", &serial);
     facts.set("ID_WWN", &wwid);
-    identify(facts, "nvme", &sanitize(&wwid));
+    set_serial(facts, "nvme", &sanitize(&wwid));
     if !model.is_empty() && !serial.is_empty() {
         let name = sanitize(&format!("{model} {serial}"));
         // As in udev, the first namespace also gets a link without its number.
         if number == "1" {
-            identify(facts, "nvme", &name);
+            set_serial(facts, "nvme", &name);
         }
-        identify(facts, "nvme", &format!("{name}_{number}"));
+        set_serial(facts, "nvme", &format!("{name}_{number}"));
     }
 }
 
 /// Adds the facts of a SCSI or SATA disk, from the kernel's copies of its pages of vital product data (SPC-4, and SAT
 /// for ATA).
-fn scsi(directory: &Path, facts: &mut Facts) {
+fn add_scsi_facts(directory: &Path, facts: &mut Facts) {
     let page = |number: &str| fs::read(directory.join(format!("device/vpd_pg{number}"))).unwrap_or_default();
     let name = |bytes: Option<&[u8]>| sanitize(&String::from_utf8_lossy(bytes.unwrap_or_default()));
     let vendor = sanitize(&text(directory, "device/vendor"));
@@ -180,10 +187,14 @@ fn scsi(directory: &Path, facts: &mut Facts) {
     if vendor == "ATA"
         && let Some(words) = page("89").get(60 + 54..60 + 94)
     {
-        let model = name(Some(&words.chunks(2).flat_map(|word| word.iter().rev().copied()).collect::<Vec<_>>()));
+        let mut model_bytes = words.to_vec();
+        for word in model_bytes.chunks_mut(2) {
+            word.reverse();
+        }
+        let model = name(Some(model_bytes.as_slice()));
         facts.set("ID_BUS", "ata");
         facts.set("ID_MODEL", &model);
-        return identify(facts, "ata", &format!("{model}_{serial}"));
+        return set_serial(facts, "ata", &format!("{model}_{serial}"));
     }
     // A designator is a unique ID of the disk, and udev prefixes it with the digit of its type. Types 1 to 3 are taken
     // from the kernel's `wwid`. Type 0 (vendor-specific) is read from page 0x83, where a designator has its type in
@@ -195,7 +206,7 @@ fn scsi(directory: &Path, facts: &mut Facts) {
         (_, Some([_, 0, _, length, rest @ ..])) => format!("0{vendor} {model} {}", name(rest.get(..(*length).into()))),
         _ => String::new(),
     };
-    identify(facts, "scsi", &sanitize(&id));
+    set_serial(facts, "scsi", &sanitize(&id));
 }
 
 /// Builds the disk's name in `by-path`. Returns `None` for unsupported transports, such as SAS, Fibre Channel and USB.

@@ -39,7 +39,7 @@ pub(super) fn decide<'a>(volumes: &[Volume], observed: &Observed<'a, '_>) -> Vec
     let mut steps = Vec::new();
     for volume in volumes {
         // Returns why a disk cannot be used for a new volume. `claimed` has the disks chosen for earlier volumes.
-        let reason = |disk: &Disk| {
+        let why_unavailable = |disk: &Disk| {
             let is_in = |list: &[&Disk]| list.iter().any(|other| other.block == disk.block);
             // `has_data` refers to the data of a Corten installation, not to arbitrary content.
             if disk.has_data() || disk.is_boot_medium || is_in(observed.reserved.as_slice()) {
@@ -50,31 +50,34 @@ pub(super) fn decide<'a>(volumes: &[Volume], observed: &Observed<'a, '_>) -> Vec
                 None
             }
         };
-        let step = existing(volume, observed).unwrap_or_else(|| new(volume, observed.disks, reason));
+        let step = match plan_existing(volume, observed) {
+            Some(step) => step,
+            None => plan_new(volume, observed.disks, why_unavailable),
+        };
         if let Ok(Step::Create(disk)) = step {
             claimed.push(disk);
         }
-        steps.push(step.and_then(|step| check_allocations(&step, observed.devices).map(|()| step)));
+        steps.push(step.and_then(|step| check_allocations(step, observed.devices)));
     }
     steps
 }
 
 /// Refuses to format a disk that is allocated to a pod. The pod gets only the device node, so the kernel does not show
-/// the disk as in use.
-fn check_allocations(step: &Step<'_>, devices: Option<&[DeviceStatus]>) -> Result<(), Error> {
-    let Some(disk) = step.formats() else { return Ok(()) };
+/// the disk as in use. Any other step is returned unchanged.
+fn check_allocations<'a>(step: Step<'a>, devices: Option<&[DeviceStatus]>) -> Result<Step<'a>, Error> {
+    let Some(disk) = step.formats() else { return Ok(step) };
     let devices = devices.ok_or_else(|| Error::MaybeAllocated(disk.to_string()))?;
     let mut allocated = devices.iter().filter(|status| !status.allocations.is_empty());
     let Some(status) = allocated.find(|status| status.device.nodes.iter().any(|node| node.path == disk.block.device))
     else {
-        return Ok(());
+        return Ok(step);
     };
     let holders: Vec<String> = status.allocations.iter().map(ToString::to_string).collect();
     Err(Error::Allocated { disk: disk.to_string(), device: status.device.name.clone(), holders: holders.join(", ") })
 }
 
 /// Looks for the disk that already holds a volume. Returns `None` if the volume has yet to be created.
-fn existing<'a>(volume: &Volume, observed: &Observed<'a, '_>) -> Option<Result<Step<'a>, Error>> {
+fn plan_existing<'a>(volume: &Volume, observed: &Observed<'a, '_>) -> Option<Result<Step<'a>, Error>> {
     // `all` lists the disks that hold a volume of this name. `selected` lists those that also match the selector.
     let all: Vec<_> = observed.disks.iter().filter_map(|disk| Some((disk, table_of(disk, volume)?))).collect();
     let selected: Vec<_> = all.iter().copied().filter(|(disk, _)| fits(disk, &volume.disk)).collect();
@@ -93,18 +96,18 @@ fn existing<'a>(volume: &Volume, observed: &Observed<'a, '_>) -> Option<Result<S
     }
 }
 
-/// Chooses the disk for a new volume. `reason` returns why a disk cannot be used, or `None` if it can.
-fn new<'a>(
+/// Chooses the disk for a new volume. `why_unavailable` returns why a disk cannot be used, or `None` if it can.
+fn plan_new<'a>(
     volume: &Volume,
     disks: &'a [Disk],
-    reason: impl Fn(&Disk) -> Option<&'static str>,
+    why_unavailable: impl Fn(&Disk) -> Option<&'static str>,
 ) -> Result<Step<'a>, Error> {
     let matching = || disks.iter().filter(|disk| fits(disk, &volume.disk));
-    let free: Vec<&Disk> = matching().filter(|disk| reason(disk).is_none()).collect();
-    let first_objection = matching().find_map(|disk| reason(disk).map(|text| unsuitable(disk, text)));
-    let disk = match (&free[..], first_objection) {
+    let free: Vec<&Disk> = matching().filter(|disk| why_unavailable(disk).is_none()).collect();
+    let first_error = matching().find_map(|disk| why_unavailable(disk).map(|text| unsuitable(disk, text)));
+    let disk = match (&free[..], first_error) {
         (&[disk], _) => disk,
-        ([], Some(objection)) => return Err(objection),
+        ([], Some(error)) => return Err(error),
         // No disk matches, so `select` returns the error that lists the available disks.
         ([], None) => select(disks, &volume.disk)?,
         _ => return Err(Error::SeveralMatch { selector: volume.disk.to_string(), disks: listed(free) }),
@@ -158,11 +161,11 @@ mod tests {
         Volume { name: name.into(), disk, wipe: text.ends_with('!') }
     }
 
-    /// Builds the status of a disk's PCI controller. It is allocated to a pod if the disk's name ends with `lent`.
+    /// Builds the status of a disk's PCI controller. A pod has it if the disk's name ends with `allocated`.
     fn controller(disk: &Disk) -> DeviceStatus {
         let nodes = vec![Node { path: disk.block.device.clone(), major: 259, minor: 0, is_block: true }];
         let allocation = Allocation { owner: Owner::Kubelet, pods: vec!["default/db".into()] };
-        let allocations = Vec::from_iter(disk.serial.ends_with("lent").then_some(allocation));
+        let allocations = Vec::from_iter(disk.serial.ends_with("allocated").then_some(allocation));
         DeviceStatus {
             device: Device { name: "pci-1".into(), nodes, ..Device::default() },
             allocations,
@@ -172,7 +175,7 @@ mod tests {
 
     /// Each row has the names of the disks (see [`disk`]), the configured volumes (see [`volume`]), the volumes that
     /// were mounted before, and the expected step or error for each volume. A disk's name may end with `reserved`
-    /// (about to become the system disk), `lent` (allocated to a pod) or `unknown` (device-manager does not answer).
+    /// (about to become the system disk), `allocated` (to a pod) or `unknown` (device-manager does not answer).
     ///
     /// A disk's name is also its serial number, and the selector `x` matches no disk. The name's first word gives the
     /// disk's state:
@@ -195,10 +198,10 @@ mod tests {
         ("blank-reserved", "a=blank*", "", &["is the system disk"]),
         ("blank-reserved blank", "a=blank*", "", &["formats blank"]),
         ("held", "a=held!", "", &["is in use"]),
-        ("blank-lent", "a=blank-lent", "", &["device pci-1, which is in use by pod default/db"]),
-        ("foreign-lent", "a=foreign-lent!", "", &["is in use by pod default/db"]),
-        ("interrupted-a-lent", "a=x", "", &["is in use by pod default/db"]),
-        ("blank-lent blank", "a=blank", "", &["formats blank"]),
+        ("blank-allocated", "a=blank-allocated", "", &["device pci-1, which is in use by pod default/db"]),
+        ("foreign-allocated", "a=foreign-allocated!", "", &["is in use by pod default/db"]),
+        ("interrupted-a-allocated", "a=x", "", &["is in use by pod default/db"]),
+        ("blank-allocated blank", "a=blank", "", &["formats blank"]),
         ("blank-unknown", "a=blank-unknown", "", &["device-manager does not answer"]),
         ("volume-a-unknown", "a=x", "a", &["keeps volume-a-unknown"]),
         ("locked", "a=locked!", "", &["cannot be written"]),

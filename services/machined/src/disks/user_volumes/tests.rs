@@ -1,5 +1,5 @@
-//! Tests that `device-manager` is asked, over a real socket, whether a pod has a disk before the disk is formatted.
-//! `preview` describes what a new configuration would do to the disks.
+//! Before a disk is formatted, `device-manager` must be asked whether a pod uses it. This test answers on a real
+//! socket. `preview` describes what a new configuration would do to the disks.
 
 use std::fs::{self, File};
 use std::sync::Arc;
@@ -35,11 +35,14 @@ fn serve(paths: &Paths, answer: String) {
     let socket = paths.at(STATUS_SOCKET);
     fs::create_dir_all(socket.parent().unwrap()).unwrap();
     let listener = UnixListener::bind(socket).unwrap();
-    tokio::spawn(async move { listener.accept().await.unwrap().0.write_all(answer.as_bytes()).await.unwrap() });
+    tokio::spawn(async move {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        stream.write_all(answer.as_bytes()).await.unwrap();
+    });
 }
 
 /// Returns an answer of `device-manager` in which the pod `default/db` has the device file `path`.
-fn held(path: &str) -> String {
+fn in_use_by_pod(path: &str) -> String {
     let nodes = vec![Node { path: path.to_owned(), major: 259, minor: 0, is_block: true }];
     let allocations = vec![Allocation { owner: Owner::Kubelet, pods: vec!["default/db".into()] }];
     let device = Device { nodes, ..Device::default() };
@@ -59,12 +62,12 @@ async fn device_manager_is_asked_before_a_disk_is_formatted() {
     // Each row has the running configuration, the answer of device-manager (`None` if it does not listen), and a part
     // of the expected text. `offering` has a device class that offers disks to pods, and `plain` has none.
     for (running, answer, expected) in [
-        (&offering, Some(held(DISK)), "is in use by pod default/db"),
-        (&offering, Some(held("/dev/nvme9n1")), "formats /dev/nvme8n1"),
+        (&offering, Some(in_use_by_pod(DISK)), "is in use by pod default/db"),
+        (&offering, Some(in_use_by_pod("/dev/nvme9n1")), "formats /dev/nvme8n1"),
         (&offering, Some("[{".to_owned()), "device-manager does not answer"),
         (&offering, None, "device-manager does not answer"),
         // A pod keeps its disk when the class is removed.
-        (&plain, Some(held(DISK)), "is in use by pod default/db"),
+        (&plain, Some(in_use_by_pod(DISK)), "is in use by pod default/db"),
         // If no class offers disks to pods, the disk is formatted even if device-manager does not answer.
         (&plain, None, "formats /dev/nvme8n1"),
     ] {

@@ -34,12 +34,12 @@ struct Family {
     /// The controller manager's default for the prefix length of a node's pod CIDR.
     node_mask_size: u8,
     /// The neighbour table's file in /proc/net/stat.
-    neighbours: &'static str,
+    neighbour_file: &'static str,
 }
 
 const FAMILIES: [Family; 2] = [
-    Family { name: "IPv4", bits: 32, node_mask_size: 24, neighbours: "arp_cache" },
-    Family { name: "IPv6", bits: 128, node_mask_size: 64, neighbours: "ndisc_cache" },
+    Family { name: "IPv4", bits: 32, node_mask_size: 24, neighbour_file: "arp_cache" },
+    Family { name: "IPv6", bits: 128, node_mask_size: 64, neighbour_file: "ndisc_cache" },
 ];
 
 /// The usage of one limited resource, with the advice to give when it runs low.
@@ -88,7 +88,7 @@ fn evaluate(mut all: Vec<Usage>, overlaps: Vec<String>) -> Option<Verdict> {
 /// Counts pod CIDRs and Service addresses, on a control-plane machine only. Adds a warning to `overlaps` for each
 /// ServiceCIDR that overlaps a pod subnet.
 async fn cluster_usage(machine: &Machine, running: &Running, overlaps: &mut Vec<String>) -> Option<Vec<Usage>> {
-    let Role::ControlPlane(own) = &running.config.role else { return None };
+    let Role::ControlPlane(control_plane) = &running.config.role else { return None };
     let api = Client::from_kubeconfig(&machine.paths.at(KUBECONFIG)).ok()?;
     let nodes = count(&api, resource::NODES).await?;
     let subnets = &running.config.cluster.pod_subnets;
@@ -96,7 +96,7 @@ async fn cluster_usage(machine: &Machine, running: &Running, overlaps: &mut Vec<
     let mut all = Vec::from(FAMILIES.map(|family| Usage {
         what: format!("{} pod CIDRs", family.name),
         used: nodes,
-        limit: blocks(subnets, family, node_mask_size(&own.controller_manager_args, family)),
+        limit: blocks(subnets, family, node_mask_size(&control_plane.controller_manager_args, family)),
         remedy: "append a subnet to cluster.network.podSubnets on every machine".to_owned(),
     }));
     let ranges = service_ranges(&api).await.unwrap_or_default();
@@ -161,9 +161,9 @@ fn node_mask_size(flags: &ExtraArgs, family: Family) -> u8 {
 
 /// Counts how many blocks of size `prefix_len` fit into those `networks` that are of this family.
 fn blocks(networks: &[IpNet], family: Family, prefix_len: u8) -> u128 {
-    let own = networks.iter().filter(|network| network.max_prefix_len() == family.bits);
+    let of_family = networks.iter().filter(|network| network.max_prefix_len() == family.bits);
     // The exponent is capped at 64, so that a huge IPv6 range cannot overflow the arithmetic.
-    own.map(|network| 1 << prefix_len.saturating_sub(network.prefix_len()).min(64)).sum()
+    of_family.map(|network| 1 << prefix_len.saturating_sub(network.prefix_len()).min(64)).sum()
 }
 
 async fn descriptors(machine: &Machine) -> Option<Vec<Usage>> {
@@ -196,7 +196,7 @@ fn descriptor_remedy(service: &str) -> String {
 
 fn neighbours(paths: &Paths, family: Family) -> Option<Usage> {
     let read = |path: String| std::fs::read_to_string(paths.at(path)).ok();
-    let statistics = read(format!("/proc/net/stat/{}", family.neighbours))?;
+    let statistics = read(format!("/proc/net/stat/{}", family.neighbour_file))?;
     let sysctl = format!("net.{}.neigh.default.gc_thresh3", family.name.to_lowercase());
     let limit = read(format!("/proc/sys/{}", sysctl.replace('.', "/")))?;
     Some(Usage {

@@ -5,7 +5,7 @@ use super::Verdict;
 use crate::config::Running;
 use crate::identity::certificates::{self, evaluate_authorities, evaluate_leaves};
 
-pub(super) async fn own(running: &Running) -> Option<Verdict> {
+pub(super) async fn leaves(running: &Running) -> Option<Verdict> {
     Some(evaluate_leaves(&running.leaves(), pki::now()))
 }
 

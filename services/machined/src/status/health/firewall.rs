@@ -15,7 +15,8 @@ pub(super) async fn check(machine: &Machine, running: &Running) -> Option<Verdic
     // There is no verdict if no firewall is configured.
     running.config.machine.network.firewall.as_ref()?;
     // The rules are in force if a connection that is opened now would have to pass through them.
-    let (status, reason) = if !trial::has_passed(machine, &running.config, Instant::now()) {
+    let is_in_force = trial::has_passed(machine, &running.config, Instant::now());
+    let (status, reason) = if !is_in_force {
         (Status::Failed, "the rules are not in force yet")
     } else if machine.reports.firewall.borrow().as_ref().is_some_and(|status| status.knows_nodes) {
         (Status::Ok, "the rules are in force")

@@ -6,17 +6,17 @@ use serde_json::Value;
 
 use super::{CNI, Findings, Status, Verdict, worst};
 use crate::config::Running;
-use crate::identity::kubeconfig::OWN_SERVER;
+use crate::identity::kubeconfig::LOCAL_PATH;
 use crate::machine::Machine;
 
-pub(super) const KUBELET: &str = "/etc/kubernetes/kubelet.conf";
+pub(super) const KUBELET_KUBECONFIG: &str = "/etc/kubernetes/kubelet.conf";
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 pub(super) async fn api_server(machine: &Machine, running: &Running) -> Option<Verdict> {
     if matches!(running.config.role, Role::Worker) {
         return None;
     }
-    let ready = async { Client::from_kubeconfig(&machine.paths.at(OWN_SERVER))?.get_text("/readyz").await };
+    let ready = async { Client::from_kubeconfig(&machine.paths.at(LOCAL_PATH))?.get_text("/readyz").await };
     Some(match ready.await {
         Ok(_) => (Status::Ok, "ready".to_owned()),
         Err(error) => (Status::Failed, format!("not ready: {}", failed_checks(&daemon::chain(&error)))),
@@ -44,9 +44,10 @@ pub(super) async fn node(machine: &Machine, running: &Running) -> Findings {
         return failed("the kubelet has no API server while the machine is not a member of the store".to_owned());
     }
     let name = &running.node.hostname;
-    let node = async { Client::from_kubeconfig(&machine.paths.at(KUBELET))?.get(resource::NODES, None, name).await };
+    let kubeconfig = machine.paths.at(KUBELET_KUBECONFIG);
+    let node = async { Client::from_kubeconfig(&kubeconfig)?.get(resource::NODES, None, name).await };
     let boot_id = std::fs::read_to_string(machine.paths.at(BOOT_ID)).unwrap_or_default();
-    let verdict = match node.await {
+    let (status, reason) = match node.await {
         Ok(node) => evaluate_node(&node, boot_id.trim()),
         Err(error) if daemon::chain(&error).contains("Unauthorized") => {
             let hint = "if this machine was removed from the cluster, reset it to let it join again";
@@ -54,11 +55,11 @@ pub(super) async fn node(machine: &Machine, running: &Running) -> Findings {
         }
         Err(error) => return failed(format!("cannot read Node {name}: {}", daemon::chain(&error))),
     };
-    if running.config.cluster.cni.is_none() && lacks_only_a_network(&verdict.1) {
+    if running.config.cluster.cni.is_none() && lacks_only_a_network(&reason) {
         let reason = "not Ready: waiting for a CNI plugin, since cluster.network.cni.name is none";
         return vec![(Some(CNI.to_owned()), (Status::Warning, reason.to_owned()))];
     }
-    vec![(None, verdict)]
+    vec![(None, (status, reason))]
 }
 
 /// Returns true if a missing CNI plugin is the only problem in `reason`. Several problems would be separated by commas

@@ -76,7 +76,7 @@ pub(crate) async fn check(machine: &Machine, running: &Running) -> Vec<Check> {
         (SERVICES, Box::pin(services::check(machine, running))),
         ("trust", without_subjects(trust::check(machine))),
         ("clock", without_subjects(clock::check(machine))),
-        ("certificates", without_subjects(certificates::own(running))),
+        ("certificates", without_subjects(certificates::leaves(running))),
         ("authorities", without_subjects(certificates::authorities(running))),
         ("disk-space", without_subjects(disk::space(machine))),
         ("disk-latency", without_subjects(disk::latency(machine))),

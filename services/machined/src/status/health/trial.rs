@@ -75,9 +75,9 @@ mod tests {
 
     #[test]
     fn a_missing_cni_plugin_blocks_a_trial_unless_it_was_missing_before() {
-        let waits = [Check { name: "node", subject: Some(CNI.into()), status: Status::Warning, reason: "why".into() }];
-        assert_eq!(blockers(&waits, &[]), ["node: why"]);
-        assert!(blockers(&waits, &failure_keys(&waits)).is_empty());
+        let no_cni = [Check { name: "node", subject: Some(CNI.into()), status: Status::Warning, reason: "why".into() }];
+        assert_eq!(blockers(&no_cni, &[]), ["node: why"]);
+        assert!(blockers(&no_cni, &failure_keys(&no_cni)).is_empty());
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::time::Duration;
 use client::Client;
 use machine_api::v1::{Volume, VolumesResponse};
 
-use super::kubernetes::KUBELET;
+use super::kubernetes::KUBELET_KUBECONFIG;
 use super::{Status, Verdict, worst};
 use crate::config::Running;
 use crate::machine::Machine;
@@ -23,7 +23,7 @@ pub(super) async fn check(machine: &Machine, running: &Running) -> Option<Verdic
     }
     let mut found = records::read(&machine.paths).await;
     let compare = async {
-        let api = Client::from_kubeconfig(&machine.paths.at(KUBELET))?;
+        let api = Client::from_kubeconfig(&machine.paths.at(KUBELET_KUBECONFIG))?;
         storage::disagreements(&api, &running.node.hostname, &found.volumes).await
     };
     let outcome = tokio::time::timeout(API_TIMEOUT, compare).await;

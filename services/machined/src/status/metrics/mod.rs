@@ -39,15 +39,17 @@ pub(crate) async fn run(machine: Arc<Machine>, running: watch::Receiver<Arc<Runn
         let paths = machine.paths.clone();
         // The text is empty until the first round of gathering is complete.
         let _ = gathered.wait_for(|text| !text.is_empty()).await.map(drop);
-        let page = move || {
+        let render_page = move || {
             let mut page = Page::default();
             // These counters are read at scrape time. Cached values would have varying ages, which distorts rates.
             services::usage(&mut page, &paths);
             controller::metrics::write(&mut page);
+            // Add the standard `process_*` metrics.
             page.process();
             page.into_text() + &gathered.borrow() + &disk_metrics.borrow()
         };
-        daemon::http::serve_blocking_metrics(SocketAddr::from((Ipv4Addr::LOCALHOST, METRICS_PORT)), page).await;
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, METRICS_PORT));
+        daemon::http::serve_blocking_metrics(address, render_page).await;
     };
     tokio::join!(gathering, disks::follow(&machine, &disk_metrics), serving);
 }

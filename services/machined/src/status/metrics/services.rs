@@ -42,9 +42,9 @@ pub(super) fn usage(page: &mut Page, paths: &Paths) {
     };
     let seconds = read("cpu.stat", "usage_usec ").map(|(name, micros)| (name, micros / 1e6));
     family(page, ("corten_service_cpu_seconds_total", "service"), "Processor time since the boot.", seconds);
-    let help = "Memory that the kernel cannot take back.";
+    let help = "Anonymous memory, which the kernel cannot reclaim without swap.";
     family(page, ("corten_service_memory_anonymous_bytes", "service"), help, read("memory.stat", "anon "));
-    let help = "All memory that is charged to the service, with the files that it has read.";
+    let help = "All memory charged to the service, including the page cache.";
     family(page, ("corten_service_memory_bytes", "service"), help, read("memory.current", ""));
 }
 

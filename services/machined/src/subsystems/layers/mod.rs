@@ -54,8 +54,7 @@ pub(crate) struct Missing(String);
 
 /// Mounts the stored layers. This needs no network, so a layer can hold the driver of the machine's NIC.
 pub(crate) async fn at_boot(machine: &Machine, config: &Config) {
-    // First remove the images that are no longer needed.
-    collect(machine, config).await;
+    remove_unused_images(machine, config).await;
     let layers = &config.machine.settings.layers;
     if layers.is_empty() {
         return;
@@ -167,7 +166,7 @@ async fn converge(machine: &Machine, config: &Config, layer: &Layer, may_fetch: 
 
 /// Puts a mounted layer to use.
 async fn activate(machine: &Machine, config: &Config, layer: &Layer) -> Result<(), Failure> {
-    runtimes::announce(machine, &layer.name).await?;
+    runtimes::restart_containerd_if_needed(machine, &layer.name).await?;
     if layer.name == victoria_metrics::NAME {
         victoria_metrics::start(machine, config).await?;
     }
@@ -175,7 +174,7 @@ async fn activate(machine: &Machine, config: &Config, layer: &Layer) -> Result<(
     if !machine.owns_kernel {
         return Ok(());
     }
-    let root = mount::point(&machine.paths, &layer.name);
+    let root = mount::mount_point(&machine.paths, &layer.name);
     kernel::load_layer(machine, config, &layer.name, &root).await?;
     if layer.name == storage::NAME { storage::prepare(machine, &root).await } else { Ok(()) }
 }
@@ -197,7 +196,7 @@ async fn provide(
     let Some(stored) = stored else { return Ok(None) };
     let paths = machine.paths.clone();
     let manifest = stored.manifest.clone();
-    tokio::task::spawn_blocking(move || mount::once(&paths, &stored)).await??;
+    tokio::task::spawn_blocking(move || mount::ensure_mounted(&paths, &stored)).await??;
     Ok(Some(manifest))
 }
 
@@ -222,7 +221,8 @@ async fn mount_fallback(machine: &Machine, config: &Config, layer: &Layer) -> bo
     let store = Store::of(&paths, layer);
     let keys = config.machine.settings.upgrade_keys.clone();
     let Some(stored) = DATA_DISK.run(move || store.fallback_image(&system, &keys)).await else { return false };
-    let Ok(mounted) = tokio::task::spawn_blocking(move || mount::once(&paths, &stored)).await else { return false };
+    let mounting = tokio::task::spawn_blocking(move || mount::ensure_mounted(&paths, &stored));
+    let Ok(mounted) = mounting.await else { return false };
     if let Err(error) = &mounted {
         tracing::warn!("layer {}: cannot mount its earlier image: {error}", layer.name);
     }
@@ -308,20 +308,20 @@ pub(crate) async fn absent<'a>(machine: &Machine, config: &'a Config, system: &R
 }
 
 /// Removes the images that neither the running system nor the system in the other A/B slot would mount.
-pub(crate) async fn collect(machine: &Machine, config: &Config) {
+pub(crate) async fn remove_unused_images(machine: &Machine, config: &Config) {
     let Ok(running) = upgrade::release(machine) else { return };
     let settings = config.machine.settings.clone();
-    let collect = move |paths: &Paths| {
+    let remove = move |paths: &Paths| {
         if !store::exists(paths) {
             return;
         }
         let slots = Record::load(paths).slots.into_values().map(|image| image.release);
         let systems: Vec<Release> = slots.chain([running]).collect();
-        if let Err(error) = store::collect(paths, &settings.layers, &systems, &settings.upgrade_keys) {
+        if let Err(error) = store::remove_unused(paths, &settings.layers, &systems, &settings.upgrade_keys) {
             tracing::warn!("{error}");
         }
     };
-    DATA_DISK.run_with(&machine.paths, collect).await;
+    DATA_DISK.run_with(&machine.paths, remove).await;
 }
 
 /// Describes the configured layers, followed by the layers that are no longer configured but still mounted.

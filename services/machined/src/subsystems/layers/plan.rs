@@ -22,12 +22,12 @@ pub(super) fn stem(layer: &Layer, kernel: Option<&str>) -> String {
 
 /// Returns true if an image serves all kernels: it has no kernel modules, and its address does not depend on the
 /// kernel.
-pub(super) fn serves_all(layer: &Layer, manifest: &LayerManifest) -> bool {
+pub(super) fn serves_all_kernels(layer: &Layer, manifest: &LayerManifest) -> bool {
     manifest.layer.kernel.is_none() && !layer.source.contains(KERNEL_PLACEHOLDER)
 }
 
 /// Lists the stems of the images to keep: for each layer, one per kernel and the one that serves all kernels.
-pub(super) fn kept(layers: &[Layer], kernels: &[String]) -> BTreeSet<String> {
+pub(super) fn stems_to_keep(layers: &[Layer], kernels: &[String]) -> BTreeSet<String> {
     let kernels = || kernels.iter().map(|kernel| Some(kernel.as_str())).chain([None]);
     layers.iter().flat_map(|layer| kernels().map(move |kernel| stem(layer, kernel))).collect()
 }
@@ -113,7 +113,7 @@ pub(super) mod tests {
     fn only_an_image_without_modules_from_a_fixed_address_serves_all_kernels() {
         // `kernel` is the release for which the image has modules, or `None` if it has no modules.
         for (source, kernel, expected) in [("a", None, true), ("a", Some("6"), false), ("{kernel}", None, false)] {
-            assert_eq!(serves_all(&layer(source), &manifest(kernel, b"")), expected, "{source} {kernel:?}");
+            assert_eq!(serves_all_kernels(&layer(source), &manifest(kernel, b"")), expected, "{source} {kernel:?}");
         }
     }
 

@@ -11,14 +11,14 @@ use crate::machine::Machine;
 const DIRECTORY: &str = "etc/containerd/conf.d";
 
 /// Restarts containerd if the layer has handlers and was mounted after containerd started. Containers keep running.
-pub(super) async fn announce(machine: &Machine, layer: &str) -> Outcome {
+pub(super) async fn restart_containerd_if_needed(machine: &Machine, layer: &str) -> Outcome {
     // The modification time of containerd's socket is the time at which containerd started.
     let started = std::fs::metadata(machine.paths.containerd()).and_then(|socket| socket.modified());
-    let is_newer = match (started, mount::time(&machine.paths, layer)) {
+    let is_newer = match (started, mount::mounted_at(&machine.paths, layer)) {
         (Ok(started), Some(mounted)) => mounted > started,
         _ => false,
     };
-    let handlers = mount::point(&machine.paths, layer).join(DIRECTORY);
+    let handlers = mount::mount_point(&machine.paths, layer).join(DIRECTORY);
     if is_newer && tokio::fs::metadata(handlers).await.is_ok_and(|found| found.is_dir()) {
         tracing::info!("restarting containerd for the layer {layer}");
         machine.init.call(Request::ServiceRestart("containerd".to_owned())).await?;

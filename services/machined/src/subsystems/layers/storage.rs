@@ -47,8 +47,9 @@ pub(super) async fn prepare(machine: &Machine, root: &Path) -> Outcome {
     let id = machine.paths.at("/etc/machine-id");
     let id = fs::read_to_string(&id).map_err(with_path(&id))?;
     let root = root.to_owned();
-    let shipped = DATA_DISK.run(move || settings(&root, "/etc")).await?;
-    files::write_all(&machine.paths, &[shipped, names(id.trim()).into()].concat())?;
+    let mut etc_files = DATA_DISK.run(move || read_settings(&root, "/etc")).await?;
+    etc_files.extend(initiator_names(id.trim()));
+    files::write_all(&machine.paths, &etc_files)?;
     for name in MODULES {
         kernel::load(machine, &Module { name: name.to_owned(), parameters: Vec::new() }).await?;
     }
@@ -74,7 +75,7 @@ fn mount_iscsi_records(paths: &Paths) -> linux::Result<()> {
 
 /// Reads the layer's files below `directory`, recursively. They are copied instead of linked, since a link would
 /// dangle in a pod that mounts the directory. This does blocking I/O.
-fn settings(root: &Path, directory: &str) -> std::io::Result<Vec<Entry>> {
+fn read_settings(root: &Path, directory: &str) -> std::io::Result<Vec<Entry>> {
     let source = root.join(directory.trim_start_matches('/'));
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(&source).map_err(with_path(&source))? {
@@ -84,7 +85,7 @@ fn settings(root: &Path, directory: &str) -> std::io::Result<Vec<Entry>> {
     let mut entries = Vec::new();
     for (path, file) in found {
         if file.is_dir() {
-            entries.extend(settings(root, &path)?);
+            entries.extend(read_settings(root, &path)?);
         } else {
             entries.push(Entry::public(path, fs::read_to_string(&file).map_err(with_path(&file))?));
         }
@@ -94,7 +95,7 @@ fn settings(root: &Path, directory: &str) -> std::io::Result<Vec<Entry>> {
 
 /// Derives the iSCSI and NVMe names by which targets know the machine. The names use a hash of the machine ID, since
 /// machine-id(5) asks not to reveal the ID itself.
-fn names(machine_id: &str) -> [Entry; 3] {
+fn initiator_names(machine_id: &str) -> [Entry; 3] {
     let digest = Sha256::digest(format!("storage initiator {machine_id}"));
     // The first 16 bytes of the digest form the UUID.
     let id = Guid::from_random(digest.iter().take(16).fold(0, |bits, byte| bits << 8 | u128::from(*byte)));
@@ -122,17 +123,17 @@ mod tests {
 
     #[test]
     fn names_belong_to_one_machine_and_never_change() {
-        let [initiator, nqn, id] = names("a").map(|entry| entry.content);
+        let [initiator, nqn, id] = initiator_names("a").map(|entry| entry.content);
         assert_eq!(id, "4d3d6d99-3d44-4919-ac5f-1a0ecb37e285\n");
         assert_eq!(nqn, format!("nqn.2014-08.org.nvmexpress:uuid:{id}"));
         assert_eq!(initiator, format!("InitiatorName=iqn.2026-01.dev.corten:{id}"));
-        assert!(names("a").iter().zip(names("b")).all(|(one, other)| *one != other));
+        assert!(initiator_names("a").iter().zip(initiator_names("b")).all(|(one, other)| *one != other));
     }
 
     #[test]
     fn the_shipped_settings_go_to_etc() {
         let root = Path::new(concat!(env!("CARGO_WORKSPACE_DIR"), "layers/storage"));
-        let paths: Vec<String> = settings(root, "/etc").unwrap().into_iter().map(|entry| entry.path).collect();
+        let paths: Vec<String> = read_settings(root, "/etc").unwrap().into_iter().map(|entry| entry.path).collect();
         assert_eq!(paths, ["/etc/iscsi/iscsid.conf", "/etc/lvm/lvm.conf"]);
     }
 }

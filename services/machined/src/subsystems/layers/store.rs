@@ -110,7 +110,8 @@ impl Store {
         download: Download,
     ) -> Result<Stored, Error> {
         // An image that serves all kernels is stored under a stem without a kernel.
-        let image = if plan::serves_all(&self.layer, &manifest) { self.image(None) } else { self.image(Some(kernel)) };
+        let image =
+            if plan::serves_all_kernels(&self.layer, &manifest) { self.image(None) } else { self.image(Some(kernel)) };
         // The temporary name is random, because an earlier download may still be running.
         let partial = image.with_extension(format!("{:016x}", rand::random::<u64>()));
         let failed = |error| Error::File(FileError::new(&image, error));
@@ -118,7 +119,7 @@ impl Store {
             let mut file = fs::create_dir_all(&self.directory).and_then(|()| File::create(&partial)).map_err(failed)?;
             download.copy_to(&mut file, manifest.size).map_err(Error::Download)?;
             file.sync_all().map_err(failed)?;
-            if !matches(&partial, &manifest).map_err(failed)? {
+            if !matches_manifest(&partial, &manifest).map_err(failed)? {
                 return Err(Error::Damaged("fetched"));
             }
             fs::rename(&partial, &image).map_err(failed)
@@ -134,7 +135,7 @@ impl Stored {
     /// Checks the image's size and SHA-256 against the manifest. A damaged image is removed, so that it is fetched
     /// again.
     pub(super) fn verify(&self) -> Result<(), Error> {
-        if matches(&self.image, &self.manifest).is_ok_and(|matches| matches) {
+        if matches_manifest(&self.image, &self.manifest).unwrap_or(false) {
             return Ok(());
         }
         files::remove(&self.image).map_err(Error::File)?;
@@ -151,7 +152,7 @@ fn read_manifest(path: &Path) -> Option<String> {
     fs::read_to_string(path).ok()
 }
 
-fn matches(image: &Path, manifest: &LayerManifest) -> io::Result<bool> {
+fn matches_manifest(image: &Path, manifest: &LayerManifest) -> io::Result<bool> {
     let mut hasher = Sha256::new();
     let size = io::copy(&mut BufReader::with_capacity(machine_api::CHUNK, File::open(image)?), &mut hasher)?;
     Ok(size == manifest.size && hex::encode(hasher.finalize()) == manifest.sha256)
@@ -162,14 +163,14 @@ pub(super) fn exists(paths: &Paths) -> bool {
 }
 
 /// Removes the images that none of these systems would mount.
-pub(super) fn collect(
+pub(super) fn remove_unused(
     paths: &Paths,
     layers: &[Layer],
     systems: &[Release],
     keys: &[PublicKey],
 ) -> Result<(), FileError> {
     let kernels: Vec<String> = systems.iter().map(|system| system.kernel.clone()).collect();
-    let mut stems = plan::kept(layers, &kernels);
+    let mut stems = plan::stems_to_keep(layers, &kernels);
     for layer in layers {
         let fallbacks = systems.iter().filter_map(|system| Store::of(paths, layer).fallback_image(system, keys));
         stems.extend(fallbacks.filter_map(|stored| Some(stored.image.file_stem()?.to_str()?.to_owned())));
@@ -246,7 +247,7 @@ mod tests {
     async fn the_last_image_for_a_kernel_stays_until_the_source_has_one() {
         let fixture = Fixture::new();
         let sweep =
-            || collect(&fixture.paths(), &[layer("new")], &[system("1"), system("2")], &fixture.keys()).unwrap();
+            || remove_unused(&fixture.paths(), &[layer("new")], &[system("1"), system("2")], &fixture.keys()).unwrap();
         // The configured source is `new`. Two earlier sources have an image for kernel 1, and only the newer is kept.
         let older = fixture.add("older", Some("1"), b"image").await.unwrap().image;
         File::open(&older).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
@@ -282,7 +283,8 @@ mod tests {
             fixture.add(source, kernel, b"image").await.unwrap();
         }
         // Keep the images of the sources `a` and `b` for the kernels 2 and 3. The image of `b` serves all kernels.
-        retain(&fixture.paths(), &plan::kept(&[layer("a"), layer("b")], &["2".into(), "3".into()])).unwrap();
+        let stems = plan::stems_to_keep(&[layer("a"), layer("b")], &["2".into(), "3".into()]);
+        retain(&fixture.paths(), &stems).unwrap();
         for (source, kernel, is_found) in
             [("a", "1", false), ("a", "2", true), ("a", "3", true), ("b", "4", true), ("c", "1", false)]
         {

@@ -69,7 +69,7 @@ pub(crate) async fn check_restore(machine: &Machine, running: &Running) -> Resul
     let (record, mut views) = observe(machine, running).await;
     let Discovered { mut hosts, .. } = discover(machine, running, record.as_ref()).await;
     views.extend(peers::survey(&machine.paths, &hosts).await);
-    let revision = plan::restore(record.as_ref(), &views)?;
+    let revision = plan::check_restore(record.as_ref(), &views)?;
     hosts.extend(record.into_iter().flat_map(|record| record.peers));
     probe::check_no_store(&machine.paths, &plan::unanswered(&hosts, &views)).await?;
     Ok(revision)
@@ -140,7 +140,7 @@ pub(crate) async fn leave(machine: &Machine, running: &Running, request: &ResetR
 
 /// Removes a member, and returns the host of a remaining member.
 async fn remove_member(machine: &Machine, cluster: &Cluster, member: &StoreMember) -> Result<String, Status> {
-    let via = plan::removal(cluster, member)?;
+    let via = plan::check_removal(cluster, member)?;
     peers::remove(&machine.paths, &via, member.id).await?;
     if member.id == cluster.own {
         decommission(machine).await?;

@@ -112,10 +112,9 @@ pub(super) fn set_aside(paths: &Paths) -> Result<PathBuf, FileError> {
 /// Creates a private directory durably, unless it exists. The directory is exempt from the quota of the DATA partition,
 /// so the store can use the reserved space when pods have filled the rest.
 pub(crate) fn create(path: &Path) -> Result<(), FileError> {
-    let created = DirBuilder::new().recursive(true).mode(0o700).create(path);
-    let exempt = created.and_then(|()| linux::quota::stop_inheriting(path).map_err(|error| error.source));
-    let synced = exempt.and_then(|()| daemon::fs::sync_parent(path));
-    synced.map_err(|error| FileError::new(path, error))
+    DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(|error| FileError::new(path, error))?;
+    linux::quota::stop_inheriting(path).map_err(|error| FileError::new(path, error.source))?;
+    daemon::fs::sync_parent(path).map_err(|error| FileError::new(path, error))
 }
 
 #[cfg(test)]

@@ -87,7 +87,11 @@ fn waiting(running: &Running) -> MemberState {
 
 /// Sets the membership state, and prints its reason on the console if it has changed.
 fn publish(machine: &Machine, member_state: MemberState) {
-    let replace = |old: &mut MemberState| std::mem::replace(old, member_state.clone()) != member_state;
+    let replace = |current: &mut MemberState| {
+        let has_changed = *current != member_state;
+        *current = member_state.clone();
+        has_changed
+    };
     if machine.membership.state.send_if_modified(replace)
         && let Some(reason) = member_state.inactive_reason()
     {
@@ -95,7 +99,7 @@ fn publish(machine: &Machine, member_state: MemberState) {
     }
 }
 
-/// Returns true if the machine has a member of the store, or is about to found one.
+/// Returns true if the machine is a member of the store, or is bootstrapping a new cluster.
 pub(crate) async fn has_store(machine: &Machine) -> bool {
     // The lock is checked before the data. A bootstrap creates the data before it releases the lock, so this order
     // cannot miss a bootstrap.
@@ -205,7 +209,7 @@ async fn observe(machine: &Machine, running: &Running) -> (Option<Record>, Vec<V
     let own = running.node.ip.to_string();
     let asked: BTreeSet<String> = old.iter().flat_map(|old| old.peers.clone()).chain([own.clone()]).collect();
     let mut views = peers::survey(&machine.paths, &asked).await;
-    let record = plan::record(old.as_ref(), &own, &views);
+    let record = plan::updated_record(old.as_ref(), &own, &views);
     // The answers may have named peers that were not asked yet.
     let new = record.iter().flat_map(|record| record.peers.clone()).filter(|host| !asked.contains(host)).collect();
     views.extend(peers::survey(&machine.paths, &new).await);
@@ -228,18 +232,18 @@ struct Discovered {
 async fn discover(machine: &Machine, running: &Running, record: Option<&Record>) -> Discovered {
     let paths = &machine.paths;
     let config = &running.config;
-    let (named, nearby) = tokio::join!(
+    let (from_endpoint, from_broadcast) = tokio::join!(
         discovery::through_endpoint(paths, config, peers::ANSWER_TIMEOUT),
         discovery::broadcast(config, &running.node, discovery::BROADCAST_WINDOW),
     );
-    let found = named.iter().flatten().chain(&nearby).map(ToString::to_string);
+    let found = from_endpoint.iter().flatten().chain(&from_broadcast).map(ToString::to_string);
     let mut hosts: BTreeSet<String> = found.chain([config.cluster.endpoint.host.clone()]).collect();
     if record.is_none() {
         hosts.extend(discovery::remembered(machine).iter().map(ToString::to_string));
     }
     let was_asked = |host: &String| record.is_some_and(|record| record.peers.contains(host));
     hosts.retain(|host| *host != running.node.ip.to_string() && !was_asked(host));
-    Discovered { hosts, endpoint_answers: named.is_some() }
+    Discovered { hosts, endpoint_answers: from_endpoint.is_some() }
 }
 
 /// Tries to join the cluster that discovery has found, and starts the control plane if that succeeds.
@@ -268,7 +272,7 @@ async fn add(machine: &Machine, running: &Running, views: &[View]) -> Result<(),
     let url = peers::url(running.node.ip);
     // `via` is the member to send the requests to. `leftover` is a member that this machine has added before and
     // never started.
-    let plan::Entry { via, leftover } = plan::join(&running.node.hostname, &url, views)?;
+    let plan::JoinPlan { via, leftover } = plan::join(&running.node.hostname, &url, views)?;
     check_name(paths, &running.node.hostname, views).await?;
     if let Some(id) = leftover {
         peers::remove(paths, &via.host, id).await?;

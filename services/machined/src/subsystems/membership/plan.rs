@@ -77,14 +77,14 @@ pub(crate) struct Cluster {
 
 /// Selects the most reliable view of the cluster that `record` names. A view with a quorum is better than any view
 /// without one. The highest revision breaks a tie.
-fn best<'a>(record: &Record, views: &'a [View]) -> Option<&'a View> {
+fn best_view<'a>(record: &Record, views: &'a [View]) -> Option<&'a View> {
     let of_cluster = views.iter().filter(|view| view.cluster == record.cluster && !view.members.is_empty());
     of_cluster.max_by_key(|view| (view.has_quorum, view.revision))
 }
 
 /// Combines the views into one description of the cluster. A member is healthy if its own view has a quorum.
 pub(super) fn cluster(record: &Record, views: &[View]) -> Option<Cluster> {
-    let view = best(record, views)?;
+    let view = best_view(record, views)?;
     let is_healthy = |id| {
         views
             .iter()
@@ -96,12 +96,12 @@ pub(super) fn cluster(record: &Record, views: &[View]) -> Option<Cluster> {
 
 /// Returns the record with an updated list of peers. Without an `old` record, the first one is created from the view of
 /// this machine, whose address is `host`.
-pub(super) fn record(old: Option<&Record>, host: &str, views: &[View]) -> Option<Record> {
+pub(super) fn updated_record(old: Option<&Record>, host: &str, views: &[View]) -> Option<Record> {
     let own = views.iter().find(|view| view.host == host);
     let initial =
         own.map(|own| Record { cluster: own.cluster, member: own.member, revision: own.revision, peers: vec![] });
     let mut record = old.cloned().or(initial)?;
-    if let Some(view) = best(&record, views) {
+    if let Some(view) = best_view(&record, views) {
         record.peers = view.members.iter().filter(|other| other.id != record.member).filter_map(peers::host).collect();
     }
     Some(record)
@@ -109,7 +109,7 @@ pub(super) fn record(old: Option<&Record>, host: &str, views: &[View]) -> Option
 
 /// How a machine joins a cluster: the member to ask, and what to remove first.
 #[derive(Debug)]
-pub(super) struct Entry<'a> {
+pub(super) struct JoinPlan<'a> {
     pub(super) via: &'a View,
     /// A member that this machine has added before and never started.
     pub(super) leftover: Option<u64>,
@@ -117,7 +117,7 @@ pub(super) struct Entry<'a> {
 
 /// Decides whether a machine without data may join. The machine never replaces a member that has run, since a dead
 /// member cannot be distinguished from an unreachable one. A member that has never started has an empty name.
-pub(super) fn join<'a>(name: &str, url: &str, views: &'a [View]) -> Result<Entry<'a>, MembershipError> {
+pub(super) fn join<'a>(name: &str, url: &str, views: &'a [View]) -> Result<JoinPlan<'a>, MembershipError> {
     let via = views
         .iter()
         .filter(|view| view.has_quorum)
@@ -137,7 +137,7 @@ pub(super) fn join<'a>(name: &str, url: &str, views: &'a [View]) -> Result<Entry
     // Machines join one at a time, so another learner must be promoted or removed first.
     match via.members.iter().find(|member| member.learner && Some(member.id) != leftover) {
         Some(learner) => Err(MembershipError::Learner(learner.id)),
-        None => Ok(Entry { via, leftover }),
+        None => Ok(JoinPlan { via, leftover }),
     }
 }
 
@@ -166,7 +166,7 @@ pub(super) fn reconcile(record: &Record, url: &str, views: &[View]) -> Step {
     if let Some(successor) = views.iter().find(is_successor) {
         return Step::Rejoin(successor.host.clone());
     }
-    let Some(view) = best(record, views).filter(|view| view.has_quorum) else { return Step::Wait };
+    let Some(view) = best_view(record, views).filter(|view| view.has_quorum) else { return Step::Wait };
     let Some(own) = view.members.iter().find(|member| member.id == record.member) else { return Step::Decommission };
     // The member has caught up if it has started (it has a name) and its own view has a quorum. A view can have a
     // quorum only after the member has applied everything that was committed.
@@ -191,7 +191,7 @@ pub(super) fn find<'a>(cluster: &'a Cluster, text: &str) -> Result<&'a StoreMemb
 }
 
 /// Checks that a member can be removed without losing the quorum, and returns the host of a remaining member.
-pub(super) fn removal(cluster: &Cluster, member: &StoreMember) -> Result<String, MembershipError> {
+pub(super) fn check_removal(cluster: &Cluster, member: &StoreMember) -> Result<String, MembershipError> {
     if !cluster.has_quorum {
         return Err(MembershipError::NoQuorum);
     }
@@ -215,7 +215,7 @@ pub(super) fn unanswered<'a>(hosts: &'a BTreeSet<String>, views: &[View]) -> Vec
 
 /// Checks that no other machines would keep running the cluster with the old data after a restore here. Returns the
 /// highest known revision.
-pub(super) fn restore(record: Option<&Record>, views: &[View]) -> Result<i64, MembershipError> {
+pub(super) fn check_restore(record: Option<&Record>, views: &[View]) -> Result<i64, MembershipError> {
     let own = record.map(|record| record.member);
     let others = || views.iter().filter(|view| Some(view.member) != own);
     // Busy members may not confirm their quorum in time, so the restore is also refused if enough voters are running to
@@ -280,7 +280,7 @@ mod tests {
             ("m1", true, "v", taken(1, "host name")),
         ] {
             let views = [view(1, has_quorum, kinds)];
-            assert_eq!(join(name, &url(2), &views).map(|entry| entry.leftover), expected, "{name} {kinds}");
+            assert_eq!(join(name, &url(2), &views).map(|plan| plan.leftover), expected, "{name} {kinds}");
         }
     }
 
@@ -312,11 +312,11 @@ mod tests {
 
     #[test]
     fn the_record_begins_with_the_local_member_and_follows_the_peers() {
-        assert_eq!(record(None, "10.0.0.2", &[with_quorum(1, "vv")]), None);
-        let first = record(None, "10.0.0.2", &[no_quorum(2, "vv")]).unwrap();
+        assert_eq!(updated_record(None, "10.0.0.2", &[with_quorum(1, "vv")]), None);
+        let first = updated_record(None, "10.0.0.2", &[no_quorum(2, "vv")]).unwrap();
         assert_eq!((first.member, first.peers.join(" ").as_str()), (2, "10.0.0.1"));
-        assert_eq!(record(Some(&first), "10.0.0.2", &[]).as_ref(), Some(&first));
-        assert_eq!(record(Some(&first), "10.0.0.2", &[with_quorum(3, "-vv")]).unwrap().peers, ["10.0.0.3"]);
+        assert_eq!(updated_record(Some(&first), "10.0.0.2", &[]).as_ref(), Some(&first));
+        assert_eq!(updated_record(Some(&first), "10.0.0.2", &[with_quorum(3, "-vv")]).unwrap().peers, ["10.0.0.3"]);
     }
 
     #[test]
@@ -347,7 +347,7 @@ mod tests {
             ("vvvvv", &[1, 3, 4], true),
         ] {
             let views = Vec::from_iter(running.iter().map(|&member| no_quorum(member, kinds)));
-            assert_eq!(restore(Some(&own_record()), &views).is_err(), is_refused, "{kinds} {running:?}");
+            assert_eq!(check_restore(Some(&own_record()), &views).is_err(), is_refused, "{kinds} {running:?}");
         }
     }
 
@@ -355,16 +355,17 @@ mod tests {
     fn removals_and_restores_keep_one_working_cluster() {
         let two_of_three = [with_quorum(1, "vvv"), with_quorum(2, "vvv")];
         let cluster = cluster(&own_record(), &two_of_three).unwrap();
-        let remove = |text| removal(&cluster, find(&cluster, text)?);
+        let remove = |text| check_removal(&cluster, find(&cluster, text)?);
         // Member 3 is down, so it can be removed. Removing member 2 instead would lose the quorum.
         assert_eq!(remove("m3"), Ok("10.0.0.1".into()));
         assert_eq!(remove("2"), Err(MembershipError::Needed("m2".into())));
         assert_eq!(remove(""), Err(MembershipError::Unknown(String::new())));
-        assert_eq!(restore(Some(&own_record()), &two_of_three), Err(MembershipError::WouldSplit("10.0.0.1".into())));
+        let would_split = MembershipError::WouldSplit("10.0.0.1".into());
+        assert_eq!(check_restore(Some(&own_record()), &two_of_three), Err(would_split));
         // A permitted restore returns the highest revision, which is 100 in a view and 90 in the record.
         // The quorum of this machine's own member does not prevent a restore.
-        assert_eq!(restore(Some(&own_record()), &[with_quorum(2, "-v")]), Ok(100));
-        assert_eq!(restore(None, &[no_quorum(1, "vvv")]), Ok(100));
-        assert_eq!(restore(Some(&own_record()), &[]), Ok(90));
+        assert_eq!(check_restore(Some(&own_record()), &[with_quorum(2, "-v")]), Ok(100));
+        assert_eq!(check_restore(None, &[no_quorum(1, "vvv")]), Ok(100));
+        assert_eq!(check_restore(Some(&own_record()), &[]), Ok(90));
     }
 }

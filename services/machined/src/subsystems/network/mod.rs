@@ -134,10 +134,11 @@ impl Network {
         }
         let is_complete = |status: &Status| status.node.is_some() && status.missing_family.is_none();
         let complete = async { self.status.wait_for(is_complete).await.ok()?.node.clone() };
-        tokio::time::timeout(SECOND_FAMILY_TIMEOUT, complete).await.ok().flatten().unwrap_or_else(|| {
-            tracing::warn!("the cluster is dual-stack, but this node has only the address {}", node.ip);
-            node
-        })
+        if let Ok(Some(dual_stack_node)) = tokio::time::timeout(SECOND_FAMILY_TIMEOUT, complete).await {
+            return dual_stack_node;
+        }
+        tracing::warn!("the cluster is dual-stack, but this node has only the address {}", node.ip);
+        node
     }
 
     async fn wait_for_primary_address(&mut self) -> Node {

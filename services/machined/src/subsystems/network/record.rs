@@ -20,6 +20,7 @@ const FILE: &str = "/run/corten/network.json";
 /// Our changes to the kernel's state. Numbers are interface indexes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
+    /// The virtual links that we created, by name.
     pub(super) created: BTreeMap<String, VirtualLink>,
     /// Links that we brought up, or added to a bond or a bridge.
     pub(super) raised: BTreeSet<u32>,

@@ -28,21 +28,23 @@ pub(super) fn select(interfaces: &[Interface], snapshot: &Snapshot) -> (Vec<Desi
         // Without a configuration, all NICs are set up automatically, except SR-IOV virtual functions, which are for
         // pods.
         let ordinary = nics.free.iter().filter(|(link, nic)| link.master.is_none() && !nic.is_virtual_function);
-        return (ordinary.map(|(link, _)| plain(&link.name, &Settings::automatic())).collect(), Vec::new());
+        return (ordinary.map(|(link, _)| new_link(&link.name, &Settings::automatic())).collect(), Vec::new());
     }
     // Bonds and bridges choose first, so that a broad selector on an interface gets only the remaining NICs.
     let only_one = false;
-    let members_by_interface: Vec<Vec<String>> =
-        interfaces.iter().map(|i| members(i).flat_map(|member| nics.take(member, only_one)).collect()).collect();
+    let mut members_by_interface: Vec<Vec<String>> = Vec::new();
+    for interface in interfaces {
+        members_by_interface.push(members(interface).flat_map(|member| nics.take(member, only_one)).collect());
+    }
     let mut wanted = Vec::new();
     for (interface, members) in interfaces.iter().zip(members_by_interface) {
         // Static addresses can be given to only one NIC.
         let is_static = !interface.settings.addresses.is_empty()
             || interface.vlans.iter().any(|vlan| !vlan.settings.addresses.is_empty());
         for name in nics.take(&interface.device, is_static) {
-            let mut link = DesiredLink { members: members.clone(), ..plain(&name, &interface.settings) };
+            let mut link = DesiredLink { members: members.clone(), ..new_link(&name, &interface.settings) };
             if let Some(master) = &interface.master {
-                let (create, primary) = creation(master);
+                let (create, primary) = link_to_create(master);
                 link.create = Some(create);
                 link.primary = primary;
             }
@@ -51,7 +53,7 @@ pub(super) fn select(interfaces: &[Interface], snapshot: &Snapshot) -> (Vec<Desi
             let Some(parent) = snapshot.named(&name) else { continue };
             wanted.extend(interface.vlans.iter().map(|vlan| DesiredLink {
                 create: Some(VirtualLink::Vlan { parent: parent.index, id: vlan.id }),
-                ..plain(&vlan.name(&name), &vlan.settings)
+                ..new_link(&vlan.name(&name), &vlan.settings)
             }));
         }
     }
@@ -63,7 +65,7 @@ pub(super) fn select(interfaces: &[Interface], snapshot: &Snapshot) -> (Vec<Desi
     (wanted, nics.problems)
 }
 
-fn plain(name: &str, settings: &Settings) -> DesiredLink {
+fn new_link(name: &str, settings: &Settings) -> DesiredLink {
     DesiredLink { name: name.to_owned(), settings: settings.clone(), ..DesiredLink::default() }
 }
 
@@ -73,7 +75,7 @@ fn members(interface: &Interface) -> impl Iterator<Item = &Device> {
 
 /// Returns the link to create, and the name of a bond's primary member. The primary is separate because it can only be
 /// set after that member has joined.
-fn creation(master: &Master) -> (VirtualLink, Option<String>) {
+fn link_to_create(master: &Master) -> (VirtualLink, Option<String>) {
     match master.kind.clone() {
         MasterKind::Bond(Bond { mode, miimon, lacp_rate, xmit_hash_policy, primary }) => {
             (VirtualLink::Bond { mode, miimon, lacp_rate, xmit_hash_policy }, primary)
@@ -86,7 +88,7 @@ fn creation(master: &Master) -> (VirtualLink, Option<String>) {
 /// inherits that of `master`.
 fn join(wanted: &mut Vec<DesiredLink>, member: &str, master: &DesiredLink) {
     if wanted.iter().all(|link| link.name != member) {
-        wanted.push(plain(member, &Settings::default()));
+        wanted.push(new_link(member, &Settings::default()));
     }
     for link in wanted.iter_mut().filter(|link| link.name == member) {
         link.master = Some(master.name.clone());

@@ -25,8 +25,8 @@ use crate::machine::{Machine, Paths};
 /// replace a bond that carries a bridged VLAN.
 const MAX_ROUNDS: usize = 10;
 
-/// How long link events must wait to trigger a new plan after the kernel has rejected a step, because the rejected step
-/// may itself cause link events, which would retry it in a tight loop.
+/// After the kernel has rejected a step, link events trigger no new plan for this long. The rejected step may itself
+/// cause link events, and would otherwise be retried in a tight loop.
 const HOLD_OFF: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -151,7 +151,7 @@ impl Task {
 
     /// Brings the kernel to the desired state and logs new problems. After a failure, the next plan is delayed.
     async fn converge(&mut self) {
-        let outcome = self.rounds().await;
+        let outcome = self.plan_and_apply().await;
         self.is_stale |= outcome.is_err();
         let problems = outcome.unwrap_or_else(|error| vec![Problem::Unobservable(error.to_string())]);
         if self.is_stale || problems.iter().any(|problem| matches!(problem, Problem::Refused { .. })) {
@@ -164,7 +164,7 @@ impl Task {
     }
 
     /// Plans and applies until no step is left that the kernel accepts. Returns the remaining problems.
-    async fn rounds(&mut self) -> Result<Vec<Problem>, netlink::Error> {
+    async fn plan_and_apply(&mut self) -> Result<Vec<Problem>, netlink::Error> {
         let mut round = 0;
         loop {
             round += 1;

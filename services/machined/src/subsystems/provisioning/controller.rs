@@ -179,9 +179,10 @@ impl Leader<'_> {
     /// Returns the content of the clients file. Servers get the maintenance image, which mounts no disk, unless
     /// `other_images` assigns them the regular image.
     fn netboot_clients(&self, snapshot: &Snapshot) -> Clients {
-        // `has_lost_signature` is true if the regular image is signed, which the maintenance image never is. Secure
-        // Boot would then refuse the maintenance image, so all accepted Machines get the regular one.
-        let macs = snapshot.macs_for_regular_image(self.maintenance_image.has_lost_signature);
+        // The maintenance image is never signed, so Secure Boot would refuse it. If the regular image is signed, all
+        // accepted Machines therefore get the regular image.
+        let is_regular_image_signed = self.maintenance_image.has_lost_signature;
+        let macs = snapshot.macs_for_regular_image(is_regular_image_signed);
         Clients {
             image: self.maintenance_image.path.clone(),
             other_images: macs.map(|mac| (mac.clone(), self.environment.image.clone())).collect(),

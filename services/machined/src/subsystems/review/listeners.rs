@@ -36,7 +36,7 @@ impl Listener {
     }
 
     /// Like [`Self::new`], for a setting that is `host:port` or a bare address.
-    fn at(owner: &'static str, text: Option<String>, default: u16) -> Self {
+    fn parse(owner: &'static str, text: Option<String>, default: u16) -> Self {
         // A bare IPv6 address contains colons too, and must not be split.
         if let Some(setting) = &text
             && setting.parse::<IpAddr>().is_err()
@@ -72,9 +72,10 @@ fn listeners(config: &Config) -> Vec<Listener> {
         flag(&settings.extra_args, name).or_else(|| settings.extra_config.get(field).map(text))
     };
     let health = kubelet("healthz-bind-address", "healthzBindAddress");
+    let (_, api_proxy_port) = api_proxy::ADDRESS;
     let mut all = vec![
         fixed("the machine API", machine_api::PORT),
-        fixed("the API proxy", api_proxy::ADDRESS.1),
+        fixed("the API proxy", api_proxy_port),
         fixed("machined's metrics", crate::subsystems::METRICS_PORT),
         Listener::new("machine.kubelet", kubelet("address", "address"), kubelet("port", "port"), 10250),
         Listener::new("machine.kubelet", health, kubelet("healthz-port", "healthzPort"), 10248),
@@ -86,7 +87,7 @@ fn listeners(config: &Config) -> Vec<Listener> {
         all.push(fixed("telemetry", telemetry_api::PORT));
     }
     if config.machine.devices.enabled {
-        all.push(Listener::at(
+        all.push(Listener::parse(
             "machine.devices",
             flag(&config.machine.devices.extra_args, "metrics-bind-address"),
             DEVICE_METRICS_PORT,
@@ -97,7 +98,7 @@ fn listeners(config: &Config) -> Vec<Listener> {
             let field = proxy.config.as_ref().and_then(|file| file.get(format!("{name}BindAddress"))).map(text);
             // For kube-proxy, the configuration file takes precedence over the flag.
             let given = field.or_else(|| flag(&proxy.extra_args, &format!("{name}-bind-address")));
-            all.push(Listener::at("cluster.proxy", given, default));
+            all.push(Listener::parse("cluster.proxy", given, default));
         }
     }
     if let Role::ControlPlane(own) = &config.role {
@@ -118,7 +119,7 @@ fn listeners(config: &Config) -> Vec<Listener> {
         let urls =
             own.store_args.get("listen-metrics-urls").unwrap_or(&default).iter().flat_map(|list| list.split(','));
         // `host:port` follows the second slash of a URL. There is no default port, and port 0 never clashes.
-        all.extend(urls.map(|url| Listener::at("cluster.etcd", url.split('/').nth(2).map(str::to_owned), 0)));
+        all.extend(urls.map(|url| Listener::parse("cluster.etcd", url.split('/').nth(2).map(str::to_owned), 0)));
     }
     all
 }

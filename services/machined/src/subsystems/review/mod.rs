@@ -37,12 +37,12 @@ pub(super) struct Check {
     can_force: bool,
     /// True if the check detects a mistake that would make the machine API unreachable. Any other mistake can be
     /// repaired later through that API.
-    locks_out: bool,
+    prevents_lockout: bool,
 }
 
 /// Creates a check that `--force` cannot override.
 pub(super) const fn strict(run: Run) -> Check {
-    Check { run, can_force: false, locks_out: false }
+    Check { run, can_force: false, prevents_lockout: false }
 }
 
 /// Creates a check that `--force` turns into a warning.
@@ -53,7 +53,7 @@ pub(super) const fn forcible(run: Run) -> Check {
 impl Check {
     /// Marks a check that keeps the machine API reachable. Only such checks run in [`unattended`].
     pub(super) const fn prevents_lockout(self) -> Self {
-        Self { locks_out: true, ..self }
+        Self { prevents_lockout: true, ..self }
     }
 }
 
@@ -81,7 +81,7 @@ pub(crate) async fn run(machine: &Arc<Machine>, proposal: &Proposal, force: bool
 pub(crate) async fn unattended(machine: &Arc<Machine>, found: &ValidConfig) -> Result<(), ConfigError> {
     let proposal = Proposal::new(None, found.clone());
     for check in checks() {
-        if check.locks_out {
+        if check.prevents_lockout {
             (check.run)(machine, &proposal).await.map_err(|status| ConfigError::Refused(status.message().into()))?;
         }
     }
@@ -110,5 +110,6 @@ fn patched(before: &str, patch: &str) -> Proposal {
 #[track_caller]
 fn assert_result(result: CheckResult, expected: &str) {
     let found = result.err().map(|status| status.message().to_owned()).unwrap_or_default();
-    assert!(found.contains(expected) && found.is_empty() == expected.is_empty(), "{found:?} is not {expected:?}");
+    let is_as_expected = if expected.is_empty() { found.is_empty() } else { found.contains(expected) };
+    assert!(is_as_expected, "{found:?} is not {expected:?}");
 }

@@ -52,24 +52,24 @@ fn service_checks(config: &Config) -> Vec<ServiceCheck> {
     if !config.machine.devices.extra_args.is_empty() {
         add("device-manager", "machine.devices", CHECK_FLAGS);
     }
-    let Role::ControlPlane(own) = &config.role else { return all };
+    let Role::ControlPlane(role) = &config.role else { return all };
     let dashboard = config.cluster.dashboard.as_ref();
     if dashboard.is_some_and(|dashboard| dashboard.certificate.is_some() || dashboard.oidc.is_some()) {
         add("dashboard", "cluster.dashboard", CHECK_FILES);
     }
-    if !own.store_args.is_empty() {
+    if !role.store_args.is_empty() {
         add("store", "cluster.etcd", CHECK_FILES);
     }
-    let server = &own.api_server;
+    let server = &role.api_server;
     let documents = [&server.audit_policy, &server.authentication_config, &server.encryption_configuration];
     let has_files = !server.admission_control.is_empty() || documents.iter().any(|document| document.is_some());
     if !server.extra_args.is_empty() || has_files {
         add("kube-apiserver", "cluster.apiServer", CHECK_FILES);
     }
-    if !own.controller_manager_args.is_empty() {
+    if !role.controller_manager_args.is_empty() {
         add("kube-controller-manager", "cluster.controllerManager", CHECK_FILES);
     }
-    if !own.scheduler.extra_args.is_empty() || own.scheduler.config.is_some() {
+    if !role.scheduler.extra_args.is_empty() || role.scheduler.config.is_some() {
         add("kube-scheduler", "cluster.scheduler", CHECK_FILES);
     }
     all
@@ -97,10 +97,10 @@ pub(crate) async fn check(paths: &Paths, proposal: &Proposal) -> CheckResult {
     let new = &proposal.new.config;
     for service_check in service_checks(new) {
         let service = service_check.service;
-        let inputs = inputs(new, service);
-        if proposal.old.as_ref().is_none_or(|old| self::inputs(old, service) != inputs) {
+        let new_inputs = inputs(new, service);
+        if proposal.old.as_ref().is_none_or(|old| inputs(old, service) != new_inputs) {
             let scratch = paths.at(SCRATCH).join(format!("{:x}", rand::random::<u64>()));
-            let outcome = run_check(paths, service_check, &inputs, &own_credentials(new), &scratch).await;
+            let outcome = run_check(paths, service_check, &new_inputs, &generated_credentials(new), &scratch).await;
             let _ = std::fs::remove_dir_all(scratch);
             outcome?;
         }
@@ -143,13 +143,13 @@ async fn run_check(
 }
 
 /// Lists the paths of the certificates and keys that machined makes for the services, which may not exist yet.
-fn own_credentials(config: &Config) -> Vec<String> {
+fn generated_credentials(config: &Config) -> Vec<String> {
     // Without the extra flags, every path below the PKI directory is one that machined has chosen.
     let mut plain = config.clone();
-    if let Role::ControlPlane(own) = &mut plain.role {
-        own.api_server.extra_args.clear();
-        own.controller_manager_args.clear();
-        own.scheduler.extra_args.clear();
+    if let Role::ControlPlane(role) = &mut plain.role {
+        role.api_server.extra_args.clear();
+        role.controller_manager_args.clear();
+        role.scheduler.extra_args.clear();
     }
     let files = render(&plain);
     let words = files.iter().flat_map(|file| file.content.split(['=', '"', '\n']));
@@ -187,10 +187,10 @@ mod tests {
         let mut config = crate::tests::configuration();
         let machine_config::Role::ControlPlane(role) = &mut config.role else { panic!("a worker") };
         role.api_server.extra_args.insert("client-ca-file".into(), vec!["/etc/kubernetes/pki/users.crt".into()]);
-        let own = super::own_credentials(&config);
+        let generated = super::generated_credentials(&config);
         let files = super::render(&config);
         let named = files.iter().flat_map(|file| super::credential_files(&file.content));
-        let foreign: Vec<_> = named.filter(|(_, path)| !own.iter().any(|known| known == path)).collect();
+        let foreign: Vec<_> = named.filter(|(_, path)| !generated.iter().any(|known| known == path)).collect();
         assert_eq!(foreign, [("--client-ca-file", "/etc/kubernetes/pki/users.crt")]);
     }
 

@@ -21,8 +21,8 @@ struct Output<'a> {
 fn outputs(config: &Config) -> Vec<Output<'_>> {
     let kubelet = &config.machine.kubelet.extra_args;
     let mut flags = vec![("machine.kubelet", kubelet, "root-dir"), ("machine.kubelet", kubelet, "cert-dir")];
-    if let Role::ControlPlane(own) = &config.role {
-        flags.push(("cluster.apiServer", &own.api_server.extra_args, "audit-log-path"));
+    if let Role::ControlPlane(control_plane) = &config.role {
+        flags.push(("cluster.apiServer", &control_plane.api_server.extra_args, "audit-log-path"));
     }
     let mut outputs = Vec::new();
     for (section, args, flag) in flags {
@@ -59,11 +59,15 @@ pub(crate) async fn check(paths: &Paths, proposal: &Proposal) -> CheckResult {
 /// Tests whether a path is writable, without leaving a file behind. The services create missing directories, so the
 /// nearest existing ancestor is tested. This call blocks the thread.
 fn probe(path: &Path, is_directory: bool) -> io::Result<()> {
-    match path.ancestors().find(|ancestor| ancestor.exists()) {
-        // The service will create files in the directory `found`.
-        Some(found) if found != path || is_directory => tempfile::tempfile_in(found).map(drop),
-        // In the remaining cases, the path exists and must be a writable file.
-        _ if path.is_dir() => Err(io::ErrorKind::IsADirectory.into()),
-        _ => Ok(nix::unistd::access(path, nix::unistd::AccessFlags::W_OK)?),
+    // If the path is missing or is meant to be a directory, the service must be able to create files in `existing`.
+    if let Some(existing) = path.ancestors().find(|ancestor| ancestor.exists())
+        && (existing != path || is_directory)
+    {
+        return tempfile::tempfile_in(existing).map(drop);
     }
+    // Otherwise the path exists, and must be a writable file.
+    if path.is_dir() {
+        return Err(io::ErrorKind::IsADirectory.into());
+    }
+    Ok(nix::unistd::access(path, nix::unistd::AccessFlags::W_OK)?)
 }

@@ -36,8 +36,8 @@ const BUNDLES: &str = "/run/containerd/io.containerd.runtime.v2.task";
 const RUNC_STATES: &str = "/run/containerd/runc";
 /// Directory of the shims' sockets.
 const SOCKETS: &str = "/run/containerd/s";
-/// Open Unix sockets and their paths (proc(5)).
-const BOUND: &str = "/proc/self/net/unix";
+/// The kernel's list of open Unix sockets and their paths (proc(5)).
+const OPEN_SOCKETS: &str = "/proc/self/net/unix";
 /// Directory in which the runtime bind-mounts pod network namespaces.
 const NAMESPACES: &str = "/run/netns";
 /// The delay between the first and the second pass after a runtime start. A shim that was starting when the runtime was
@@ -47,7 +47,7 @@ const SECOND_PASS_DELAY: Duration = Duration::from_mins(1);
 /// Delay after a container change, which lets shims exit on their own.
 const SHIM_EXIT_DELAY: Duration = Duration::from_secs(20);
 /// The age that a socket file must reach before it can be removed. The file of a new socket exists briefly before the
-/// socket is listed in [`BOUND`].
+/// socket is listed in [`OPEN_SOCKETS`].
 const MIN_SOCKET_AGE: Duration = Duration::from_secs(1);
 /// The attempts to collect leases while the runtime starts. With the backoff, this allows about two minutes.
 const LEASE_ATTEMPTS: u32 = 60;
@@ -238,9 +238,9 @@ fn collect_sockets(paths: &Paths) {
     };
     let files = std::fs::read_dir(&dir).into_iter().flatten().flatten().filter(old);
     let files: Vec<String> = files.filter_map(|entry| entry.file_name().into_string().ok()).collect();
-    let bound = match std::fs::read_to_string(BOUND) {
+    let bound = match std::fs::read_to_string(OPEN_SOCKETS) {
         Ok(bound) => bound,
-        Err(error) => return tracing::warn!("{BOUND}: {error}"),
+        Err(error) => return tracing::warn!("{OPEN_SOCKETS}: {error}"),
     };
     for name in plan::orphaned_sockets(&files, &bound) {
         match std::fs::remove_file(dir.join(name)) {

@@ -56,9 +56,9 @@ pub(crate) fn files(config: &Config, node: &Node, cgroup_v2: bool) -> Vec<Entry>
     files.extend(local_storage::file(config));
     files.extend(telemetry::file(config));
     files.extend(dashboard::files(config));
-    if let Role::ControlPlane(own) = &config.role {
-        files.extend(api_server_files(&own.api_server));
-        if let Some(fields) = &own.scheduler.config {
+    if let Role::ControlPlane(control_plane) = &config.role {
+        files.extend(api_server_files(&control_plane.api_server));
+        if let Some(fields) = &control_plane.scheduler.config {
             let document = typed("kubescheduler.config.k8s.io/v1", "KubeSchedulerConfiguration", fields);
             files.push(Entry::secret(SCHEDULER, document));
         }
@@ -189,12 +189,12 @@ fn netboot(config: &Config, node: &Node) -> Vec<String> {
 fn computed(service: &str, config: &Config, node: &Node) -> Option<Vec<String>> {
     Some(match (service, &config.role) {
         ("containerd", _) => vec![format!("--config={}", containerd::CONFIG)],
-        ("store", Role::ControlPlane(own)) => with_extra(store(node), &own.store_args),
-        ("kube-apiserver", Role::ControlPlane(own)) => kube_apiserver(config, own, node),
-        ("kube-controller-manager", Role::ControlPlane(own)) => {
-            with_extra(kube_controller_manager(config), &own.controller_manager_args)
+        ("store", Role::ControlPlane(control_plane)) => with_extra(store(node), &control_plane.store_args),
+        ("kube-apiserver", Role::ControlPlane(control_plane)) => kube_apiserver(config, control_plane, node),
+        ("kube-controller-manager", Role::ControlPlane(control_plane)) => {
+            with_extra(kube_controller_manager(config), &control_plane.controller_manager_args)
         }
-        ("kube-scheduler", Role::ControlPlane(own)) => kube_scheduler(&own.scheduler),
+        ("kube-scheduler", Role::ControlPlane(control_plane)) => kube_scheduler(&control_plane.scheduler),
         ("metal-controller-manager", _) => metal_controller_manager(config, node),
         ("gateway", _) => gateway(config),
         ("bgp-speaker", _) => bgp::args(config, node),
@@ -203,7 +203,9 @@ fn computed(service: &str, config: &Config, node: &Node) -> Option<Vec<String>> 
         ("device-manager", _) => with_extra(device_manager(config, node), &config.machine.devices.extra_args),
         ("local-storage", _) => local_storage::args(config, node),
         ("telemetry", _) => telemetry::args(config, node, PKI, any_address(node)),
-        ("dashboard", Role::ControlPlane(own)) => dashboard::args(config, own, PKI, any_address(node)),
+        ("dashboard", Role::ControlPlane(control_plane)) => {
+            dashboard::args(config, control_plane, PKI, any_address(node))
+        }
         _ => return None,
     })
 }
@@ -255,8 +257,8 @@ fn store(node: &Node) -> Vec<String> {
     ]
 }
 
-/// Builds the arguments of the API server. `own` has the settings that only a control-plane machine has.
-fn kube_apiserver(config: &Config, own: &ControlPlane, node: &Node) -> Vec<String> {
+/// Builds the arguments of the API server.
+fn kube_apiserver(config: &Config, control_plane: &ControlPlane, node: &Node) -> Vec<String> {
     let mut args = vec![
         "--etcd-servers=https://127.0.0.1:2379".to_owned(),
         format!("--etcd-cafile={PKI}/etcd/ca.crt"),
@@ -304,19 +306,19 @@ fn kube_apiserver(config: &Config, own: &ControlPlane, node: &Node) -> Vec<Strin
         // The built-in pod network is disabled, and a third-party one may assign pod IPs outside the Nodes' pod CIDRs.
         args.push("--disable-admission-plugins=NodePodAddresses".to_owned());
     }
-    if own.api_server.denies_external_ips {
+    if control_plane.api_server.denies_external_ips {
         args.push("--enable-admission-plugins=DenyServiceExternalIPs".to_owned());
     }
-    if !own.api_server.admission_control.is_empty() {
+    if !control_plane.api_server.admission_control.is_empty() {
         args.push(format!("--admission-control-config-file={ADMISSION}"));
     }
-    if own.api_server.encryption_configuration.is_some() {
+    if control_plane.api_server.encryption_configuration.is_some() {
         args.push(format!("--encryption-provider-config={ENCRYPTION}"));
     }
-    if own.api_server.authentication_config.is_some() {
+    if control_plane.api_server.authentication_config.is_some() {
         args.push(format!("--authentication-config={AUTHENTICATION}"));
     }
-    with_extra(args, &own.api_server.extra_args)
+    with_extra(args, &control_plane.api_server.extra_args)
 }
 
 /// Renders the configuration files that the flags of [`kube_apiserver`] refer to.

@@ -49,7 +49,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 
 impl Running {
     /// Returns true if a certificate is missing or needs to be renewed.
-    fn is_due(&self) -> bool {
+    fn needs_new_certificates(&self) -> bool {
         self.lacks_certificate(&self.config) || self.leaves().iter().any(|leaf| leaf.is_due(pki::now()))
     }
 
@@ -148,11 +148,11 @@ pub(crate) async fn run(
             }
             () = tokio::time::sleep(pause) => false,
         };
-        let is_due = !is_changed && task.running.borrow().is_due();
-        if !is_due {
+        let is_renewal_due = !is_changed && task.running.borrow().needs_new_certificates();
+        if !is_renewal_due {
             renewal.reset();
         }
-        if !is_changed && !is_due {
+        if !is_changed && !is_renewal_due {
             pause = CHECK_INTERVAL;
             continue;
         }
@@ -224,7 +224,7 @@ impl Task {
             // A name from DHCP may change with the network, but the Node keeps its name until the next boot.
             let node = Node { hostname: old.node.hostname.clone(), ..node };
             let are_certificates_current =
-                !old.is_due() && certificates::issuers(&old.config) == certificates::issuers(wanted);
+                !old.needs_new_certificates() && certificates::issuers(&old.config) == certificates::issuers(wanted);
             let trusted = |config: &Config| (config.machine.trusted_cas(), config.cluster.trusted_cas());
             let is_unchanged = are_certificates_current && node == old.node && trusted(&old.config) == trusted(wanted);
             // A worker needs the control plane for new certificates, so it keeps the old ones if nothing has changed.

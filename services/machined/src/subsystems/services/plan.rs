@@ -18,7 +18,7 @@ pub(super) fn restart_triggers(credentials: &[Entry]) -> Vec<Entry> {
     // Returns the reduced content of a file, or `None` if the file is kept whole.
     let trigger = |entry: &Entry| {
         if entry.path.ends_with(".conf") {
-            return Some(kubeconfig::server(&entry.content));
+            return Some(kubeconfig::server_and_cas(&entry.content));
         }
         let stem = entry.path.strip_suffix(".crt").or_else(|| entry.path.strip_suffix(".key"))?;
         let pem = content(credentials, &format!("{stem}.crt"))?;
@@ -28,8 +28,10 @@ pub(super) fn restart_triggers(credentials: &[Entry]) -> Vec<Entry> {
         }
         Some(format!("{:?} {:?}", BTreeSet::from_iter(info.dns_names), BTreeSet::from_iter(info.ips)))
     };
-    let reduce =
-        |entry: &Entry| trigger(entry).map_or_else(|| entry.clone(), |content| Entry { content, ..entry.clone() });
+    let reduce = |entry: &Entry| match trigger(entry) {
+        Some(content) => Entry { content, ..entry.clone() },
+        None => entry.clone(),
+    };
     credentials.iter().map(reduce).collect()
 }
 
@@ -51,15 +53,24 @@ pub(super) fn obsolete<'a>(old: &'a [Entry], new: &[Entry]) -> Vec<&'a str> {
 /// Lists the services that read a changed file, in start order. A service is assumed to read its argument file and,
 /// recursively, every file whose path appears in a file that it reads.
 pub(super) fn restarts(old: &[Entry], new: &[Entry]) -> Vec<&'static str> {
-    let is_affected = |args_file: String| {
-        let mut read: Vec<&Entry> = new.iter().filter(|entry| entry.path == args_file).collect();
-        let is_named = |read: &[&Entry], entry: &Entry| read.iter().any(|file| file.content.contains(&entry.path));
-        while let Some(next) = new.iter().find(|entry| !read.contains(entry) && is_named(&read, entry)) {
-            read.push(next);
+    let has_changed = |entry: &Entry| content(old, &entry.path) != Some(entry.content.as_str());
+    let is_affected = |args_file: &str| reachable_files(new, args_file).into_iter().any(has_changed);
+    SERVICES.iter().filter(|spec| is_affected(&spec.args_file())).map(|spec| spec.name).collect()
+}
+
+/// Returns the file at `path` and, recursively, every file whose path appears in one of the returned files.
+fn reachable_files<'a>(files: &'a [Entry], path: &str) -> Vec<&'a Entry> {
+    let mut found: Vec<&Entry> = files.iter().filter(|entry| entry.path == path).collect();
+    let mut unscanned = found.clone();
+    while let Some(file) = unscanned.pop() {
+        for entry in files {
+            if file.content.contains(&entry.path) && !found.contains(&entry) {
+                found.push(entry);
+                unscanned.push(entry);
+            }
         }
-        read.iter().any(|entry| content(old, &entry.path) != Some(entry.content.as_str()))
-    };
-    SERVICES.iter().filter(|spec| is_affected(spec.args_file())).map(|spec| spec.name).collect()
+    }
+    found
 }
 
 fn content<'a>(files: &'a [Entry], path: &str) -> Option<&'a str> {

@@ -19,7 +19,7 @@ pub(crate) async fn list(paths: &Paths, cluster: &Cluster) -> StoreBackupsRespon
             place: destination.to_string(),
         };
         match destination.list(paths, &cluster.name).await {
-            Ok(names) => found.snapshots.extend(plan::own(&cluster.name, &names).into_iter().map(backup)),
+            Ok(names) => found.snapshots.extend(plan::snapshot_times(&cluster.name, &names).into_iter().map(backup)),
             Err(error) => found.failures.push(format!("{destination}: {}", daemon::chain(&*error))),
         }
     }
@@ -34,7 +34,7 @@ pub(crate) async fn list(paths: &Paths, cluster: &Cluster) -> StoreBackupsRespon
 /// `Unavailable` if the destination fails.
 pub(crate) async fn read(paths: &Paths, cluster: &Cluster, backup: &StoreBackup) -> Result<Chunks, Status> {
     let StoreBackup { name, place, .. } = backup;
-    let is_snapshot = !plan::own(&cluster.name, std::slice::from_ref(name)).is_empty();
+    let is_snapshot = !plan::snapshot_times(&cluster.name, std::slice::from_ref(name)).is_empty();
     let mut destinations = cluster.snapshots.iter().flat_map(Destination::all);
     let destination = match destinations.find(|destination| destination.to_string() == *place) {
         Some(destination) if is_snapshot => destination,

@@ -92,12 +92,16 @@ pub(crate) async fn run(machine: Arc<Machine>, mut running: watch::Receiver<Arc<
         };
         // Ends when the settings have changed and the snapshots in progress have been saved or have timed out.
         let changed = async {
-            running.wait_for(|new| settings_of(new) != wanted).await.map(drop).ok()?;
-            Some(tokio::time::timeout(FINISH_TIMEOUT, writing.write()).await)
+            let is_sender_gone = running.wait_for(|new| settings_of(new) != wanted).await.is_err();
+            if is_sender_gone {
+                // The settings can no longer change, so the jobs keep running.
+                std::future::pending::<()>().await;
+            }
+            tokio::time::timeout(FINISH_TIMEOUT, writing.write()).await
         };
         tokio::select! {
             () = working => {}
-            Some(_) = changed => {}
+            _ = changed => {}
         }
     }
 }
@@ -161,7 +165,7 @@ impl Job<'_> {
         let names = destination.list(paths, self.cluster).await.map_err(Error::Destination)?;
         let founded = tokio::time::timeout(STORE_TIMEOUT, founded(paths)).await.ok().flatten().ok_or(Error::Api)?;
         // Find the times of this cluster's snapshots. Older ones belong to an earlier cluster with the same name.
-        let times = plan::since(plan::own(self.cluster, &names), founded, period);
+        let times = plan::since(plan::snapshot_times(self.cluster, &names), founded, period);
         let plan = plan::plan(&times, period, self.settings.retention);
         *newest = plan.newest;
         if !plan.is_due && plan.expired.is_empty() {

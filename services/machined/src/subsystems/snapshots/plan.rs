@@ -15,7 +15,7 @@ pub(super) fn name(cluster: &str, time: Timestamp) -> String {
 }
 
 /// Returns the times of the cluster's own snapshots in ascending order. Files with any other name are never touched.
-pub(super) fn own(cluster: &str, names: &[String]) -> Vec<Timestamp> {
+pub(super) fn snapshot_times(cluster: &str, names: &[String]) -> Vec<Timestamp> {
     let time = |file: &String| {
         let (_, text) = file.strip_suffix(".snapshot")?.rsplit_once('-')?;
         let date_time: DateTime = text.strip_suffix('Z')?.parse().ok()?;
@@ -83,7 +83,7 @@ mod tests {
             "a-b-19700101T0004Z.snapshot",
             "a-b-manual.snapshot",
         ];
-        assert_eq!(own("a-b", &names.map(str::to_owned)), [at(5), at(100)]);
+        assert_eq!(snapshot_times("a-b", &names.map(str::to_owned)), [at(5), at(100)]);
     }
 
     #[test]

@@ -62,7 +62,7 @@ impl DesiredFunction {
 
     /// Returns this configuration, with the settings and the driver that it lacks filled in from `earlier`. The result
     /// lists everything that may have to be undone later.
-    pub(super) fn with(&self, earlier: &Self) -> Self {
+    pub(super) fn merged_with(&self, earlier: &Self) -> Self {
         let settings = self.settings.iter().copied().chain(self.dropped(earlier)).collect();
         Self { settings, driver: self.driver.clone().or(earlier.driver.clone()) }
     }

@@ -64,10 +64,10 @@ impl PhysicalFunction {
     /// `addressed` has the indexes of the interfaces with a global IP address.
     pub(super) fn from_sysfs(paths: &Paths, address: &str, addressed: &[u32]) -> Self {
         let directory = directory(paths, address);
-        let indexed = |interface: PathBuf| Some((index(&interface)?, interface));
+        let with_index = |interface: PathBuf| Some((index(&interface)?, interface));
         // In switchdev mode, the PF also has a representor interface for each function. The PF's own interface was
         // created first, and so has the lowest index.
-        let link = entries(&directory.join("net")).filter_map(indexed).min_by_key(|(index, _)| *index);
+        let link = entries(&directory.join("net")).filter_map(with_index).min_by_key(|(index, _)| *index);
         let flags = link.as_ref().and_then(|(_, interface)| text(&interface.join("flags")));
         let flags = flags.and_then(|flags| i32::from_str_radix(flags.strip_prefix("0x")?, 16).ok());
         // The symbolic links `virtfn0`, `virtfn1` and so on point to the PCI addresses of the virtual functions.
@@ -117,14 +117,17 @@ pub(super) fn driver(device: &Path) -> Option<String> {
     link_name(&device.join("driver"))
 }
 
+/// Reads a sysfs attribute, without the surrounding whitespace.
 pub(super) fn text(file: &Path) -> Option<String> {
     fs::read_to_string(file).ok().map(|text| text.trim().to_owned())
 }
 
+/// Reads the index of a network interface from its directory in sysfs.
 fn index(interface: &Path) -> Option<u32> {
     text(&interface.join("ifindex"))?.parse().ok()
 }
 
+/// Lists the paths in a directory, ignoring all errors.
 fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
     fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path())
 }

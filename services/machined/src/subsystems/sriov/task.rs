@@ -120,7 +120,7 @@ impl Task {
             // after a crash.
             if !job.functions.is_empty() {
                 earlier.resize_with(job.functions.len(), DesiredFunction::default);
-                let combined = job.functions.iter().zip(&earlier).map(|(new, old)| new.with(old)).collect();
+                let combined = job.functions.iter().zip(&earlier).map(|(new, old)| new.merged_with(old)).collect();
                 self.remember(&job.address, combined);
             }
             failure = self.perform(&handle, &pf, plan.steps).await?;

@@ -65,9 +65,8 @@ impl Model {
     /// text.
     fn settle(&mut self, fields: &str) -> String {
         let item = if fields.is_empty() { String::new() } else { format!("{{selector: sriov, {fields}}}") };
-        let Some(job) = jobs(&entries(&item), &[device(PF_ADDRESS)], &self.record).0.pop() else {
-            return String::new();
-        };
+        let (mut pending, _problems) = jobs(&entries(&item), &[device(PF_ADDRESS)], &self.record);
+        let Some(job) = pending.pop() else { return String::new() };
         let earlier = self.record.get(PF_ADDRESS).cloned().unwrap_or_default();
         let mut log = Vec::new();
         // Plan again after each batch of steps until no step is left. Three rounds must be enough.

@@ -21,7 +21,7 @@ pub(super) const STORED: &str = "/var/lib/corten/time";
 /// floor, or past the expiry of a CA.
 pub(crate) fn raise_to_floor(machine: &Machine, config: &Config) -> bool {
     let now = Timestamp::now();
-    let verdict = match plan::plausibility(now.as_second(), authorities(config), read(&machine.paths, STORED)) {
+    let verdict = match plan::plausibility(now.as_second(), ca_validity(config), read(&machine.paths, STORED)) {
         Plausibility::Plausible => return true,
         Plausibility::Ahead => "the certificate authorities have expired by then".to_owned(),
         Plausibility::Behind(_) if !machine.owns_kernel => "that is in the past".to_owned(),
@@ -55,7 +55,7 @@ pub(crate) async fn wait_for_sync(machine: &Machine, config: &Config) {
 }
 
 /// Returns the period in which all CAs are valid, in Unix seconds.
-pub(super) fn authorities(config: &Config) -> RangeInclusive<i64> {
+pub(super) fn ca_validity(config: &Config) -> RangeInclusive<i64> {
     let authorities = [&config.machine.ca_cert, &config.cluster.ca_cert];
     let mut start = 0;
     let mut end = i64::MAX;

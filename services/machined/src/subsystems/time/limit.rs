@@ -71,7 +71,7 @@ impl Limit {
         if config.machine.settings.time.allow_large_steps {
             return None;
         }
-        Some(Self { authorities: floor::authorities(config) })
+        Some(Self { authorities: floor::ca_validity(config) })
     }
 
     /// Returns the range of times to accept from a single server, or `None` to accept any.

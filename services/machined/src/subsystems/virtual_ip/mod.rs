@@ -72,7 +72,7 @@ async fn run_election(
         let mut backoff = RETRY;
         loop {
             let mut network = machine.network.subscribe();
-            let Err(error) = route(machine, virtual_ip, priority.subscribe(), slot, problems).await;
+            let Err(error) = run_router(machine, virtual_ip, priority.subscribe(), slot, problems).await;
             if let Some(port) = slot.take() {
                 port.resign().await;
             }
@@ -92,7 +92,7 @@ async fn run_election(
 }
 
 /// Runs the VRRP state machine on the link that is in the virtual IP's subnet, until that link changes or fails.
-async fn route(
+async fn run_router(
     machine: &Machine,
     virtual_ip: VirtualIp,
     mut priority: watch::Receiver<Priority>,

@@ -170,10 +170,12 @@ impl Port {
     /// Gives up the address, if it is held, and tells the VRRP backup routers. If either step fails, the address soon
     /// expires and the backups time out anyway.
     pub(super) async fn resign(mut self) {
-        if self.renewed.is_some()
-            && let Err(error) = self.release().await.and(self.perform(Action::Advertise(RESIGNING)).await)
-        {
-            tracing::warn!("giving up the virtual IP: {error}");
+        if self.renewed.is_some() {
+            let released = self.release().await;
+            let advertised = self.perform(Action::Advertise(RESIGNING)).await;
+            if let Err(error) = released.and(advertised) {
+                tracing::warn!("giving up the virtual IP: {error}");
+            }
         }
         // This runs on a blocking thread, since closing a socket that has joined a multicast group takes the RTNL lock.
         NETWORK.run(move || drop(self)).await;

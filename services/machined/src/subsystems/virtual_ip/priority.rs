@@ -6,13 +6,13 @@ use std::time::Duration;
 use client::Client;
 use tokio::sync::watch;
 
-use crate::identity::kubeconfig::OWN_SERVER;
+use crate::identity::kubeconfig::LOCAL_PATH;
 use crate::machine::Machine;
 use crate::subsystems::membership::data;
 
 /// The interval of the probes. Polling is needed because an API server that hangs or has lost etcd causes no event.
 const PERIOD: Duration = Duration::from_millis(500);
-/// The timeout of a probe. It is longer than the API server's own readiness check waits for etcd.
+/// The timeout of a probe. It exceeds the timeout of the API server's own readiness check of etcd.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The values are VRRP priorities, of which the highest wins the virtual IP. They stay below the default of 100, so
@@ -60,7 +60,11 @@ pub(super) async fn follow(machine: &Machine, priority: &watch::Sender<Priority>
             // A ready API server implies membership, so the usual case does not read the disk.
             let is_member = probe == Probe::Passed || data::is_member(&machine.paths).await;
             let new = evaluate(previous, probe, is_member);
-            priority.send_if_modified(|old| std::mem::replace(old, new) != new);
+            priority.send_if_modified(|current| {
+                let has_changed = *current != new;
+                *current = new;
+                has_changed
+            });
             previous = probe;
             tokio::time::sleep(PERIOD).await;
         }
@@ -77,7 +81,7 @@ pub(super) async fn follow(machine: &Machine, priority: &watch::Sender<Priority>
 /// Probes `/readyz`. The client is reused only after a success, since a failure may be due to replaced certificates.
 async fn probe(machine: &Machine, cached: &mut Option<Client>) -> Probe {
     // The kubeconfig does not exist early in the boot.
-    let Some(client) = cached.take().or_else(|| Client::from_kubeconfig(&machine.paths.at(OWN_SERVER)).ok()) else {
+    let Some(client) = cached.take().or_else(|| Client::from_kubeconfig(&machine.paths.at(LOCAL_PATH)).ok()) else {
         return Probe::Refused;
     };
     let answer = tokio::time::timeout(TIMEOUT, client.get_text("/readyz")).await;

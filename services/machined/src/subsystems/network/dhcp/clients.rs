@@ -4,13 +4,13 @@ use daemon::task;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 
-use super::{Binding, Change, Port, socket};
+use super::{Binding, Change, DhcpLink, socket};
 
-/// One DHCP client for each [`Port`], which is a link and an IP version. Dropping this value stops all clients, without
-/// releasing their leases.
+/// One DHCP client for each [`DhcpLink`], which is a link and an IP version. Dropping this value stops all clients,
+/// without releasing their leases.
 pub(crate) struct Clients {
     tasks: JoinSet<()>,
-    running: Vec<(Port, AbortHandle)>,
+    running: Vec<(DhcpLink, AbortHandle)>,
     sender: mpsc::UnboundedSender<Change>,
     changes: mpsc::UnboundedReceiver<Change>,
 }
@@ -21,20 +21,20 @@ impl Clients {
         Self { tasks: JoinSet::new(), running: Vec::new(), sender, changes }
     }
 
-    /// Starts and stops clients, so that exactly the `ports` have one. A new client resumes its lease from `bindings`.
-    pub(crate) fn run_only(&mut self, ports: &[Port], bindings: &[Binding]) {
+    /// Starts and stops clients, so that exactly the `links` have one. A new client resumes its lease from `bindings`.
+    pub(crate) fn run_only(&mut self, links: &[DhcpLink], bindings: &[Binding]) {
         // Reap the tasks that were aborted earlier.
         while self.tasks.try_join_next().is_some() {}
-        for (_, task) in self.running.extract_if(.., |(port, _)| !ports.contains(port)) {
+        for (_, task) in self.running.extract_if(.., |(link, _)| !links.contains(link)) {
             task.abort();
         }
-        for port in ports {
-            if self.running.iter().all(|(running, _)| running != port) {
-                let held = bindings.iter().find(|binding| binding.port == *port).cloned();
+        for link in links {
+            if self.running.iter().all(|(running, _)| running != link) {
+                let held = bindings.iter().find(|binding| binding.link == *link).cloned();
                 let task = self
                     .tasks
-                    .spawn(task::lasting("DHCP client", socket::run(port.clone(), held, self.sender.clone())));
-                self.running.push((port.clone(), task));
+                    .spawn(task::lasting("DHCP client", socket::run(link.clone(), held, self.sender.clone())));
+                self.running.push((link.clone(), task));
             }
         }
     }

@@ -29,7 +29,7 @@ const NO_DELAY: Millis = 0;
 
 /// The link and the IP version for which a client runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Port {
+pub(crate) struct DhcpLink {
     pub(crate) name: String,
     /// The interface index.
     pub(crate) interface: u32,
@@ -65,7 +65,8 @@ pub(crate) struct Lease {
 /// A lease that a client holds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Binding {
-    pub(crate) port: Port,
+    #[serde(rename = "port")]
+    pub(crate) link: DhcpLink,
     pub(crate) lease: Lease,
     /// The time at which the lease was acquired or last renewed.
     pub(crate) since: Millis,
@@ -74,17 +75,17 @@ pub(crate) struct Binding {
 #[derive(Debug)]
 pub(crate) enum Change {
     Bound(Box<Binding>),
-    Lost(Port),
+    Lost(DhcpLink),
 }
 
 impl Change {
     pub(crate) fn apply(self, bindings: &mut Vec<Binding>) {
         match self {
-            Change::Bound(new) => match bindings.iter_mut().find(|old| old.port == new.port) {
+            Change::Bound(new) => match bindings.iter_mut().find(|old| old.link == new.link) {
                 Some(old) => *old = *new,
                 None => bindings.push(*new),
             },
-            Change::Lost(port) => bindings.retain(|binding| binding.port != port),
+            Change::Lost(link) => bindings.retain(|binding| binding.link != link),
         }
     }
 }

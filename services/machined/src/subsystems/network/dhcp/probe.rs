@@ -9,7 +9,7 @@ use linux::packet::{self, FrameFilter};
 use netlink::frames::{self, Mac};
 use tokio::net::UdpSocket;
 
-use super::Port;
+use super::DhcpLink;
 use crate::host::blocking::NETWORK;
 use crate::subsystems::network::snapshot::mac_text;
 
@@ -22,35 +22,35 @@ const ETHER_TYPE_IPV6: u16 = 0x86dd;
 
 /// Returns true if another host answers for the address. If the check itself fails, the address counts as free, so that
 /// the machine still gets an address.
-pub(super) async fn is_in_use(port: &Port, address: IpAddr) -> bool {
-    match find_owner(port, address).await {
+pub(super) async fn is_in_use(link: &DhcpLink, address: IpAddr) -> bool {
+    match find_owner(link, address).await {
         Ok(Some(owner)) => {
-            tracing::warn!("{}: declining the DHCP lease of {address}, which {} uses", port.name, mac_text(&owner));
+            tracing::warn!("{}: declining the DHCP lease of {address}, which {} uses", link.name, mac_text(&owner));
             true
         }
         Ok(None) => false,
         Err(error) => {
-            tracing::warn!("{}: cannot check whether {address} is in use: {error}", port.name);
+            tracing::warn!("{}: cannot check whether {address} is in use: {error}", link.name);
             false
         }
     }
 }
 
 /// Returns the MAC address of the host that uses `address`. If there is none, announces the address as this machine's.
-async fn find_owner(port: &Port, address: IpAddr) -> io::Result<Option<Mac>> {
+async fn find_owner(link: &DhcpLink, address: IpAddr) -> io::Result<Option<Mac>> {
     let own_macs = NETWORK.run(own_macs).await?;
     let filter = if address.is_ipv4() { FrameFilter::Arp } else { FrameFilter::Type(ETHER_TYPE_IPV6) };
-    let socket = packet::open(port.interface, filter).map_err(io::Error::other)?;
+    let socket = packet::open(link.interface, filter).map_err(io::Error::other)?;
     // Tokio's UdpSocket works for any datagram socket as long as only send and recv are used.
     let socket = UdpSocket::from_std(socket.into())?;
     for _ in 0..PROBES {
-        socket.send(&frames::probe(address, port.mac)).await?;
+        socket.send(&frames::probe(address, link.mac)).await?;
         if let Ok(owner) = tokio::time::timeout(INTERVAL, next_claim(&socket, address, &own_macs)).await {
             return owner.map(Some);
         }
     }
     // Announce the address, since the neighbours' caches may still map it to its previous holder.
-    for frame in frames::announcement(address, port.mac) {
+    for frame in frames::announcement(address, link.mac) {
         socket.send(&frame).await?;
     }
     Ok(None)

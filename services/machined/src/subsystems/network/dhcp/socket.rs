@@ -13,29 +13,29 @@ use tokio::net::UdpSocket;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::{
-    Action, Binding, Change, Client, Event, Identity, Incoming, Millis, Outgoing, Port, Version, probe, v4, v6,
+    Action, Binding, Change, Client, DhcpLink, Event, Identity, Incoming, Millis, Outgoing, Version, probe, v4, v6,
 };
 
-/// Runs a client until `changes` closes, and restarts it after I/O errors. `port` names the interface and the IP
+/// Runs a client until `changes` closes, and restarts it after I/O errors. `link` names the interface and the IP
 /// version, and `held` is a lease to resume.
-pub(super) async fn run(port: Port, mut held: Option<Binding>, changes: UnboundedSender<Change>) {
+pub(super) async fn run(link: DhcpLink, mut held: Option<Binding>, changes: UnboundedSender<Change>) {
     let mut backoff = crate::host::retry::RETRY;
-    while let Err(error) = serve(&port, &mut held, &changes).await {
-        tracing::error!("DHCP on {}: {error}", port.name);
+    while let Err(error) = serve(&link, &mut held, &changes).await {
+        tracing::error!("DHCP on {}: {error}", link.name);
         tokio::time::sleep(backoff.next_delay()).await;
     }
 }
 
 /// Runs the client until `changes` closes or an I/O error occurs. `held` tracks the current lease, so that the next
 /// call can resume it.
-async fn serve(port: &Port, held: &mut Option<Binding>, changes: &UnboundedSender<Change>) -> io::Result<()> {
-    let socket = open(port)?;
-    let mut exchange = Exchange { identity: Identity { mac: port.mac, xid: 0 }, last: None, since: 0 };
+async fn serve(link: &DhcpLink, held: &mut Option<Binding>, changes: &UnboundedSender<Change>) -> io::Result<()> {
+    let socket = open(link)?;
+    let mut exchange = Exchange { identity: Identity { mac: link.mac, xid: 0 }, last: None, since: 0 };
     let (mut client, mut actions) = match held.clone() {
         Some(held) => Client::resume(held.lease, held.since, now()?),
         None => Client::start(now()?),
     };
-    let decode = match port.version {
+    let decode = match link.version {
         Version::V4 => v4::decode,
         Version::V6 => v6::decode,
     };
@@ -44,23 +44,23 @@ async fn serve(port: &Port, held: &mut Option<Binding>, changes: &UnboundedSende
         for action in std::mem::take(&mut actions) {
             let change = match action {
                 Action::Send(message) => {
-                    exchange.send(&socket, port, message, now()?).await;
+                    exchange.send(&socket, link, message, now()?).await;
                     continue;
                 }
                 Action::Probe(address) => {
-                    let is_in_use = probe::is_in_use(port, address).await;
+                    let is_in_use = probe::is_in_use(link, address).await;
                     actions = client.step(Event::Probed { is_in_use }, now()?);
                     continue;
                 }
                 Action::Configure(lease) => {
-                    tracing::info!("{}: DHCP lease of {} for {} s", port.name, lease.address, lease.lifetime);
-                    let binding = held.insert(Binding { port: port.clone(), lease: *lease, since: now()? });
+                    tracing::info!("{}: DHCP lease of {} for {} s", link.name, lease.address, lease.lifetime);
+                    let binding = held.insert(Binding { link: link.clone(), lease: *lease, since: now()? });
                     Change::Bound(Box::new(binding.clone()))
                 }
                 Action::Deconfigure(lease) => {
-                    tracing::warn!("{}: lost the DHCP lease of {}", port.name, lease.address);
+                    tracing::warn!("{}: lost the DHCP lease of {}", link.name, lease.address);
                     *held = None;
-                    Change::Lost(port.clone())
+                    Change::Lost(link.clone())
                 }
             };
             // The lease has changed, so the exchange is over.
@@ -87,7 +87,7 @@ async fn serve(port: &Port, held: &mut Option<Binding>, changes: &UnboundedSende
             // Warn only if a request was pending. A Decline is not a request, although a DHCPv6 server's reply to it is
             // decoded as a Nak.
             if !matches!(rejected, None | Some(Outgoing::Decline { .. })) {
-                tracing::warn!("{}: the DHCP server refuses the address, or grants a lease of zero seconds", port.name);
+                tracing::warn!("{}: the DHCP server refuses the address, or grants a lease of zero seconds", link.name);
             }
         }
         actions = client.step(event, now()?);
@@ -100,8 +100,8 @@ fn now() -> io::Result<Millis> {
     Ok(uptime.as_millis().try_into().unwrap_or(Millis::MAX))
 }
 
-fn open(port: &Port) -> io::Result<UdpSocket> {
-    let address = match port.version {
+fn open(link: &DhcpLink) -> io::Result<UdpSocket> {
+    let address = match link.version {
         Version::V4 => SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), dhcproto::v4::CLIENT_PORT),
         Version::V6 => SocketAddr::new(IpAddr::V6(Ipv6Addr::UNSPECIFIED), dhcproto::v6::CLIENT_PORT),
     };
@@ -109,7 +109,7 @@ fn open(port: &Port) -> io::Result<UdpSocket> {
     // The clients of all interfaces bind the same UDP port.
     socket.set_reuse_address(true)?;
     socket.set_broadcast(true)?;
-    socket.bind_device(Some(port.name.as_bytes()))?;
+    socket.bind_device(Some(link.name.as_bytes()))?;
     socket.bind(&address.into())?;
     UdpSocket::from_std(socket.into())
 }
@@ -125,17 +125,17 @@ struct Exchange {
 
 impl Exchange {
     /// Sends a message. An error, such as a link-local address that is not usable yet, is treated like packet loss.
-    async fn send(&mut self, socket: &UdpSocket, port: &Port, message: Outgoing, now: Millis) {
+    async fn send(&mut self, socket: &UdpSocket, link: &DhcpLink, message: Outgoing, now: Millis) {
         // In DHCPv4, the request that accepts an offer (`Select`) keeps the transaction ID of the Discover.
-        let continues = port.version == Version::V4 && matches!(message, Outgoing::Select { .. });
+        let continues = link.version == Version::V4 && matches!(message, Outgoing::Select { .. });
         let is_retransmission = self.last.as_ref() == Some(&message);
         if !is_retransmission && !continues {
             self.identity.xid = rand::random();
             self.since = now;
         }
-        let (packet, to) = match port.version {
+        let (packet, to) = match link.version {
             Version::V4 => (v4::encode(&message, self.identity), v4::destination(&message)),
-            Version::V6 => (v6::encode(&message, self.identity, now - self.since), v6::destination(port.interface)),
+            Version::V6 => (v6::encode(&message, self.identity, now - self.since), v6::destination(link.interface)),
         };
         self.last = Some(message);
         if let Some(packet) = packet

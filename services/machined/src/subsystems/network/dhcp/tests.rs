@@ -117,15 +117,18 @@ fn a_resumed_lease_stays_unless_it_has_expired_or_a_server_objects() {
         let confirm = [Action::Send(Outgoing::Confirm { address: held.address.addr() })];
         let lost = [Action::Deconfigure(Box::new(held.clone())), Action::Send(Outgoing::Discover)];
         // The lease was acquired at time 0. It is still valid at 100 s, and has expired at 1000 s.
-        // `resume` returns the client (`.0`) and its first actions (`.1`).
         let resumed = || Client::resume(held.clone(), 0, 100_000);
-        assert_eq!(resumed().1, confirm);
-        assert_eq!(Client::resume(held.clone(), 0, 1_000_000).1, lost);
-        assert_eq!(resumed().0.step(Event::Received(Incoming::Nak), 100_001), lost);
-        let renewed = resumed().0.step(Event::Received(Incoming::Ack(held.clone())), 100_001);
+        let (_, actions_while_valid) = resumed();
+        assert_eq!(actions_while_valid, confirm);
+        let (_, actions_after_expiry) = Client::resume(held.clone(), 0, 1_000_000);
+        assert_eq!(actions_after_expiry, lost);
+        let (mut rejected, _) = resumed();
+        assert_eq!(rejected.step(Event::Received(Incoming::Nak), 100_001), lost);
+        let (mut acknowledged, _) = resumed();
+        let renewed = acknowledged.step(Event::Received(Incoming::Ack(held.clone())), 100_001);
         assert_eq!(renewed, [Action::Configure(Box::new(held.clone()))]);
         // If no server answers, the client asks three more times, and then keeps the lease.
-        let mut unanswered = resumed().0;
+        let (mut unanswered, _) = resumed();
         for _ in 0..3 {
             assert_eq!(unanswered.step(Event::Timer, unanswered.deadline()), confirm);
         }

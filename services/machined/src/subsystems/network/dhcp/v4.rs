@@ -124,15 +124,21 @@ pub(super) fn decode(packet: &[u8], identity: Identity) -> Option<Incoming> {
     }
 }
 
-/// Decodes each option separately, after joining its parts (RFC 3396). dhcproto alone would stop at the first option
-/// that it cannot decode, and would miss the options in overloaded fields.
+/// Decodes each option separately, because dhcproto alone would stop at the first option that it cannot decode, and
+/// would miss the options in overloaded fields. A long option is split into several parts with the same code, which are
+/// joined first (RFC 3396).
 fn options(packet: &[u8]) -> impl Iterator<Item = DhcpOption> {
     let overload = parts(&packet[OPTIONS..]).find(|part| part[0] == u8::from(OptionCode::OptionOverload));
     // The option's value follows its code and length bytes.
     let bits = overload.and_then(|part| part.get(2).copied()).unwrap_or(0);
-    let further = OVERLOADED.into_iter().filter(|(bit, _)| bits & bit != 0).map(|(_, field)| &packet[field]);
+    let mut fields = vec![&packet[OPTIONS..]];
+    for (bit, range) in OVERLOADED {
+        if bits & bit != 0 {
+            fields.push(&packet[range]);
+        }
+    }
     let mut by_code = BTreeMap::<u8, Vec<u8>>::new();
-    for part in parts(&packet[OPTIONS..]).chain(further.flat_map(parts)) {
+    for part in fields.into_iter().flat_map(parts) {
         // Each part keeps its code and length bytes, because dhcproto joins adjacent parts with the same code.
         by_code.entry(part[0]).or_default().extend(part);
     }
@@ -210,10 +216,13 @@ fn routes(message: &Message) -> Vec<(Ipv4Net, Ipv4Addr)> {
     if let Some(DhcpOption::ClasslessStaticRoute(list)) = message.opts().get(OptionCode::ClasslessStaticRoute) {
         return list.iter().map(|(net, gateway)| (*net, *gateway)).collect();
     }
-    match message.opts().get(OptionCode::Router) {
-        Some(DhcpOption::Router(routers)) => routers.first().map(|r| (Ipv4Net::default(), *r)).into_iter().collect(),
-        _ => Vec::new(),
+    if let Some(DhcpOption::Router(routers)) = message.opts().get(OptionCode::Router)
+        && let Some(router) = routers.first()
+    {
+        // The default of `Ipv4Net` is 0.0.0.0/0, so this is the default route.
+        return vec![(Ipv4Net::default(), *router)];
     }
+    Vec::new()
 }
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! Plans DHCP clients, addresses and routes.
 //!
 //! The planner compares the configuration with `snapshot`, the kernel's state, and with `old`, the record of what
-//! machined has configured so far. A *managed* link is one that exists and that the configuration refers to. A `Port`
-//! is a link with a DHCP version, and a *binding* is the lease that a port holds.
+//! machined has configured so far. A *managed* link is one that exists and that the configuration refers to. A
+//! *binding* pairs a DHCP lease with the link and the protocol (DHCPv4 or DHCPv6) for which it was acquired.
 
 use std::net::IpAddr;
 
@@ -10,7 +10,7 @@ use ipnet::IpNet;
 use netlink::Route;
 
 use super::{Managed, Planner, Step};
-use crate::subsystems::network::dhcp::{Lease, Port, Version};
+use crate::subsystems::network::dhcp::{DhcpLink, Lease, Version};
 use crate::subsystems::network::problem::Problem;
 
 /// The metric that the kernel assigns to an IPv6 route that specifies no metric.
@@ -20,7 +20,7 @@ impl Planner<'_> {
     /// Keeps the leases of links that still use DHCP. A client runs only while its link has a carrier, so that a new
     /// client asks for a lease as soon as the carrier appears.
     pub(super) fn keep_leases(&mut self, managed: &[Managed<'_>]) {
-        let mut ports = Vec::new();
+        let mut dhcp_links = Vec::new();
         for (link, wanted) in managed {
             let dhcp = wanted.settings.dhcp;
             for (version, is_enabled) in [(Version::V4, dhcp.ipv4), (Version::V6, dhcp.ipv6)] {
@@ -32,24 +32,24 @@ impl Planner<'_> {
                     self.plan.problems.push(Problem::Refused { link: link.name.clone(), reason });
                     continue;
                 };
-                let port = Port { name: link.name.clone(), interface: link.index, mac, version };
+                let dhcp_link = DhcpLink { name: link.name.clone(), interface: link.index, mac, version };
                 if link.carrier {
-                    self.plan.clients.push(port.clone());
+                    self.plan.clients.push(dhcp_link.clone());
                 }
-                ports.push(port);
+                dhcp_links.push(dhcp_link);
             }
         }
         // The leases are kept in the order of the links, since the first lease provides the node IP. The node IP thus
         // stays on its link when a lease is lost and acquired again.
-        let held = |port: &Port| self.old.bindings.iter().find(|binding| binding.port == *port).cloned();
-        self.plan.record.bindings = ports.iter().filter_map(held).collect();
+        let held = |link: &DhcpLink| self.old.bindings.iter().find(|binding| binding.link == *link).cloned();
+        self.plan.record.bindings = dhcp_links.iter().filter_map(held).collect();
     }
 
     pub(super) fn configure_addresses(&mut self, managed: &[Managed<'_>]) {
         let snapshot = self.snapshot;
         let old = self.old;
         let fixed = managed.iter().flat_map(|(link, w)| w.settings.addresses.iter().map(|net| (link.index, *net)));
-        let leased = self.plan.record.bindings.iter().map(|binding| (binding.port.interface, binding.lease.address));
+        let leased = self.plan.record.bindings.iter().map(|binding| (binding.link.interface, binding.lease.address));
         let wanted: Vec<(u32, IpNet)> = fixed.chain(leased).collect();
         // An address stays in the record until it is gone from the kernel, so that a failed deletion is retried.
         for &(index, address) in old.addresses.iter().filter(|a| !wanted.contains(a) && snapshot.has_address(**a)) {
@@ -105,7 +105,7 @@ impl Planner<'_> {
             metric: if metric == 0 && destination.addr().is_ipv6() { IPV6_DEFAULT_METRIC } else { metric },
         };
         let fixed = settings.routes.iter().map(|r| route(r.network, r.gateway, r.source, r.metric));
-        let leases = self.plan.record.bindings.iter().filter(|binding| binding.port.interface == link.index);
+        let leases = self.plan.record.bindings.iter().filter(|binding| binding.link.interface == link.index);
         let leased = leases.flat_map(|binding| leased_routes(&binding.lease));
         let leased = leased.map(|(network, gateway)| route(network, gateway, None, settings.dhcp.route_metric));
         fixed.filter(|route| !self.is_premature(route, managed)).chain(leased).collect()

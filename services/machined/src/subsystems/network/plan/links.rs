@@ -49,18 +49,18 @@ impl<'a> Planner<'a> {
         let old = self.old;
         for link in &snapshot.links {
             if managed.iter().all(|(other, _)| other.index != link.index) && !old.created.contains_key(&link.name) {
-                self.mtu(link, None);
+                self.plan_mtu(link, None);
                 let wants_slaac = false;
-                self.slaac(link, wants_slaac);
+                self.plan_slaac(link, wants_slaac);
                 self.bring_down(link);
             }
         }
         for &(link, wanted) in managed {
-            self.mtu(link, self.wanted_mtu(link, wanted));
-            self.slaac(link, wanted.settings.slaac);
+            self.plan_mtu(link, self.wanted_mtu(link, wanted));
+            self.plan_slaac(link, wanted.settings.slaac);
             self.bring_up(link, wanted, managed);
             match wanted.create {
-                Some(VirtualLink::Bond { .. }) => self.primary(link, wanted),
+                Some(VirtualLink::Bond { .. }) => self.plan_primary(link, wanted),
                 Some(VirtualLink::Bridge { .. }) => self.pin_address(link, wanted),
                 _ => {}
             }
@@ -128,7 +128,7 @@ impl<'a> Planner<'a> {
 
     /// Returns the configured MTU, or else the MTU from a DHCP lease, or else for a VLAN the MTU of its parent.
     fn wanted_mtu(&self, link: &Link, wanted: &DesiredLink) -> Option<u32> {
-        let mut bindings = self.plan.record.bindings.iter().filter(|binding| binding.port.interface == link.index);
+        let mut bindings = self.plan.record.bindings.iter().filter(|binding| binding.link.interface == link.index);
         let parent = match wanted.create {
             Some(VirtualLink::Vlan { parent, .. }) => self.snapshot.link(parent),
             _ => None,
@@ -138,7 +138,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Sets the MTU, or restores the original one if none is wanted.
-    fn mtu(&mut self, link: &Link, wanted: Option<u32>) {
+    fn plan_mtu(&mut self, link: &Link, wanted: Option<u32>) {
         let original = self.old.original_mtus.get(&link.index).copied();
         // A bond sets the MTU of its members itself.
         let is_in_bond = self.master(link).is_some_and(|master| master.kind.as_deref() == Some("bond"));
@@ -155,7 +155,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Switches SLAAC on if it is wanted. Switches it off only if machined had switched it on.
-    fn slaac(&mut self, link: &Link, wanted: bool) {
+    fn plan_slaac(&mut self, link: &Link, wanted: bool) {
         let Some(&is_on) = self.snapshot.slaac.get(&link.index) else { return };
         let must_switch_on = wanted && !is_on;
         let was_switched_on_by_us = is_on && self.old.slaac.contains(&link.index);
@@ -168,7 +168,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Sets the primary member of a bond, once that link has joined the bond.
-    fn primary(&mut self, bond: &Link, wanted: &DesiredLink) {
+    fn plan_primary(&mut self, bond: &Link, wanted: &DesiredLink) {
         if let Some(primary) = &wanted.primary
             && !wanted.members.contains(primary)
         {

@@ -11,7 +11,7 @@ use ipnet::IpNet;
 use machine_config::network::Interface;
 use netlink::{Link, Route, VirtualLink};
 
-use super::dhcp::Port;
+use super::dhcp::DhcpLink;
 use super::problem::Problem;
 use super::record::Record;
 use super::select::{DesiredLink, select};
@@ -28,7 +28,7 @@ pub(super) struct Plan {
     /// The wanted addresses that are already present in the kernel. Static addresses come before leased ones.
     pub(super) addresses: Vec<IpNet>,
     /// The DHCP clients that should run.
-    pub(super) clients: Vec<Port>,
+    pub(super) clients: Vec<DhcpLink>,
     pub(super) problems: Vec<Problem>,
 }
 

@@ -97,7 +97,7 @@ impl Model {
     fn lease(&mut self, plan: &Plan, address: &str) {
         let routes = vec![("0.0.0.0/0".parse().unwrap(), "10.0.0.1".parse().unwrap())];
         let lease = Lease { address: address.parse().unwrap(), routes, ..Lease::default() };
-        let bindings = plan.clients.iter().map(|port| Binding { port: port.clone(), lease: lease.clone(), since: 0 });
+        let bindings = plan.clients.iter().map(|link| Binding { link: link.clone(), lease: lease.clone(), since: 0 });
         self.record.bindings = bindings.collect();
     }
 }

@@ -141,7 +141,7 @@ fn disturb(host: &mut Host, erase_requests: &mut u32, random: &mut SmallRng) {
             *erase_requests += 1;
             machine.spec.erase = Some(format!("disk#{erase_requests}"));
             host.may_be_erased = !host.is_configured;
-            host.is_retired = host.is_configured;
+            host.is_off_limits = host.is_configured;
         }
         // A GitOps tool goes back to an earlier commit, which restores an old erase request or removes the request.
         26..30 if !is_pending => {
@@ -153,8 +153,8 @@ fn disturb(host: &mut Host, erase_requests: &mut u32, random: &mut SmallRng) {
             host.has_node = false;
             host.is_configured = false;
             host.may_be_erased = false;
-            // Provisioning must not touch a retired server until a new erase request is made.
-            host.is_retired = true;
+            // Provisioning must not touch this server until a new erase request is made.
+            host.is_off_limits = true;
             host.is_in_maintenance = true;
             host.boots += 1;
             host.contents = if event == 30 { DATA } else { BLANK };
@@ -196,7 +196,7 @@ fn check_outcome(hosts: &[Host]) {
             continue;
         }
         let is_protected =
-            host.is_retired || (machine.status.reason == "DiskHasData" && machine.pending_erase_request().is_none());
+            host.is_off_limits || (machine.status.reason == "DiskHasData" && machine.pending_erase_request().is_none());
         let has_joined = host.has_node && machine.status.step == ProvisioningStep::Provisioned && !host.has_token;
         assert!(has_joined || (is_protected && !host.is_configured), "stuck: {host:?}");
     }

@@ -46,7 +46,7 @@ pub(super) struct Host {
     /// True if the administrator has asked to erase the data that is on the disk now.
     pub(super) may_be_erased: bool,
     /// True if the server has had a Node, and no erase request has been made since. It must then not be touched.
-    pub(super) is_retired: bool,
+    pub(super) is_off_limits: bool,
     pub(super) erasures: u32,
 }
 
@@ -81,7 +81,7 @@ impl World {
             // The acceptance may have been withdrawn during the one tick that the request took.
             let previous_tick = self.tick.get() - 1;
             assert!(host.accepted_at.is_some_and(|tick| tick >= previous_tick), "not accepted: {host:?}");
-            assert!(!host.is_retired && !host.has_node, "called a server that has had a Node: {host:?}");
+            assert!(!host.is_off_limits && !host.has_node, "called a server that has had a Node: {host:?}");
             act(host);
         }
         futures_util::pending!();
