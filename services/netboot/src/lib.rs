@@ -37,16 +37,16 @@ struct Flags {
     /// This machine's addresses in the cluster
     #[arg(long)]
     node_ip: Vec<IpAddr>,
-    /// The link to serve, by default that of the node IP
+    /// The network interface to serve. The default is the interface that has a node IP
     #[arg(long)]
     link: Option<String>,
     /// The source address of a DHCP relay whose requests are answered
     #[arg(long)]
     relay: Vec<Ipv4Addr>,
-    /// Names the image, and whom to answer
+    /// Path to the JSON file that names the boot image and the machines to answer
     #[arg(long, default_value = CLIENTS_FILE)]
     clients_file: PathBuf,
-    /// Records who has asked
+    /// Path to the JSON file in which the server records the machines that have asked to boot
     #[arg(long, default_value = STATUS_FILE)]
     status_file: PathBuf,
 }

@@ -144,7 +144,7 @@ impl State {
         match self.open_in_slot(path, peer).await {
             Ok(image) => Some(image),
             Err(error) => {
-                self.update(|table| table.failed(mac, error.to_string()));
+                self.update(|table| table.record_error(mac, error.to_string()));
                 None
             }
         }
@@ -171,8 +171,8 @@ impl State {
     /// Runs a transfer with a timeout, and records its result for the client.
     pub async fn transfer(&self, mac: &str, protocol: &str, work: impl Future<Output = io::Result<()>>) {
         match with_timeout(TRANSFER_TIMEOUT, work).await {
-            Ok(()) => self.update(|table| table.loaded(mac)),
-            Err(error) => self.update(|table| table.failed(mac, format!("{protocol}: {error}"))),
+            Ok(()) => self.update(|table| table.record_download(mac)),
+            Err(error) => self.update(|table| table.record_error(mac, format!("{protocol}: {error}"))),
         }
     }
 }

@@ -84,7 +84,7 @@ impl Table {
     }
 
     /// Records that a client has downloaded the whole image.
-    pub fn loaded(&mut self, mac: &str) {
+    pub fn record_download(&mut self, mac: &str) {
         let client = self.entry(mac);
         client.progress = Progress::Loaded;
         client.error = None;
@@ -92,7 +92,7 @@ impl Table {
 
     /// Records an error for a client that has an offer. Errors are ignored once the client has loaded the image,
     /// because an abandoned transfer can fail after a later transfer has succeeded.
-    pub fn failed(&mut self, mac: &str, error: String) {
+    pub fn record_error(&mut self, mac: &str, error: String) {
         if let Some(client) = self.clients.get_mut(mac)
             && client.progress == Progress::Offered
         {

@@ -47,7 +47,7 @@ impl Lab {
     async fn new() -> Lab {
         let (directory, (trigger, shutdown)) = (TempDir::new().unwrap(), Shutdown::pair());
         let path = |name: &str| directory.path().join(name);
-        let [clients, status] = ["clients", "status"].map(|value| format!("--{value}-file={}", path(value).display()));
+        let [clients, status] = ["clients", "status"].map(|name| format!("--{name}-file={}", path(name).display()));
         let args = vec!["netboot".to_owned(), "--node-ip=10.9.0.1".to_owned(), clients, status];
         let has_discovery = false;
         let settings = Clients { image: path("image"), ..table(has_discovery).settings.unwrap() };
@@ -59,18 +59,18 @@ impl Lab {
             tokio::runtime::Runtime::new().unwrap().block_on(crate::run(args, shutdown))
         });
         let lab = Lab { directory, server: thread.recv().unwrap(), _running: trigger };
-        lab.until(|status| status.error.as_ref().is_some_and(|value| value.contains("netboot.link"))).await;
-        lab.plug().await;
+        lab.until(|status| status.error.as_ref().is_some_and(|error| error.contains("netboot.link"))).await;
+        lab.create_link().await;
         let json = serde_json::to_vec(&settings).unwrap();
         write_atomic(&lab.directory.path().join("clients"), &json, WriteOptions::PRIVATE).unwrap();
-        lab.until(|status| status.error.as_ref().is_some_and(|value| value.contains("image: No such file"))).await;
+        lab.until(|status| status.error.as_ref().is_some_and(|error| error.contains("image: No such file"))).await;
         // With a block size of 8 bytes, the image has more than 65,536 blocks, so TFTP's block numbers wrap around.
         lab.sh("head -c 530000 /dev/urandom >image").await;
         lab
     }
 
     /// Connects the server (10.9.0.1) and the test (10.9.0.2) with a veth pair.
-    async fn plug(&self) {
+    async fn create_link(&self) {
         let (server, up) = (self.server, "ip link set lo up; ip link set eth0 up; ip address add dev eth0");
         self.sh(&format!("ip link add eth0 type veth peer eth0 netns {server}; {up} 10.9.0.2/24")).await;
         self.sh(&format!("nsenter -n -t {server} sh -ec '{up} 10.9.0.1/24'; ip route add default dev eth0")).await;
@@ -98,8 +98,11 @@ impl Lab {
 
     /// Waits until the status of the client [`MAC`] has this progress and no error.
     async fn reaches(&self, progress: Progress) {
-        self.until(|all| all.clients.get(MAC).is_some_and(|value| value.progress == progress && value.error.is_none()))
-            .await;
+        self.until(|status| {
+            let Some(client) = status.clients.get(MAC) else { return false };
+            client.progress == progress && client.error.is_none()
+        })
+        .await;
     }
 }
 
@@ -125,7 +128,7 @@ async fn receive(socket: &UdpSocket, accepts: impl Fn(&[u8]) -> bool) -> (Vec<u8
 async fn ask(socket: &UdpSocket, request: &[u8], address: [u8; 4]) -> String {
     for _ in 0..DEADLINE.as_secs() {
         socket.send_to(request, "255.255.255.255:67").await.unwrap();
-        if let Ok((reply, _)) = timeout(Duration::from_secs(1), receive(socket, |value| value[16..20] == address)).await
+        if let Ok((reply, _)) = timeout(Duration::from_secs(1), receive(socket, |bytes| bytes[16..20] == address)).await
         {
             return String::from_utf8_lossy(Message::new(&reply).unwrap().fname()).into_owned();
         }
@@ -139,14 +142,14 @@ async fn curl_loads_by_tftp_with_an_address_from_dnsmasq() {
     let lab = Lab::new().await;
     // dnsmasq runs in the foreground without DNS, and has only 10.9.0.7 to lease.
     let flags = "-d -C /dev/null -p0 -K --no-ping --leasefile-ro --quiet-dhcp --dhcp-range=10.9.0.7,10.9.0.7";
-    let _site = Command::new("dnsmasq").args(flags.split(' ')).kill_on_drop(true).spawn().unwrap();
+    let _dnsmasq = Command::new("dnsmasq").args(flags.split(' ')).kill_on_drop(true).spawn().unwrap();
     // The same broadcast gets two offers: the boot file from the server, and an address from dnsmasq.
     let (socket, discover) = (client(68).await, packet(MessageType::Discover, &[PXE, AMD64]));
     let file = ask(&socket, &discover, NO_ADDRESS).await;
     ask(&socket, &discover, [10, 9, 0, 7]).await;
     let request = packet(MessageType::Request, &[PXE, AMD64, (REQUESTED_ADDRESS, &[10, 9, 0, 7])]);
     socket.send_to(&request, "255.255.255.255:67").await.unwrap();
-    lab.until(|status| status.clients.get(MAC).is_some_and(|value| value.address == Some([10, 9, 0, 7].into()))).await;
+    lab.until(|status| status.clients.get(MAC).is_some_and(|entry| entry.address == Some([10, 9, 0, 7].into()))).await;
     let curl = format!("curl -sS tftp://10.9.0.1/{file}");
     // The test still has 10.9.0.2 instead of the requested 10.9.0.7. Exit code 68 of curl means "file not found".
     assert_eq!(lab.sh(&format!("{curl} || echo $?")).await, "68\n", "another address must find no file");
@@ -170,7 +173,7 @@ async fn curl_loads_by_tftp_with_an_address_from_dnsmasq() {
 async fn curl_loads_by_http_after_the_link_is_replaced() {
     let lab = Lab::new().await;
     lab.sh("ip link delete eth0").await;
-    lab.plug().await;
+    lab.create_link().await;
     let url = ask(&client(68).await, &packet(MessageType::Discover, &[HTTP, AMD64_HTTP]), NO_ADDRESS).await;
     let head = lab.sh(&format!("curl -sSI {url}")).await;
     assert!(head.contains("200 OK\r\nContent-Type: application/efi\r\nContent-Length: 530000\r\n"), "{head}");
@@ -194,7 +197,7 @@ async fn a_window_resumes_after_a_loss_and_only_a_real_failure_is_reported() {
     // Sends a read request, and returns the address from which the server runs the transfer.
     let open = async |options: &str| {
         socket.send_to(&read(&format!("{file} octet {options}")), "10.9.0.1:69").await.unwrap();
-        receive(&socket, |value| value[1] == TFTP_OPTION_ACK).await.1
+        receive(&socket, |bytes| bytes[1] == TFTP_OPTION_ACK).await.1
     };
     // Like firmware, ask only for the size and then abort with error 8. This must not be reported as a failure.
     socket.send_to(&[0, TFTP_ERROR, 0, 8, 0], open("tsize 0").await).await.unwrap();
@@ -205,7 +208,7 @@ async fn a_window_resumes_after_a_loss_and_only_a_real_failure_is_reported() {
         socket.send_to(&[0, TFTP_ACK, 0, ack], server).await.unwrap();
         for block in blocks {
             // Byte 3 is the low byte of the block number. A packet has 4 bytes of header and 1468 of data.
-            assert_eq!(receive(&socket, |value| value[3] == block).await.0.len(), 1472);
+            assert_eq!(receive(&socket, |bytes| bytes[3] == block).await.0.len(), 1472);
         }
     }
     lab.reaches(Progress::Offered).await;

@@ -60,8 +60,8 @@ struct Flags {
     /// Path to a kubeconfig file with the identity of the node.
     #[arg(long, default_value = "/etc/kubernetes/kubelet.conf")]
     kubeconfig: PathBuf,
-    /// Path to a kubeconfig file with which this process reads the control plane's pages, and sends the alerts of the
-    /// whole cluster if it is elected.
+    /// Path to a kubeconfig file for scraping the control plane's metrics. The elected leader also uses it to send the
+    /// alerts of the whole cluster.
     #[arg(long)]
     controller_kubeconfig: Option<PathBuf>,
     /// Name of the Node that this process runs on.
@@ -81,10 +81,11 @@ struct Flags {
     config: Option<PathBuf>,
     #[arg(long, default_value = telemetry_api::DATA_DIRECTORY)]
     data_dir: PathBuf,
-    /// Remove all that is kept on this node, and on a control plane the objects in the cluster, and exit.
+    /// Delete this service's data on the node, and exit. With --controller-kubeconfig, also delete its Lease and
+    /// ConfigMap.
     #[arg(long)]
     cleanup: bool,
-    /// Do nothing but ship logs, which needs no credentials of the cluster.
+    /// Only collect and ship logs. This needs no cluster credentials.
     #[arg(long)]
     only_logs: bool,
 }

@@ -87,7 +87,7 @@ impl Binder {
     }
 
     /// Returns true if no address waits for an interface.
-    pub fn is_empty(&self) -> bool {
+    pub fn is_all_bound(&self) -> bool {
         self.new.is_empty() && self.unbound.is_empty()
     }
 

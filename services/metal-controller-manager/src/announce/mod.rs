@@ -153,7 +153,7 @@ impl Announcer {
     }
 
     async fn bind_addresses(&self) -> Result<(), Error> {
-        let is_idle = self.binder.lock().is_empty() && self.candidate.borrow().bindings.is_empty();
+        let is_idle = self.binder.lock().is_all_bound() && self.candidate.borrow().bindings.is_empty();
         if is_idle {
             return Ok(());
         }

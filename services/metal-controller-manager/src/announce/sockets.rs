@@ -115,11 +115,13 @@ impl Sockets {
 }
 
 /// Holds a value whose destructor can wait for the kernel, and runs that destructor on a blocking thread.
-struct BackgroundDrop<T: Send + 'static>(Option<T>);
+struct BackgroundDrop<T: Send + 'static> {
+    value: Option<T>,
+}
 
 impl<T: Send + 'static> Drop for BackgroundDrop<T> {
     fn drop(&mut self) {
-        if let Some(value) = self.0.take()
+        if let Some(value) = self.value.take()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
             runtime.spawn_blocking(task::isolated_blocking(move || drop(value)));
@@ -129,17 +131,19 @@ impl<T: Send + 'static> Drop for BackgroundDrop<T> {
 
 /// A socket that a [`PacketSocket`] shares with its task. This cell is empty until the task has opened the socket.
 #[derive(Clone, Default)]
-struct SharedSocket(Arc<OnceLock<BackgroundDrop<UdpSocket>>>);
+struct SharedSocket {
+    cell: Arc<OnceLock<BackgroundDrop<UdpSocket>>>,
+}
 
 impl SharedSocket {
     fn get(&self) -> Option<&UdpSocket> {
-        self.0.get()?.0.as_ref()
+        self.cell.get()?.value.as_ref()
     }
 
     fn set(&self, descriptor: OwnedFd) -> io::Result<&UdpSocket> {
         // Tokio's UdpSocket works for any datagram socket as long as only send and recv are used.
         let socket = UdpSocket::from_std(std::net::UdpSocket::from(descriptor))?;
-        self.0.get_or_init(|| BackgroundDrop(Some(socket)));
+        self.cell.get_or_init(|| BackgroundDrop { value: Some(socket) });
         self.get().ok_or_else(|| io::ErrorKind::NotConnected.into())
     }
 }
@@ -233,16 +237,16 @@ async fn serve(
 async fn join_groups(interface: u32, mut addresses: watch::Receiver<BTreeSet<IpAddr>>) {
     // `MulticastGroups` owns a socket, and closing a socket waits for the kernel. If this task is aborted, the value
     // must therefore be dropped on a blocking thread.
-    let mut held = BackgroundDrop(None::<MulticastGroups>);
+    let mut held = BackgroundDrop { value: None::<MulticastGroups> };
     loop {
         let desired = addresses.borrow_and_update().clone();
-        let mut groups = held.0.take().unwrap_or_default();
+        let mut groups = held.value.take().unwrap_or_default();
         let (groups, result) = task::blocking(move || {
             let result = groups.set(interface, &desired);
             (groups, result)
         })
         .await;
-        held.0 = Some(groups);
+        held.value = Some(groups);
         if let Err(error) = result {
             warn!(%error, "failed to join a solicited-node multicast group");
             tokio::time::sleep(JOIN_RETRY_DELAY).await;

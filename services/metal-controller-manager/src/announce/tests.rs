@@ -187,7 +187,7 @@ fn bindings_follow_the_addresses_and_the_interfaces() {
     assert_eq!((bindings.len(), bindings[&far].index, binder.first_unbound()), (1, 2, Some(near)));
     let neither = [AddressChange { ip: near, is_servable: false }, AddressChange { ip: far, is_servable: false }];
     assert!(binder.apply(&neither, &mut bindings));
-    assert!(bindings.is_empty() && binder.is_empty());
+    assert!(bindings.is_empty() && binder.is_all_bound());
 }
 
 #[test]

@@ -108,7 +108,7 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// Records an address in the status of a Service.
+    /// Records that a Service has an address in its status.
     pub fn hold(&mut self, ip: IpAddr, service: &Arc<Service>, hold: Hold) {
         let holder = Holder { service: Arc::clone(service), hold };
         self.addresses.entry(ip).or_default().holders.insert(key_of(service), holder);

@@ -41,7 +41,8 @@ pub async fn serve(socket: UdpSocket, via: Via<'_>, server_address: Ipv4Addr, st
         if let Some(reply) = request.reply(kind, server_address)
             && let Err(error) = socket.send_to(&reply, to).await
         {
-            state.update(|table| table.failed(&request.mac, format!("cannot send the DHCP reply to {to}: {error}")));
+            let message = format!("cannot send the DHCP reply to {to}: {error}");
+            state.update(|table| table.record_error(&request.mac, message));
         }
     }
 }

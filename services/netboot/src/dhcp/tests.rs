@@ -121,7 +121,7 @@ fn port_4011_answers_only_a_client_that_got_an_offer_and_replies_to_its_source_p
 fn the_booted_system_gets_no_answer_but_its_address_is_noted() {
     let mut table = table(false);
     // The client has downloaded the image, so its further requests come from the booted system.
-    table.loaded(MAC);
+    table.record_download(MAC);
     assert_eq!(broadcast(&mut table, MessageType::Discover, &[]), None);
     // The last three are not valid client addresses, so 10.9.0.8 remains.
     for address in [[10, 9, 0, 7], [10, 9, 0, 8], [127, 0, 0, 1], [0; 4], [255; 4]] {

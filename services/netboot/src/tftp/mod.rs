@@ -12,7 +12,7 @@ use daemon::task;
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 
-use self::packet::{DATA, NOT_FOUND, Reply, Request, on_wire};
+use self::packet::{DATA, NOT_FOUND, Reply, Request, encode_block_number};
 use crate::link::Link;
 use crate::state::{Image, State, with_timeout};
 
@@ -109,7 +109,7 @@ impl Transfer {
         for number in window.clone() {
             let (offset, length) = self.request.extent(number, self.image.size);
             let block = &data[(offset - start) as usize..][..length];
-            self.socket.send(&[&DATA[..], &on_wire(number), block].concat()).await?;
+            self.socket.send(&[&DATA[..], &encode_block_number(number), block].concat()).await?;
         }
         let last = *window.end();
         let mut number = self.receive_ack(window).await?;

@@ -95,7 +95,9 @@ impl Reply {
     /// ACK after a loss, and sending a window for each copy would multiply the traffic.
     pub fn decode(packet: &[u8], mut in_flight: RangeInclusive<u64>) -> Option<Reply> {
         match *packet {
-            [0, ACK_OPCODE, high, low, ..] => in_flight.find(|number| on_wire(*number) == [high, low]).map(Reply::Ack),
+            [0, ACK_OPCODE, high, low, ..] => {
+                in_flight.find(|number| encode_block_number(*number) == [high, low]).map(Reply::Ack)
+            }
             [0, ERROR_OPCODE, high, low, ..] => Some(Reply::Error(u16::from_be_bytes([high, low]))),
             _ => None,
         }
@@ -103,7 +105,7 @@ impl Reply {
 }
 
 /// Encodes a block number in 16 bits, so block 65,535 is followed by block 0.
-pub fn on_wire(number: u64) -> [u8; 2] {
+pub fn encode_block_number(number: u64) -> [u8; 2] {
     (number as u16).to_be_bytes()
 }
 

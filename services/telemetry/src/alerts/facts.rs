@@ -86,7 +86,7 @@ impl Sample {
         self.labels.get(name).map_or("", String::as_str)
     }
 
-    /// Creates a finding with those labels of the series that `labels` names.
+    /// Creates a finding, and copies the labels listed in `labels` from this sample.
     pub fn finding(&self, labels: &[&str], description: impl Into<String>) -> Finding {
         Finding::new(&labels.iter().map(|name| (*name, self.label(name))).collect::<Vec<_>>(), description)
     }
@@ -167,8 +167,8 @@ fn counter_increase(points: &[(i64, f64)]) -> f64 {
     total
 }
 
-/// Returns a finding for each sample for which `describe` returns a description. The finding gets those of the sample's
-/// labels that `labels` names.
+/// Returns a finding for each sample for which `describe` returns a description. The labels listed in `labels` are
+/// copied from the sample to the finding.
 pub fn findings_for(
     samples: Option<Vec<Sample>>,
     labels: &[&str],

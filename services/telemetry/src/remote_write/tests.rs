@@ -62,7 +62,7 @@ struct Store {
 impl Store {
     /// Stores a request and returns the HTTP status. A sample that is out of order, a duplicate, or in a series named
     /// `poison` makes it reject the whole request.
-    fn take(&mut self, body: &[u8]) -> u16 {
+    fn ingest(&mut self, body: &[u8]) -> u16 {
         let request = WriteRequest::decode(&snap::raw::Decoder::new().decompress_vec(body).unwrap()[..]).unwrap();
         let mut new = HashMap::new();
         for TimeSeries { labels, samples } in &request.timeseries {
@@ -106,7 +106,7 @@ async fn answer(
     let body = request.collect().await.unwrap().to_bytes();
     let mut status = 0;
     store.send_modify(|store| {
-        status = store.failure.unwrap_or_else(|| store.take(&body));
+        status = store.failure.unwrap_or_else(|| store.ingest(&body));
         store.statuses.push(status);
     });
     Response::builder().status(status).body(Full::default()).unwrap()
@@ -118,9 +118,9 @@ impl Fixture {
         let endpoint =
             Endpoint { url: format!("http://{}/write", listener.local_addr().unwrap()), ..Endpoint::default() };
         let (store, gate) = (watch::Sender::new(Store { failure, ..Store::default() }), Arc::<RwLock<()>>::default());
-        let shared = (store.clone(), Arc::clone(&gate));
+        let (server_store, server_gate) = (store.clone(), Arc::clone(&gate));
         let service = hyper::service::service_fn(move |request| {
-            let answered = answer(shared.0.clone(), Arc::clone(&shared.1), request);
+            let answered = answer(server_store.clone(), Arc::clone(&server_gate), request);
             async { Ok::<_, Infallible>(answered.await) }
         });
         tokio::spawn(task::isolated(async move {

@@ -67,19 +67,23 @@ pub fn place_pending_pods(
     let mut packing = Packing { nodes, running_count, candidates };
     let over_budget = ScaleUpStatus::NotTriggered(OVER_BUDGET_MESSAGE.into());
     for replicas in unplaced.chunk_by(|a, b| are_interchangeable(a, b)) {
-        // This initial value is never reported. Any value but `NotTriggered` makes the loop try the first replica.
-        let mut status = ScaleUpStatus::FitsRunningNode;
+        // Once one replica has found no place, the remaining ones share its result.
+        let mut failure: Option<ScaleUpStatus> = None;
         let mut previous_position = 0;
         for &pod in replicas {
-            // Once one replica has found no place, the remaining ones share its result.
-            if !matches!(status, ScaleUpStatus::NotTriggered(_)) {
-                let placed = search.within_budget(pod, |search| {
-                    let placed = packing.place(pass, contexts, simulation, search, pod, &mut previous_position);
-                    placed.unwrap_or_else(|error| packing.explain(error))
-                });
-                status = placed.unwrap_or_else(|| over_budget.clone());
+            if let Some(status) = &failure {
+                results.push(PendingPod { pod: Arc::clone(pod), status: status.clone() });
+                continue;
             }
-            results.push(PendingPod { pod: Arc::clone(pod), status: status.clone() });
+            let placed = search.within_budget(pod, |search| {
+                let placed = packing.place(pass, contexts, simulation, search, pod, &mut previous_position);
+                placed.unwrap_or_else(|error| packing.explain(error))
+            });
+            let status = placed.unwrap_or_else(|| over_budget.clone());
+            if matches!(status, ScaleUpStatus::NotTriggered(_)) {
+                failure = Some(status.clone());
+            }
+            results.push(PendingPod { pod: Arc::clone(pod), status });
         }
     }
     results

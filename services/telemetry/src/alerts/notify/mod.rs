@@ -58,8 +58,8 @@ impl Notifier {
         let to_alertmanagers = self
             .alertmanagers
             .iter()
-            .map(|alertmanager| self.to_alertmanager(alertmanager, notification_log, has_changed, now));
-        let to_webhooks = self.webhooks.iter().map(|webhook| self.to_webhook(webhook, notification_log, now));
+            .map(|alertmanager| self.notify_alertmanager(alertmanager, notification_log, has_changed, now));
+        let to_webhooks = self.webhooks.iter().map(|webhook| self.notify_webhook(webhook, notification_log, now));
         let (_, delivered) = tokio::join!(join_all(to_alertmanagers), join_all(to_webhooks));
         for (webhook, names) in self.webhooks.iter().zip(delivered) {
             for name in names {
@@ -70,7 +70,7 @@ impl Notifier {
 
     /// Sends all alerts to an Alertmanager if they have changed, if the last attempt has failed, or if [`RESEND`] has
     /// passed. Even an empty list is sent, so that a wrong address is noticed before the first real alert.
-    async fn to_alertmanager(
+    async fn notify_alertmanager(
         &self,
         destination: &Destination,
         notification_log: &NotificationLog,
@@ -85,7 +85,12 @@ impl Notifier {
     }
 
     /// Sends one message for each alert name that is due. Returns the names whose messages were accepted.
-    async fn to_webhook(&self, destination: &Destination, notification_log: &NotificationLog, now: i64) -> Vec<String> {
+    async fn notify_webhook(
+        &self,
+        destination: &Destination,
+        notification_log: &NotificationLog,
+        now: i64,
+    ) -> Vec<String> {
         let mut delivered = Vec::new();
         let mut last_error = None;
         for group in notification_log.due_groups(&destination.id, now) {

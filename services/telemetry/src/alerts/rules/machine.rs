@@ -49,8 +49,8 @@ fn when_zero(facts: &Facts, name: &str, description: &str) -> Findings {
 /// threshold. A certificate comes within 90 days of its expiry only if its renewal has been failing for a month.
 pub fn certificates(facts: &Facts) -> Findings {
     let all = facts.latest(MACHINED, "corten_certificate_expiration_timestamp_seconds")?;
-    let first = all.into_iter().min_by(|a, b| a.value.total_cmp(&b.value));
-    findings_for(Some(first.into_iter().collect()), &[], |first| expires_within(facts, first, "file", 90))
+    let Some(earliest) = all.into_iter().min_by(|a, b| a.value.total_cmp(&b.value)) else { return Some(Vec::new()) };
+    findings_for(Some(vec![earliest]), &[], |certificate| expires_within(facts, certificate, "file", 90))
 }
 
 /// Describes a certificate if it expires within `days`. The sample's value is its expiry, and `label` holds its name.

@@ -41,16 +41,16 @@ fn findings(job: &str, minutes: i64, page: impl Fn(i64) -> String, observed: &Ob
     let db = history(job, minutes, directory.path(), page);
     let history = |query: &Query| Some(db.query(query, NOW * 1000).unwrap());
     let facts = Facts { node: "a", now: ago(0), history: &history, observed };
-    let findings_of = |rule: &Rule| {
-        let found = (rule.check)(&facts).unwrap_or_default().into_iter().map(|finding| {
+    let mut lines = Vec::new();
+    for rule in NODE_RULES.iter().chain(CLUSTER_RULES) {
+        for finding in (rule.check)(&facts).unwrap_or_default() {
             // Every `{label}` in the remedy must be a label of the finding. The label `node` is added later.
             let mut wanted = rule.remedy.split(['{', '}']).skip(1).step_by(2);
             assert!(wanted.all(|label| label == "node" || finding.labels.contains_key(label)), "{}", rule.name);
-            format!("{}: {}", rule.name, finding.description)
-        });
-        found.collect::<Vec<_>>()
-    };
-    NODE_RULES.iter().chain(CLUSTER_RULES).flat_map(findings_of).collect::<Vec<_>>().join("\n")
+            lines.push(format!("{}: {}", rule.name, finding.description));
+        }
+    }
+    lines.join("\n")
 }
 
 /// Asserts that `found` starts with `expected` and has no further findings.

@@ -19,7 +19,7 @@ use crate::logs::time::{self, TimestampCodec};
 use crate::logs::writes::Version;
 
 /// How much of the end of a file is copied if there is no saved position.
-const FIRST_BYTES: u64 = 1 << 20;
+const INITIAL_TAIL_BYTES: u64 = 1 << 20;
 /// The limit on reads in one round, so that a noisy service does not hold up the others.
 const MAX_READS_PER_ROUND: usize = 16;
 
@@ -153,7 +153,7 @@ impl ServiceLog {
         let Some(newest) = files.last() else { return Ok(None) };
         let Some(position) = self.position else {
             let size = newest.file.metadata()?.len();
-            let offset = line_start(&newest.file, size.saturating_sub(FIRST_BYTES))?;
+            let offset = line_start(&newest.file, size.saturating_sub(INITIAL_TAIL_BYTES))?;
             return Ok(Some((files.len() - 1, offset)));
         };
         if let Some(index) = self.index_of_file_being_copied(files)

@@ -69,16 +69,14 @@ impl Encoding {
             Origin::Service(service) => (vec![("service", service.as_str())], None),
         };
         let labels = own.into_iter().chain(external.clone());
-        // Encodes the labels and up to two more fields as a JSON object.
-        let object = |more: [Option<(&str, &str)>; 2]| {
-            let mut all: Vec<(&str, &str)> = labels.clone().collect();
-            all.extend(more.into_iter().flatten());
-            Value::from_iter(all).to_string()
-        };
         match self.format {
             LogFormat::JsonLines => SharedFields::Json(["stdout", "stderr"].map(|channel| {
-                // Only containers, which have a UID, get the JSON field `stream`. Its value is `stdout` or `stderr`.
-                let mut fields = object([Some(("host", &self.node)), uid.map(|_| ("stream", channel))]);
+                let mut object = Value::from_iter(labels.clone());
+                object["host"] = self.node.as_str().into();
+                if matches!(origin, Origin::Container { .. }) {
+                    object["stream"] = channel.into();
+                }
+                let mut fields = object.to_string();
                 // Remove the closing brace, since each line appends its time and text.
                 fields.pop();
                 fields + r#","time":""#
@@ -87,7 +85,12 @@ impl Encoding {
             // The UID gives pods of the same name separate Loki streams. If they shared a stream, Loki could reject the
             // older pod's backlog as too old.
             LogFormat::Loki => {
-                SharedFields::Loki(object([Some(("node", &self.node)), uid.map(|uid| ("pod_uid", uid))]))
+                let mut object = Value::from_iter(labels);
+                object["node"] = self.node.as_str().into();
+                if let Some(uid) = uid {
+                    object["pod_uid"] = uid.into();
+                }
+                SharedFields::Loki(object.to_string())
             }
             LogFormat::Otlp => SharedFields::Otlp(otlp::SharedFields::new(&self.node, origin, external)),
         }
@@ -344,7 +347,13 @@ mod tests {
     /// Returns the contents at a path of field numbers.
     fn at<'a>(message: &'a [u8], path: &[u32]) -> Vec<&'a [u8]> {
         let Some((number, rest)) = path.split_first() else { return vec![message] };
-        fields(message).into_iter().filter(|field| field.0 == *number).flat_map(|field| at(field.1, rest)).collect()
+        let mut found = Vec::new();
+        for (field_number, content) in fields(message) {
+            if field_number == *number {
+                found.extend(at(content, rest));
+            }
+        }
+        found
     }
 
     #[test]

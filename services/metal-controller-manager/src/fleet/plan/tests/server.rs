@@ -100,7 +100,8 @@ impl Server {
         if self.halts_at.take_if(|due| is_off || (*due <= time && !is_hung)).is_some() {
             self.is_off = true;
         }
-        node.health = self.health(time, node.health);
+        self.run_due_command(time);
+        node.health = self.send_heartbeat(time, node.health);
         if node.health == Health::Unknown {
             node.is_shutting_down = false;
         }
@@ -127,9 +128,8 @@ impl Server {
         }
     }
 
-    /// Carries out a command that is due, and returns the health of the Node, which stays at `before` for
-    /// [`NODE_GRACE_SECONDS`] after the last heartbeat.
-    fn health(&mut self, time: u64, before: Health) -> Health {
+    /// Carries out the BMC's pending command, if it is due.
+    fn run_due_command(&mut self, time: u64) {
         match self.pending.take_if(|(_, due)| *due <= time) {
             Some((Action::On, _)) if self.is_off => {
                 self.is_off = false;
@@ -142,6 +142,11 @@ impl Server {
                 self.fault = self.fault.filter(|fault| *fault == Fault::Broken);
             }
         }
+    }
+
+    /// Sends the kubelet's heartbeat if it can, and returns the health of the Node. The health stays at `before` for
+    /// [`NODE_GRACE_SECONDS`] after the last heartbeat.
+    fn send_heartbeat(&mut self, time: u64, before: Health) -> Health {
         // In all of these cases, the kubelet sends no heartbeat.
         if !self.runs(time)
             || time < self.cut_off_until

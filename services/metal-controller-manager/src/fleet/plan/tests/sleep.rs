@@ -3,8 +3,8 @@
 //! `expect` runs for an hour, and then checks the server's *history* since the last check and the reason of its
 //! condition Blocked. A history lists the recorded steps, the power commands (ending in `!`), and the changes of the
 //! Node. `annotate` and `unannotate` set and remove the Node's shutdown annotation, and `delete` deletes the Node.
-//! The reason `None` means that nothing is blocked. `World::run` takes minutes, and `World::pass` runs the controller
-//! once.
+//! The reason `None` means that nothing is blocked. `World::run(n)` simulates `n` minutes, and `World::pass` runs the
+//! controller once.
 
 use super::*;
 
