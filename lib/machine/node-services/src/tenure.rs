@@ -5,7 +5,7 @@
 //!
 //! The record revokes only what was issued in the past, instead of everything but the holder's certificates. That
 //! matters after the store is restored from a snapshot: a machine that joined later is missing from the restored
-//! record, and must keep working.
+//! record, and must keep working. The revocations that a restore loses are put back with [`Tenure::merged`].
 
 /// The namespace of the Leases.
 pub const NAMESPACE: &str = "kube-system";
@@ -93,11 +93,92 @@ impl Tenure {
             self.revoked.truncate(MAX_REVOKED);
         }
     }
+
+    /// Returns true if this record revokes the holder of `other`.
+    #[must_use]
+    pub fn has_revoked_holder_of(&self, other: &Self) -> bool {
+        self.has_revoked(&other.holder)
+    }
+
+    /// Returns this record with the revocations of `remembered`, which may be older or newer.
+    ///
+    /// Revocations add up, so records can be merged in any order. The holder loses the name only if `remembered` lists
+    /// its fingerprint, never because of a time. A revoked worker gets a new fingerprint before it joins again, but a
+    /// control-plane machine can take its name back with the old one. Set `keep_holder` for the name of such a machine,
+    /// or the two writers would undo each other's changes forever.
+    #[must_use]
+    pub fn merged(&self, remembered: &Self, keep_holder: bool) -> Self {
+        let mut merged = self.clone();
+        if !keep_holder && remembered.has_revoked_holder_of(self) {
+            merged.vacate(0);
+        }
+        // A holder is exempt from the cutoff, so a later cutoff than the remembered one must keep the name vacant.
+        if merged.is_vacant() && !merged.has_revoked_holder_of(remembered) && remembered.cutoff >= merged.cutoff {
+            merged.holder.clone_from(&remembered.holder);
+        }
+        // A full list stays as it is, or machines that remember different lists would take turns in replacing it.
+        for machine in &remembered.revoked {
+            if merged.revoked.len() < MAX_REVOKED && !merged.has_revoked(machine) && !merged.is_held_by(machine) {
+                merged.revoked.push(machine.clone());
+            }
+        }
+        merged.cutoff = merged.cutoff.max(remembered.cutoff);
+        merged
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Builds a record in which each machine is one letter.
+    fn record((holder, revoked, cutoff): (&str, &str, i64)) -> Tenure {
+        Tenure { holder: holder.to_owned(), revoked: revoked.chars().map(String::from).collect(), cutoff }
+    }
+
+    #[test]
+    fn merging_adds_revocations_and_spares_the_present_holder() {
+        let full = "bcdefghijklmnopq";
+        for (case, stored, remembered, keep_holder, expected) in [
+            ("removed after the snapshot", ("a", "", 1), ("", "a", 2), false, ("", "a", 2)),
+            ("replaced after the snapshot", ("a", "", 1), ("c", "ba", 3), false, ("c", "ab", 3)),
+            ("joined and removed after the snapshot", ("", "", 0), ("", "a", 2), false, ("", "a", 2)),
+            ("joined after the snapshot", ("", "", 0), ("a", "", 1), false, ("a", "", 1)),
+            ("the name was joined again", ("b", "a", 3), ("", "a", 2), false, ("b", "a", 3)),
+            ("the memory has missed a removal", ("", "a", 1), ("a", "", 1), false, ("", "a", 1)),
+            ("the memory has missed a later cutoff", ("", "", 2), ("a", "", 1), false, ("", "", 2)),
+            ("the memory does not know the holder", ("c", "", 1), ("b", "a", 9), false, ("c", "a", 9)),
+            ("a control plane has taken its name back", ("a", "", 1), ("", "ab", 2), true, ("a", "b", 2)),
+            ("the list is full", ("r", full, 2), ("", "a", 1), false, ("r", full, 2)),
+        ] {
+            let merged = record(stored).merged(&record(remembered), keep_holder);
+            assert_eq!(merged, record(expected), "{case}");
+            assert_eq!(merged.merged(&record(remembered), keep_holder), merged, "{case}, merged twice");
+        }
+    }
+
+    #[test]
+    fn machines_with_different_memories_agree_after_one_write_each() {
+        let mut records = Vec::new();
+        for holder in ["", "a", "b", "c"] {
+            for revoked in
+                ["", "a", "b", "ab", "ba"].into_iter().filter(|list| holder.is_empty() || !list.contains(holder))
+            {
+                records.extend([1, 2].map(|cutoff| record((holder, revoked, cutoff))));
+            }
+        }
+        for stored in &records {
+            for (one, other) in records.iter().flat_map(|one| records.iter().map(move |other| (one, other))) {
+                let first = stored.merged(one, false);
+                let second = first.merged(other, false);
+                assert_eq!(second.merged(&first, false), second, "{stored:?} {one:?} {other:?}");
+                for machine in ["a", "b", "c"] {
+                    let is_listed = [stored, one, other].iter().any(|record| record.has_revoked(machine));
+                    assert_eq!(second.revokes(machine, 3), is_listed, "{machine}: {stored:?} {one:?} {other:?}");
+                }
+            }
+        }
+    }
 
     #[test]
     fn only_predecessors_are_revoked() {

@@ -41,11 +41,8 @@ pub(super) static SUBSYSTEMS: &[Subsystem] = &[
                 run(revocations::follow(inputs.machine(), inputs.peers()?, inputs.shutdown.clone()))
             }),
             // A tenure records which machine holds a node name.
-            lasting("tenure", Stage::Target, |inputs| {
-                let name = inputs.running()?.borrow().node.hostname.clone();
-                run(tenure::run(inputs.machine(), name))
-            })
-            .control_plane_only(),
+            lasting("tenure", Stage::Target, |inputs| run(tenure::run(inputs.machine(), inputs.running()?)))
+                .control_plane_only(),
             finite("bootstrap token", Stage::Target, |inputs| {
                 run(tokens::bootstrap(inputs.machine(), inputs.publisher.latest().machine.token.clone()))
             })

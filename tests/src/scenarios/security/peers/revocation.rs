@@ -110,9 +110,11 @@ pub(super) fn run(context: &Context) -> Result<()> {
     first.expect_revoked(context)?;
     earlier.expect_revoked(context)?;
 
-    println!("  a snapshot from before the successor admits it");
+    println!("  a snapshot from before the successor admits it, and does not undo the revocation");
     context.cortenctl_on(context.node(), &["store", "restore", &snapshot])?;
     Keys::of(context, worker)?.expect_valid(context)?;
+    first.expect_revoked(context)?;
+    earlier.expect_revoked(context)?;
     context.within(LIMIT, "a renewal", || joining::renew(context, worker))?;
     first.expect_revoked(context)
 }

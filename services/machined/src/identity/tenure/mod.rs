@@ -3,6 +3,12 @@
 //! A tenure records which machine holds a node name, and which certificates of earlier machines with that name are
 //! revoked. It is stored in the annotations of a Lease in `kube-system`. A machine is identified by a fingerprint,
 //! which its certificates carry as their organizational unit (OU).
+//!
+//! A restore of the store takes the Leases back in time, so control-plane machines also keep a [`memory`] of them.
+
+mod memory;
+#[cfg(test)]
+mod tests;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,20 +18,28 @@ use apimachinery::meta;
 use client::resource::LEASES;
 use client::{Client, ListParams, Patch, WatchKind, WatchParams};
 use daemon::backoff::Backoff;
+use memory::Outdated;
 use node_services::tenure::{NAMESPACE, PREFIX, Tenure};
 use pki::CertInfo;
 use serde_json::{Value, json};
+use tokio::sync::watch;
 use tokio_stream::StreamExt as _;
+use tonic::Status;
 
+use crate::config::Running;
 use crate::host::blocking::STATE_READS;
 use crate::identity::credentials::OWN_API;
 use crate::identity::join;
 use crate::identity::lifecycle::Lifecycle;
 use crate::machine::{Machine, Paths};
+use crate::subsystems::membership;
+use crate::subsystems::membership::plan::MembershipError;
 
 /// The label of all Leases that hold a tenure.
 const LABEL: &str = "corten.dev/node-certificates";
 const RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(2));
+/// The time after which a failed attempt to reapply revocations is repeated.
+const REAPPLY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The tenure of one node name, with the Lease from which it was read.
 pub(crate) struct Record {
@@ -101,9 +115,23 @@ fn machine_id_time(paths: &Paths) -> Option<i64> {
     Some(seconds.min(pki::now()) - 1)
 }
 
-/// Runs on a control-plane machine. Keeps the machine registered as the holder of its name, and keeps the cache
-/// [`Machine::tenures`] current.
-pub(crate) async fn run(machine: Arc<Machine>, name: String) {
+/// This machine, as the holder of its name.
+struct Claim<'a> {
+    name: &'a str,
+    fingerprint: String,
+    /// See [`machine_id_time`].
+    since: i64,
+}
+
+/// Runs on a control-plane machine. Keeps the machine registered as the holder of its name, keeps [`Machine::tenures`]
+/// current and on disk, and reapplies the revocations that the store has lost.
+pub(crate) async fn run(machine: Arc<Machine>, running: watch::Receiver<Arc<Running>>) {
+    memory::load(&machine).await;
+    tokio::join!(memory::keep_saved(&machine), follow_forever(&machine, &running));
+}
+
+async fn follow_forever(machine: &Machine, running: &watch::Receiver<Arc<Running>>) {
+    let name = running.borrow().node.hostname.clone();
     let mut backoff = RETRY;
     loop {
         // Wait until this machine runs its control plane.
@@ -113,55 +141,80 @@ pub(crate) async fn run(machine: Arc<Machine>, name: String) {
             .subscribe()
             .wait_for(|member_state| member_state.inactive_reason().is_none())
             .await;
-        if let Err(error) = follow(&machine, &name).await {
+        let since = STATE_READS.run_with(&machine.paths, machine_id_time).await.unwrap_or_default();
+        let claim = Claim { name: &name, fingerprint: own_fingerprint(&machine.paths), since };
+        let followed = async {
+            // This uses the machine's own API server on purpose. A machine that was removed from the control plane
+            // cannot write through that server, and so cannot take its name back.
+            let api = Client::for_server(&machine.paths.at("/etc/kubernetes/machined.conf"), OWN_API)?;
+            follow(machine, &api, &claim, || member_names(machine, running)).await
+        };
+        if let Err(error) = followed.await {
             tracing::debug!("following the holders of node names: {error}");
         }
         tokio::time::sleep(backoff.next_delay()).await;
     }
 }
 
+/// Lists the names of the store's members. Unlike Nodes, the members do not go back in time with a restore.
+async fn member_names(machine: &Machine, running: &watch::Receiver<Arc<Running>>) -> Result<Vec<String>, Status> {
+    let running = running.borrow().clone();
+    let cluster = membership::cluster(machine, &running).await?;
+    if !cluster.has_quorum {
+        return Err(MembershipError::NoQuorum.into());
+    }
+    Ok(cluster.members.into_iter().map(|member| member.name).collect())
+}
+
 /// Lists all tenures, claims this machine's name, and then watches. Returns when the watch ends or the machine loses
-/// its name.
+/// its name. `members` is [`member_names`].
 ///
 /// This uses a plain watch, because an informer would fill the console with warnings while the API server starts, and
 /// would wait longer before it reconnects, which would delay revocations.
-async fn follow(machine: &Machine, name: &str) -> Result<(), client::Error> {
-    // This uses the machine's own API server on purpose. A machine that was removed from the control plane cannot write
-    // through that server, and so cannot take its name back.
-    let api = Client::for_server(&machine.paths.at("/etc/kubernetes/machined.conf"), OWN_API)?;
+async fn follow<F: Future<Output = Result<Vec<String>, Status>>>(
+    machine: &Machine,
+    api: &Client,
+    claim: &Claim<'_>,
+    members: impl Fn() -> F,
+) -> Result<(), client::Error> {
+    let Claim { name, fingerprint, since } = claim;
     let node_and_tenure = |lease: &Value| Some((meta::name(lease).strip_prefix(PREFIX)?.to_owned(), read(lease)));
     let labelled = ListParams { label_selector: LABEL.to_owned(), ..ListParams::default() };
     let all = api.list(LEASES, Some(NAMESPACE), &labelled).await?;
-    machine.tenures.send_replace(all.items.iter().filter_map(node_and_tenure).collect());
-    let fingerprint = own_fingerprint(&machine.paths);
-    let record = Record::get(&api, name).await?;
-    let is_taken = !record.tenure.is_vacant() && !record.tenure.is_held_by(&fingerprint);
+    let mut outdated = Outdated::default();
+    outdated.observe_all(machine, all.items.iter().filter_map(node_and_tenure).collect());
+    outdated.reapply(machine, api, &members).await;
+    let record = Record::get(api, name).await?;
+    let is_taken = !record.tenure.is_vacant() && !record.tenure.is_held_by(fingerprint);
     // This machine never claims a name that belongs to a worker, so that a mistyped host name cannot revoke the
     // worker's certificates. A running worker is recognized by the Lease that reserved its name when it joined, which
     // is separate from the tenure's Lease. A worker that the autoscaler has powered off has no such reservation, and is
     // recognized by the status of its Machine object.
-    if lease(&api, &join::lease_name(name)).await?.is_some()
-        || (is_taken && matches!(Lifecycle::get(&api, name).await, Ok(Lifecycle::Sleeping)))
+    if lease(api, &join::lease_name(name)).await?.is_some()
+        || (is_taken && matches!(Lifecycle::get(api, name).await, Ok(Lifecycle::Sleeping)))
     {
         return Ok(());
     }
-    let since = STATE_READS.run_with(&machine.paths, machine_id_time).await.unwrap_or_default();
-    record.change(&api, |tenure| tenure.hand_to(&fingerprint, since)).await?;
+    record.change(api, |tenure| tenure.hand_to(fingerprint, *since)).await?;
     let params = WatchParams {
         label_selector: LABEL.to_owned(),
         resource_version: all.resource_version,
         ..WatchParams::default()
     };
     let mut events = api.watch(LEASES, Some(NAMESPACE), &params).await?;
-    while let Some(event) = events.next().await.transpose()? {
-        let Some((node, tenure)) = node_and_tenure(&event.object) else { continue };
-        // Start over, which lists the tenures and claims the name again.
-        if event.kind == WatchKind::Deleted || (node == name && !tenure.is_held_by(&fingerprint)) {
-            break;
+    loop {
+        tokio::select! {
+            event = events.next() => {
+                let Some(event) = event.transpose()? else { return Ok(()) };
+                let Some((node, tenure)) = node_and_tenure(&event.object) else { continue };
+                // Start over, which lists the tenures and claims the name again.
+                if event.kind == WatchKind::Deleted || (node == *name && !tenure.is_held_by(fingerprint)) {
+                    return Ok(());
+                }
+                outdated.observe(machine, node, &tenure);
+            }
+            () = tokio::time::sleep(REAPPLY_INTERVAL), if !outdated.is_empty() => {}
         }
-        machine.tenures.send_modify(|tenures| {
-            tenures.insert(node, tenure);
-        });
+        outdated.reapply(machine, api, &members).await;
     }
-    Ok(())
 }
