@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::plan::{self, Cluster, MembershipError};
-use super::{Discovered, RETRY, data, discover, internal, observe, peers, probe, publish, quorum, start, stop};
+use super::{Discovered, RETRY, data, discover, internal, observe, peers, probe, publish, start, stop};
 use crate::config::Running;
 use crate::identity::tenure::Record;
 use crate::machine::{Machine, MemberState, Paths};
@@ -105,14 +105,12 @@ pub(crate) async fn leave(machine: &Machine, running: &Running, request: &ResetR
         return decommission(machine).await;
     }
     let cluster = cluster(machine, running).await;
-    let is_last_voter = match &cluster {
-        // The member has just been removed, and has not stopped yet.
-        Ok(cluster) if plan::is_removed(cluster) => return decommission(machine).await,
-        Ok(cluster) => quorum::voters(&cluster.members).all(|member| member.id == cluster.own),
-        // No member answers, so rely on the peers that were last recorded on disk.
-        Err(_) => data::QUEUE.run_with(&machine.paths, data::record).await.is_none_or(|record| record.peers.is_empty()),
-    };
-    if is_last_voter {
+    // The member has just been removed, and has not stopped yet.
+    if cluster.as_ref().is_ok_and(plan::is_removed) {
+        return decommission(machine).await;
+    }
+    let record = data::QUEUE.run_with(&machine.paths, data::record).await;
+    if plan::is_last_voter(cluster.as_ref().ok(), record.as_ref()) {
         return Err(MembershipError::LastMember.into());
     }
     let left = async {

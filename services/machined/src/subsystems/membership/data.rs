@@ -39,6 +39,9 @@ pub(crate) struct Record {
     pub(crate) member: u64,
     /// The hosts of the other members.
     pub(crate) peers: Vec<String>,
+    /// True if one of the peers is known to vote. Earlier releases neither write nor read this field.
+    #[serde(default)]
+    pub(crate) has_voting_peer: bool,
     /// A past revision of the cluster. A much higher revision under another cluster ID indicates a restore.
     pub(crate) revision: i64,
 }
@@ -126,7 +129,8 @@ mod tests {
     fn data_exists_only_after_a_completed_bootstrap_or_join() {
         let dir = tempfile::tempdir().unwrap();
         let paths = &Machine::new(dir.path().to_owned()).paths;
-        let joined = Record { cluster: 1, member: u64::MAX, peers: vec!["10.0.0.1".into()], revision: 7 };
+        let joined =
+            Record { cluster: 1, member: u64::MAX, peers: vec!["10.0.0.1".into()], has_voting_peer: true, revision: 7 };
         prepare_for_existing_cluster(paths).unwrap();
         save_record(paths, &joined).unwrap();
         assert!(!exists(paths) && record(paths).is_none(), "a join that has not written the join file must not count");

@@ -99,10 +99,11 @@ pub(super) fn cluster(record: &Record, views: &[View]) -> Option<Cluster> {
 pub(super) fn updated_record(old: Option<&Record>, host: &str, views: &[View]) -> Option<Record> {
     let own = views.iter().find(|view| view.host == host);
     let initial =
-        own.map(|own| Record { cluster: own.cluster, member: own.member, revision: own.revision, peers: vec![] });
+        own.map(|own| Record { cluster: own.cluster, member: own.member, revision: own.revision, ..Record::default() });
     let mut record = old.cloned().or(initial)?;
     if let Some(view) = best_view(&record, views) {
         record.peers = view.members.iter().filter(|other| other.id != record.member).filter_map(peers::host).collect();
+        record.has_voting_peer = quorum::voters(&view.members).any(|other| other.id != record.member);
     }
     Some(record)
 }
@@ -208,6 +209,15 @@ pub(super) fn is_removed(cluster: &Cluster) -> bool {
     cluster.has_quorum && cluster.members.iter().all(|member| member.id != cluster.own)
 }
 
+/// Returns true unless another member is known to vote. Learners do not count, since they cannot run the store without
+/// a voter. `cluster` is `None` if no member answers, in which case the record on disk decides.
+pub(super) fn is_last_voter(cluster: Option<&Cluster>, record: Option<&Record>) -> bool {
+    match cluster {
+        Some(cluster) => quorum::voters(&cluster.members).all(|member| member.id == cluster.own),
+        None => record.is_none_or(|record| !record.has_voting_peer),
+    }
+}
+
 /// Lists those of the `hosts` that have not answered.
 pub(super) fn unanswered<'a>(hosts: &'a BTreeSet<String>, views: &[View]) -> Vec<&'a str> {
     hosts.iter().map(String::as_str).filter(|host| views.iter().all(|view| view.host != *host)).collect()
@@ -264,7 +274,7 @@ mod tests {
 
     /// The record of member 2, which is this machine in the tests.
     fn own_record() -> Record {
-        Record { cluster: 7, member: 2, peers: Vec::new(), revision: 90 }
+        Record { cluster: 7, member: 2, revision: 90, ..Record::default() }
     }
 
     #[test]
@@ -325,6 +335,21 @@ mod tests {
             let cluster = cluster(&own_record(), &[view(1, has_quorum, kinds)]).unwrap();
             assert_eq!(is_removed(&cluster), expected, "{has_quorum} {kinds}");
         }
+    }
+
+    #[test]
+    fn the_last_voter_is_recognized_even_if_no_member_answers() {
+        for (kinds, expected) in
+            [("-v", true), ("lv", true), ("uv", true), ("vv", false), ("vl", false), ("lvv", false)]
+        {
+            let views = [with_quorum(2, kinds)];
+            let record = updated_record(None, "10.0.0.2", &views).unwrap();
+            assert_eq!(is_last_voter(cluster(&record, &views).as_ref(), None), expected, "{kinds}");
+            assert_eq!(is_last_voter(None, Some(&record)), expected, "{kinds}, from the record");
+        }
+        // The record of an earlier release does not say whether its peers vote.
+        let earlier = serde_json::from_str(r#"{"cluster":7,"member":2,"peers":["10.0.0.1"],"revision":90}"#).unwrap();
+        assert!(is_last_voter(None, Some(&earlier)) && is_last_voter(None, None));
     }
 
     #[test]
