@@ -13,16 +13,21 @@ fn the_api_server_accepts_the_definitions() {
 }
 
 /// The API server stores all integers with 64 bits, so adding the format `int64` rejects no value that was valid
-/// before.
+/// before. The previous release ignores an optional field that it does not know.
 #[test]
-fn the_definitions_differ_from_the_previous_release_only_in_integer_formats() {
+fn the_definitions_differ_from_the_previous_release_only_in_integer_formats_and_optional_fields() {
     let differences =
         |previous: &str, current: Value| schemas::differences(&serde_json::from_str(previous).unwrap(), &current);
     let gains_format =
         |field: &str| format!(r#"schema.openAPIV3Schema.properties.status.properties.{field}.format: null -> "int64""#);
+    let gains_field = |field: &str| {
+        let path = format!("schema.openAPIV3Schema.properties.status.properties.provisioning.properties.{field}");
+        let pointer = format!("/spec/versions/0/{}", path.replace('.', "/"));
+        format!("{path}: null -> {}", Machine::definition().pointer(&pointer).unwrap())
+    };
     assert_eq!(
         differences(include_str!("../fixtures/previous_machines.json"), Machine::definition()),
-        [gains_format("inventory.properties.processors")]
+        [gains_format("inventory.properties.processors"), gains_field("eraseSeen"), gains_field("eraseSeenIn")]
     );
     assert_eq!(
         differences(include_str!("../fixtures/previous_machinepools.json"), MachinePool::definition()),
@@ -44,6 +49,7 @@ fn each_status_patch_has_only_its_own_fields_and_nulls_for_those_that_are_unset(
     let provisioning = json!({
         "step": "Discovered", "since": "", "reason": "", "message": "", "address": null, "fingerprint": null,
         "awaitsNode": false, "hadNode": false, "erasing": null, "erasingOn": null, "spentOrders": [],
+        "eraseSeen": null, "eraseSeenIn": null,
     });
     assert_eq!(json!(ProvisioningStatus::default()), provisioning);
     let inventory = json!({"model": "", "uuid": "", "processors": 0, "memoryBytes": 0, "cards": [], "disks": []});

@@ -28,6 +28,11 @@ pub struct ProvisioningStatus {
     pub awaits_node: bool,
     /// True if the server has had a Node. Only spec.erase can then cause another installation.
     pub had_node: bool,
+    /// The last value of spec.erase that was seen before it was used.
+    pub erase_seen: Option<String>,
+    /// The cluster ID that the store had when that value was first seen. A restore of the store changes the ID, and the
+    /// value is then refused.
+    pub erase_seen_in: Option<String>,
     /// The value of spec.erase that is being carried out.
     pub erasing: Option<String>,
     /// The fingerprint of the server's certificate when the erasure began. The certificate changes with each boot, and

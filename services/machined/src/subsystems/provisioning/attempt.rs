@@ -23,6 +23,9 @@ use super::server::{Server, UNREACHABLE};
 pub(super) trait Environment {
     fn now(&self) -> Timestamp;
 
+    /// Returns the cluster ID of the store, which changes with each restore.
+    async fn store_id(&self) -> Result<String, AttemptError>;
+
     /// Writes the status and the inventory of `server` to the Machine. First reads the Machine and its Node, and fails
     /// if the Machine has changed or the Node has appeared or disappeared since `context` was built. If the status and
     /// the inventory are both unchanged, only this check is made.
@@ -51,7 +54,7 @@ pub(super) trait Environment {
 
 #[derive(Debug, PartialEq)]
 pub(super) enum AttemptError {
-    /// The context is out of date, or the API server could not confirm that it is current.
+    /// The context is out of date, or the API server or the store could not confirm that it is current.
     Stale,
     /// A step has failed. The reason is recorded in the Machine's status.
     Failed(Reason),
@@ -86,6 +89,14 @@ impl<E: Environment> Attempt<'_, E> {
         let environment = self.environment;
         if self.context.is_finished() {
             return self.record(self.context.finished_status(environment.now())).await;
+        }
+        if self.context.machine.pending_erase_request().is_some() {
+            let store_id = environment.store_id().await?;
+            self.record(self.context.status_for_store(&store_id, environment.now())).await?;
+            let is_refused = self.context.machine.pending_erase_request().is_none();
+            if is_refused || self.context.machine.spec.paused {
+                return Ok(());
+            }
         }
         // The server is probed even before it is accepted, so that the administrator can see its inventory.
         let probe_error = self.find_server().await;

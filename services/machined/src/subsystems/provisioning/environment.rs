@@ -18,17 +18,20 @@ use machine_api::v1::Token;
 use machine_config::DiskSelector;
 use metal_api::{Machine, ProvisioningStatus, ProvisioningStep};
 use serde_json::json;
+use store_api::etcdserverpb::StatusRequest;
+use store_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use tokio::sync::{Mutex, watch};
 
 use super::attempt::{AttemptError, Environment};
 use super::disk::Target;
 use super::kinds::{MachineView, Node, Reason, reason};
 use super::plan::{ERASE_REFUSED, JOIN_TIMEOUT, MachineContext, WRITE_TIMEOUT};
-use super::server::{Server, call};
+use super::server::{Server, UNREACHABLE, call};
 use super::worker_config::{INVALID_CONFIG, WorkerConfig};
 use crate::config::{self, Running};
 use crate::identity::tokens;
 use crate::machine::Paths;
+use crate::subsystems::membership::peers;
 
 pub(super) const INSTALL_FAILED: &str = "InstallFailed";
 pub(super) const CONFIGURE_FAILED: &str = "ConfigureFailed";
@@ -155,6 +158,22 @@ impl RealEnvironment {
 impl Environment for RealEnvironment {
     fn now(&self) -> Timestamp {
         Timestamp::now()
+    }
+
+    async fn store_id(&self) -> Result<String, AttemptError> {
+        let own_address = self.running.borrow().node.ip.to_string();
+        let read = async {
+            let channel = peers::connect(&self.paths, &own_address, peers::PORT).await?;
+            let status = MaintenanceClient::new(channel).status(StatusRequest {}).await?.into_inner();
+            Ok(status.header.ok_or("its status has no header")?.cluster_id)
+        };
+        match call(UNREACHABLE, PROBE_TIMEOUT, read).await {
+            Ok(id) => Ok(format!("{id:x}")),
+            Err(error) => {
+                tracing::warn!("provisioning: spec.erase waits for the cluster ID of the store: {}", error.message);
+                Err(AttemptError::Stale)
+            }
+        }
     }
 
     async fn record(

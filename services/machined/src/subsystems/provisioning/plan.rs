@@ -83,8 +83,9 @@ impl MachineContext {
     pub(super) fn needs_attempt(&self, now: Timestamp) -> bool {
         if self.machine.spec.paused {
             // An erase request for a server that is in use must be rejected even while the Machine is paused. If it
-            // stayed pending, it could erase the server once the Machine is resumed and its Node is gone.
-            return self.is_in_use() && self.machine.pending_erase_request().is_some();
+            // stayed pending, it could erase the server once the Machine is resumed and its Node is gone. Any other
+            // request must be recorded as seen, because a snapshot of the store may be taken during the pause.
+            return self.machine.pending_erase_request().is_some();
         }
         !self.is_finished() || self.finished_status(now) != self.machine.status
     }
@@ -150,10 +151,11 @@ impl MachineContext {
         let pending_request = machine.pending_erase_request();
         // A rejected request is no longer pending afterwards, so the recorded reason keeps the rejection visible.
         let explanation = match &machine.spec.erase {
-            Some(_) if pending_request.is_some() || machine.status.reason == ERASE_REFUSED => reason(
+            Some(_) if pending_request.is_some() => reason(
                 ERASE_REFUSED,
                 "spec.erase is permanently refused: it was set on a control plane or a Machine with a Node",
             ),
+            Some(_) if machine.status.reason == ERASE_REFUSED => reason(ERASE_REFUSED, &machine.status.message),
             Some(_) => reason("Joined", "it has joined, and spec.erase is used up; to erase again, append #2"),
             None => reason("Joined", "it has joined"),
         };
@@ -173,6 +175,28 @@ impl MachineContext {
         if let Some(address) = self.node.as_ref().and_then(|node| node.address) {
             status.address = Some(address.to_string());
         }
+        status
+    }
+
+    /// Returns the status that ties a pending erase request to the store's cluster ID, or that refuses the request if
+    /// it was first seen under another ID.
+    ///
+    /// Each restore gives the store a new ID. A restored request may have been carried out or withdrawn after the
+    /// snapshot was taken, so the disk may hold data that nobody has asked to erase.
+    pub(super) fn status_for_store(&self, store_id: &str, now: Timestamp) -> ProvisioningStatus {
+        let old = self.machine.status.clone();
+        let Some(request) = self.machine.pending_erase_request() else { return old };
+        if old.erase_seen.as_ref() != Some(request) {
+            let erase_seen_in = Some(store_id.to_owned());
+            return ProvisioningStatus { erase_seen: Some(request.clone()), erase_seen_in, ..old };
+        }
+        if old.erase_seen_in.as_deref() == Some(store_id) {
+            return old;
+        }
+        let message = "spec.erase is permanently refused: it was set before the store was restored, and the disk may \
+                       have new data; to erase it anyway, append a new number such as #2";
+        let mut status = self.status_at(ProvisioningStep::Failed, reason(ERASE_REFUSED, message), now);
+        status.used_erase_requests.push(request.clone());
         status
     }
 

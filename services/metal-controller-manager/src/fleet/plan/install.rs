@@ -9,13 +9,16 @@ use std::time::Duration;
 use bmc::{Action, Power};
 use metal_api::{Cause, OperationStep, ProvisioningStep};
 
-use super::context::MachineContext;
+use super::context::{MachineContext, SETTLE_TIME};
 use super::steps::{Decision, end_power_off, power_on_if_off};
 use crate::fleet::reason::Reason;
 
 /// The time within which a running kubelet registers its Node again after the Node has been deleted. A server whose
 /// Node has been absent for less time may still be in use.
 const REGISTRATION_TIME: Duration = Duration::from_secs(30);
+/// If machined has awaited the network boot for longer than this, the Machine may come from a restored snapshot of the
+/// store, and its Node may be missing only because the snapshot is older.
+const MAX_BOOTING_AGE: Duration = Duration::from_secs(120);
 
 /// Returns true if machined is waiting for this server to boot from the network, and the server may be started for its
 /// installation.
@@ -49,8 +52,11 @@ pub fn begin(context: &MachineContext<'_>) -> Result<Decision, Reason> {
         return Ok(Decision::begin(Cause::Install, OperationStep::PoweringOn));
     }
     // The server is on. Its power is cut only for a new erase request, and only once its Node has stayed absent for
-    // `REGISTRATION_TIME`.
-    if !has_unhandled_erase_request(context) || !context.step_and_readiness_unchanged_for(REGISTRATION_TIME) {
+    // a while. After a restore, the longer wait lets the kubelet reconnect, and machined refuse the request.
+    let provisioning = context.machine.status.provisioning.as_ref();
+    let is_recent = provisioning.is_some_and(|status| context.snapshot.is_recent(&status.since, MAX_BOOTING_AGE));
+    let wait = if is_recent { REGISTRATION_TIME } else { SETTLE_TIME };
+    if !has_unhandled_erase_request(context) || !context.step_and_readiness_unchanged_for(wait) {
         return Ok(Decision::Wait);
     }
     context.may_power_off()?;

@@ -8,6 +8,7 @@
 
 mod context;
 mod identity;
+mod inherited;
 mod install;
 mod limits;
 mod observed;
@@ -147,6 +148,9 @@ pub fn plan(snapshot: &Snapshot, observed: &mut HashMap<String, ObservedState>) 
         }
         if decision == Ok(Decision::AddTaint) {
             state.taint_sent_at = Some(snapshot.now);
+        }
+        if let Ok(Decision::Begin { step, .. } | Decision::Enter(step)) = decision {
+            state.recorded_step = Some(step);
         }
         // An operation begins on this Machine, so the decisions for the remaining Machines must not count on it.
         if matches!(decision, Ok(Decision::Begin { .. })) {

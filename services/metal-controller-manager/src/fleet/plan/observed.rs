@@ -98,6 +98,11 @@ pub struct ObservedState {
     step: Option<OperationStep>,
     /// The time at which this leader first saw the current step of the Machine's operation.
     pub(super) step_since: Option<Instant>,
+    /// The step that this leader has decided to record, until the cache shows another step than before.
+    pub(super) recorded_step: Option<OperationStep>,
+    /// True if this leader has neither recorded the current step nor seen the server off during it; see
+    /// [`super::inherited`].
+    pub(super) is_step_inherited: bool,
     /// The time of the first request for a graceful shutdown in the current step.
     pub(super) shutdown_since: Option<Instant>,
     /// True if the last thing that the kubelet has reported is a graceful shutdown.
@@ -117,6 +122,9 @@ impl ObservedState {
         let has_started = self.power() == Some(Power::Off) && reading.is_some_and(|new| new.power != Power::Off);
         if has_started && self.last_action() == Some(Action::ForceOff) {
             self.last_command = None;
+        }
+        if reading.is_some_and(|new| new.power == Power::Off) {
+            self.is_step_inherited = false;
         }
         if let Some(CommandResult { action, result }) = report.command.clone() {
             self.last_command = Some(SentCommand { action, at: report.at });
@@ -158,6 +166,7 @@ impl ObservedState {
         if self.step != machine.operation_step() {
             self.step = machine.operation_step();
             self.step_since = Some(now);
+            self.is_step_inherited = self.recorded_step.take() != self.step;
             self.command_error = None;
             self.shutdown_since = None;
             // The operation has succeeded, so its power-on has taken effect and must not delay the next command.

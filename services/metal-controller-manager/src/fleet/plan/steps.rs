@@ -25,7 +25,7 @@ use metal_api::{Cause, OperationStep, PowerPolicy};
 use super::context::{MachineContext, SETTLE_TIME};
 use super::identity::WRONG_SERVER;
 use super::observed::Evacuation;
-use super::{install, sleep};
+use super::{inherited, install, sleep};
 use crate::fleet::kinds::{Health, TaintOwner};
 use crate::fleet::reason::{Reason, reason};
 
@@ -85,6 +85,7 @@ pub fn decide(context: &MachineContext<'_>) -> Result<Decision, Reason> {
         }
         _ => idle(context),
     };
+    let decision = decision.and_then(|decision| inherited::review(context, decision));
     if machine.spec.paused && decision != Ok(Decision::Wait) {
         return Err(reason("Paused", "spec.paused is set"));
     }

@@ -5,6 +5,7 @@
 //! `awaitsNode` in its status means that the server is installed and may have received its configuration.
 //! Single letters stand for MAC addresses, serial numbers and UUIDs.
 
+mod restore;
 mod simulation;
 mod world;
 

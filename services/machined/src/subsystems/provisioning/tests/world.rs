@@ -55,6 +55,8 @@ pub(super) struct World {
     pub(super) hosts: RefCell<Vec<Host>>,
     /// The simulated time, in minutes.
     pub(super) tick: Cell<i64>,
+    /// The number of restores of the store, which serves as its cluster ID.
+    pub(super) restores: Cell<u32>,
 }
 
 impl World {
@@ -92,6 +94,10 @@ impl World {
 impl Environment for World {
     fn now(&self) -> Timestamp {
         Timestamp::from_second(self.tick.get() * 60).unwrap()
+    }
+
+    async fn store_id(&self) -> Result<String, AttemptError> {
+        Ok(self.restores.get().to_string())
     }
 
     async fn record(

@@ -12,7 +12,7 @@ use super::*;
 
 /// Returns a cluster in which machined waits for the worker to boot from the network. The worker is on, but has no
 /// operating system and no Node. `erase` is its `spec.erase`.
-fn awaited(erase: Option<&str>) -> World {
+pub fn awaited(erase: Option<&str>) -> World {
     let servers = 8;
     let control_planes = 3;
     let mut world = World::new(servers, control_planes);
@@ -20,6 +20,7 @@ fn awaited(erase: Option<&str>) -> World {
     world.servers[WORKER].has_no_node = true;
     world.machine(WORKER).spec.erase = erase.map(str::to_owned);
     world.set_provisioning_step(WORKER, ProvisioningStep::Booting);
+    world.machine(WORKER).status.provisioning.as_mut().unwrap().since = world.api.time.to_string();
     world
 }
 

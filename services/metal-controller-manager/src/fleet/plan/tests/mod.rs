@@ -8,6 +8,7 @@
 //! `World::run` takes minutes, and `World::pass` runs the controller once.
 
 mod install;
+mod restore;
 mod server;
 mod simulation;
 mod sleep;

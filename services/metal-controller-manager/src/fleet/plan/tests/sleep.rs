@@ -15,7 +15,7 @@ const AWAKE: &str = "PoweringOn On! Succeeded";
 
 /// Returns a cluster of eight servers, three of them in the control plane, in which the autoscaler has just drained the
 /// worker. `prepare` is applied a minute before the drain.
-fn drained(prepare: Change) -> World {
+pub fn drained(prepare: Change) -> World {
     let mut world = World::new(8, 3);
     prepare(&mut world);
     world.run(1);
