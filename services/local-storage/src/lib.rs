@@ -78,6 +78,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let schedule = settings.backups.as_ref().map(|backups| apimachinery::cron::parse(&backups.schedule)).transpose()?;
     let snapshot_controller =
         if settings.snapshot_controller { SnapshotController::Enabled } else { SnapshotController::Disabled };
+    let retention = settings.deleted_volume_retention;
     let driver = Driver::open(&flags.host_root, &flags.node_name, settings).await?;
     let mut tasks = JoinSet::new();
     let socket = csi::serve(Arc::clone(&driver), flags.node_name.clone(), flags.kubelet_root_dir);
@@ -99,7 +100,9 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     }
     // Both arms return when the shutdown begins.
     match &controller_client {
-        Some(client) => task::lasting("leader", controller::lead(client, snapshot_controller, &shutdown)).await,
+        Some(client) => {
+            task::lasting("leader", controller::lead(client, snapshot_controller, retention, &shutdown)).await
+        }
         None => shutdown.wait().await,
     }
     tasks.shutdown().await;

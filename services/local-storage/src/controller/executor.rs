@@ -52,6 +52,7 @@ pub struct Executor {
 struct Reconciler {
     client: Client,
     snapshot_controller: SnapshotController,
+    deleted_volume_retention: Duration,
     caches: Caches,
     decisions: HashMap<Resource<'static>, Decide>,
     dependencies: Arc<Mutex<Dependencies>>,
@@ -60,12 +61,13 @@ struct Reconciler {
 }
 
 impl Executor {
-    pub fn new(client: &Client, snapshot_controller: SnapshotController) -> Self {
+    pub fn new(client: &Client, snapshot_controller: SnapshotController, deleted_volume_retention: Duration) -> Self {
         Executor {
             controller: Controller::new(NAME).workers(WORKERS).backoff(BACKOFF),
             reconciler: Reconciler {
                 client: client.clone(),
                 snapshot_controller,
+                deleted_volume_retention,
                 caches: Caches::default(),
                 decisions: HashMap::new(),
                 dependencies: Arc::default(),
@@ -242,8 +244,7 @@ impl Reconciler {
                 let patch = volume.and_then(|volume| successor.patch(&volume)).ok_or(Error::StaleCache)?;
                 self.patch(&successor.local_volume, None, patch).await?;
             }
-            Write::CreateNfsDirectory(directory) => directory.create().await?,
-            Write::RemoveNfsDirectory(directory) => directory.remove().await?,
+            Write::Nfs(directory, operation) => directory.apply(operation, self.deleted_volume_retention).await?,
         }
         Ok(Effect::Complete)
     }

@@ -28,6 +28,8 @@ mod snapshots;
 #[cfg(test)]
 mod tests;
 
+use std::time::Duration;
+
 use api_types::Object;
 use api_types::custom_resource::definition_name;
 use client::Client;
@@ -38,7 +40,7 @@ use storage_api::{DRIVER, Kind, StorageNode};
 
 use self::executor::Executor;
 pub use self::install::clean_up;
-use self::kinds::{Claim, CsiDriver, Lease, StorageClass, UnscheduledPod, VolumeSnapshotClass};
+use self::kinds::{Claim, CsiDriver, Lease, UnscheduledPod, VolumeSnapshotClass};
 use self::plan::Plan;
 use crate::NAME;
 
@@ -52,16 +54,19 @@ pub enum SnapshotController {
     Disabled,
 }
 
-/// Runs the controller whenever this process is the leader, until shutdown.
-pub async fn lead(client: &Client, snapshot_controller: SnapshotController, shutdown: &Shutdown) {
-    LeaderElector::new(client, NAMESPACE, NAME).run(shutdown, || run(client.clone(), snapshot_controller)).await;
+/// Runs the controller whenever this process is the leader, until shutdown. `retention` is how long the trash of an NFS
+/// share keeps a deleted volume.
+pub async fn lead(client: &Client, snapshot_controller: SnapshotController, retention: Duration, shutdown: &Shutdown) {
+    LeaderElector::new(client, NAMESPACE, NAME)
+        .run(shutdown, || run(client.clone(), snapshot_controller, retention))
+        .await;
 }
 
 /// Installs the CRDs and reconciles all objects, until the future is dropped.
-async fn run(client: Client, snapshot_controller: SnapshotController) {
+async fn run(client: Client, snapshot_controller: SnapshotController, retention: Duration) {
     let client = &client;
     let own_capacities = Informer::builder(client).namespace(NAMESPACE).labels(format!("{MANAGED_BY}={NAME}"));
-    let mut executor = Executor::new(client, snapshot_controller)
+    let mut executor = Executor::new(client, snapshot_controller, retention)
         .reconciles(Informer::builder(client), reconcile_claim)
         .reconciles(Informer::builder(client), persistent_volumes::reconcile)
         .reconciles(Informer::builder(client), local_volumes::reconcile_volume)
@@ -73,7 +78,7 @@ async fn run(client: Client, snapshot_controller: SnapshotController) {
         .reconciles(own_capacities, capacity::reconcile_capacity)
         .reconciles(Informer::builder(client), install::reconcile_namespace)
         .reconciles(Informer::builder(client).fields(UnscheduledPod::SELECTOR), colocation::reconcile_pod)
-        .reads(Informer::<StorageClass>::builder(client))
+        .reconciles(Informer::builder(client), nfs::reconcile_class)
         .reads(Informer::<VolumeSnapshotClass>::builder(client))
         .reads(named::<CsiDriver>(client, DRIVER))
         .reads(named::<Lease>(client, snapshots::UPSTREAM_LEASE).namespace(NAMESPACE));

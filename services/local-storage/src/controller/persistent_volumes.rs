@@ -7,13 +7,12 @@ use serde_json::{Value, json};
 use storage_api::{DRIVER, LocalVolume, Spec, TOPOLOGY_KEY};
 
 use super::kinds::{Claim, Node, PROVISIONED_BY, PersistentVolume, StorageClass, format_bytes, object_reference};
-use super::nfs::NfsDirectory;
-use super::plan::{Plan, Write};
+use super::plan::Plan;
 use super::provision::PROVISIONING_FAILED;
-use super::recovery;
+use super::{nfs, recovery};
 
 /// The finalizer that makes the reclaim policy apply even if a volume is deleted before its claim (KEP-2644).
-const FINALIZER: &str = "external-provisioner.volume.kubernetes.io/finalizer";
+pub const FINALIZER: &str = "external-provisioner.volume.kubernetes.io/finalizer";
 
 /// Returns the name of the PersistentVolume that is provisioned for a claim.
 pub fn name_for(claim_uid: &str) -> String {
@@ -72,17 +71,20 @@ pub fn reconcile(plan: &mut Plan<'_>, volume: &PersistentVolume) {
     {
         return;
     }
-    if !volume.is_unclaimed() {
-        return;
-    }
     // A volume that never had a claim is merely available, so it is reclaimed only if somebody deletes it.
     let had_claim = volume.spec.claim_ref.is_some();
     // A volume that an administrator has created by hand lacks this annotation, and its data is never deleted here.
     let is_provisioned = volume.metadata.annotation(PROVISIONED_BY).is_some();
-    if is_provisioned && volume.has_delete_policy() && (had_claim || volume.metadata.is_terminating()) {
-        delete_with_data(plan, volume, local.as_deref());
-    } else if volume.metadata.is_terminating() {
-        plan.remove_finalizers(volume, &[FINALIZER]);
+    if volume.is_unclaimed() {
+        if is_provisioned && volume.has_delete_policy() && (had_claim || volume.metadata.is_terminating()) {
+            return delete_with_data(plan, volume, local.as_deref());
+        } else if volume.metadata.is_terminating() {
+            plan.remove_finalizers(volume, &[FINALIZER]);
+        }
+    }
+    // This write comes last, so that a retained volume can be deleted even if its server no longer exists.
+    if volume.is_provisioned_on_nfs() {
+        nfs::record_binding(plan, volume);
     }
 }
 
@@ -101,15 +103,12 @@ fn delete_with_data(plan: &mut Plan<'_>, volume: &PersistentVolume, local: Optio
             return;
         }
     }
-    // The remaining steps follow in a later reconciliation, once the PersistentVolume is terminating.
+    if volume.is_provisioned_on_nfs() {
+        nfs::delete(plan, volume);
+    }
+    // The finalizer is removed in a later reconciliation, once the PersistentVolume is terminating.
     if plan.delete(volume) {
         return;
-    }
-    if volume.is_provisioned_on_nfs() && volume.metadata.has_finalizer(FINALIZER) {
-        plan.warn_on_failure(volume.identity(), "VolumeFailedDelete");
-        if let Some(directory) = NfsDirectory::of(volume) {
-            plan.writes.push(Write::RemoveNfsDirectory(directory));
-        }
     }
     plan.remove_finalizers(volume, &[FINALIZER]);
 }

@@ -21,7 +21,7 @@ use super::caches::Caches;
 use super::dependencies::{Dependency, ObjectKey};
 use super::indexes;
 use super::kinds::{Cached, Claim, UnscheduledPod};
-use super::nfs::NfsDirectory;
+use super::nfs::{NfsDirectory, Operation};
 use super::replace::Successor;
 
 /// A warning is recorded again at this interval, because the API server deletes Events after an hour.
@@ -55,8 +55,7 @@ pub enum Write {
     },
     /// Saves the PersistentVolume that will replace the current one when a volume is moved or restored.
     SaveSuccessor(Successor),
-    CreateNfsDirectory(NfsDirectory),
-    RemoveNfsDirectory(NfsDirectory),
+    Nfs(NfsDirectory, Operation),
 }
 
 #[derive(Debug)]

@@ -120,7 +120,7 @@ pub fn run(context: &Context) -> Result<()> {
     context.kubectl("delete pvc/writer pvc/reader pv/writer pv/reader --timeout=60s").map(drop)
 }
 
-/// A class makes a folder for the claim, which its pods share, and removes it with the claim.
+/// A class makes a folder for the claim, which its pods share, and moves it to the trash with the claim.
 fn by_class(context: &Context) -> Result<()> {
     let folders = || -> Result<Vec<String>> {
         let entries = fs::read_dir(context.cluster.folder.join("nfs/share"))?.flatten();
@@ -138,6 +138,8 @@ fn by_class(context: &Context) -> Result<()> {
         ensure!(folders()?.is_empty() && !volumes.contains("pvc-"), "{:?} {volumes}", folders()?);
         Ok(())
     })?;
+    let mut trash = fs::read_dir(context.cluster.folder.join("nfs/share/.corten-trash"))?.flatten();
+    ensure!(trash.any(|entry| entry.path().join("greeting").exists()), "the trash lacks the folder");
     Ok(())
 }
 

@@ -20,7 +20,7 @@ pub use self::pods::UnscheduledPod;
 pub use self::snapshots::{
     BEING_DELETED, SNAPSHOT_GROUP, SnapshotError, VolumeSnapshot, VolumeSnapshotClass, VolumeSnapshotContent,
 };
-pub use self::volumes::{Claim, PROVISIONED_BY, PersistentVolume, STORAGE_PROVISIONER, format_bytes};
+pub use self::volumes::{Claim, NFS_BINDING, PROVISIONED_BY, PersistentVolume, STORAGE_PROVISIONER, format_bytes};
 use super::indexes;
 
 /// A kind that the controller keeps in an informer.

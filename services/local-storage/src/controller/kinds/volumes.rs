@@ -19,6 +19,8 @@ use crate::controller::indexes;
 pub const STORAGE_PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 /// The annotation of a PersistentVolume that names the provisioner that created it.
 pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
+/// The annotation of an NFS volume that has the reclaim policy and the claim's UID, as last recorded on its share.
+pub const NFS_BINDING: &str = "storage.corten.dev/nfs-binding";
 
 /// Formats a size as a quantity, such as `10Gi`.
 pub fn format_bytes(bytes: u64) -> String {
@@ -280,6 +282,6 @@ impl Cached for PersistentVolume {
             self.spec.node.clone_from(node);
         }
         self.metadata.labels.clear();
-        keep_only(&mut self.metadata.annotations, &[PROVISIONED_BY]);
+        keep_only(&mut self.metadata.annotations, &[PROVISIONED_BY, NFS_BINDING]);
     }
 }

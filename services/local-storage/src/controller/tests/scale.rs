@@ -45,7 +45,7 @@ async fn start_with_volumes(cluster: &Cluster, count: usize) {
         let metadata = json!({"name": name, "finalizers": [FINALIZER]});
         cluster.create(LocalVolume::RESOURCE, json!({"metadata": metadata, "spec": spec}));
     }
-    tokio::spawn(daemon::task::isolated(run(cluster.client(), SnapshotController::Enabled)));
+    tokio::spawn(daemon::task::isolated(run(cluster.client(), SnapshotController::Enabled, Duration::ZERO)));
     cluster.settle(QUIET).await;
 }
 

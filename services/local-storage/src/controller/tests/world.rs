@@ -82,7 +82,7 @@ impl World {
         cluster.add_actor(ACTOR_DELAY, run_kubelet);
         // Faults are off during the installation, which has tests of its own.
         cluster.set_faults(Faults::NONE);
-        cluster.start_replicas(2, |client| run(client, SnapshotController::Enabled));
+        cluster.start_replicas(2, |client| run(client, SnapshotController::Enabled, Duration::ZERO));
         // The installation creates a StorageNode for each of the two nodes, and one VolumeSnapshotClass.
         let is_installed =
             || cluster.list::<StorageNode>().len() == 2 && cluster.list::<VolumeSnapshotClass>().len() == 1;
