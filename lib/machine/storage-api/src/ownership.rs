@@ -168,11 +168,15 @@ impl LocalVolume {
 
     /// Describes how the cluster's objects disagree with the node's disk, and the command that resolves it.
     pub fn disagreement(&self) -> Option<String> {
+        let name = &self.metadata.name;
+        let claim = &self.spec.claim_ref;
+        // A damaged record also holds up the volume's deletion.
+        if let Some(problem) = self.status.problem.as_ref().filter(|problem| problem.is_damaged()) {
+            return Some(format!("the volume {name} of {claim} is damaged: {}", problem.message));
+        }
         if self.metadata.is_terminating() {
             return None;
         }
-        let name = &self.metadata.name;
-        let claim = &self.spec.claim_ref;
         let bind = |claim: &ClaimRef, volume: &str| format!("`cortenctl volumes bind {claim} --volume {volume}`");
         let set_aside =
             format!("`kubectl patch localvolume {name} --type=merge -p '{{\"spec\":{{\"released\":true}}}}'`");
@@ -245,6 +249,7 @@ mod tests {
         let claim = |name: &str| json!({"namespace": "shop", "name": name, "uid": name});
         let on_disk = |name, replaced_by: Option<&str>| json!({"ownership": {"generation": 2, "claimRef": claim(name), "replacedBy": replaced_by}});
         let lost = json!({"problem": {"reason": "Lost", "message": "gone"}});
+        let damaged = json!({"problem": crate::Problem::damaged("/old/record.json".as_ref())});
         // The volume is named `old`, and its spec names the claim `shop/data`. Each row has the other fields of the
         // spec, the status, and the command that the message must contain (`None` if there is no disagreement).
         for (mut spec, status, expected) in [
@@ -256,6 +261,7 @@ mod tests {
             (json!({"recovered": true}), json!({}), Some("volumes bind shop/data --volume old")),
             (json!({"recovered": true, "released": true}), json!({}), None),
             (json!({}), lost, Some("volumes restore shop/data")),
+            (json!({}), damaged, Some("repair /old/record.json")),
         ] {
             spec["claimRef"] = claim("data");
             let volume: LocalVolume =

@@ -5,6 +5,8 @@
 //!
 //! The doc comments of the fields are the descriptions that `kubectl explain` shows.
 
+use std::path::Path;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Number;
@@ -50,6 +52,21 @@ pub struct Problem {
     /// A description of the problem and its remedy.
     #[schemars(length(max = 1000))]
     pub message: String,
+}
+
+impl Problem {
+    /// The message marks this kind of problem, because earlier releases cannot read an object with a new [`Reason`].
+    const DAMAGED: &str = "its record cannot be read";
+
+    /// Reports data that is on the disk, but whose record in `file` is missing or unreadable.
+    pub fn damaged(file: &Path) -> Problem {
+        let remedy = format!("repair {}, and restart the service local-storage", file.display());
+        Problem { reason: Reason::Failed, message: format!("{}, but its data is on the disk; {remedy}", Self::DAMAGED) }
+    }
+
+    pub fn is_damaged(&self) -> bool {
+        self.message.starts_with(Self::DAMAGED)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

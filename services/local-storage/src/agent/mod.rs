@@ -170,7 +170,7 @@ impl Agent {
             status.bytes = record.bytes;
             status.backup = self.backups.observe(&self.driver, spec, &record);
             status.created = Some(record.created);
-        } else if let Some(deleted) = self.deleted(key) {
+        } else if let Some(deleted) = deleted(&self.driver, key) {
             status.ownership = Some(deleted.record.ownership());
         }
         if status != *object.status() {
@@ -224,7 +224,7 @@ impl Agent {
         let kind = key.kind;
         let id = key.name.as_str();
         for _ in 0..MAX_STEPS {
-            match self.next_step(key, spec, status).await {
+            match next_step(&self.driver, key, spec, status).await {
                 Step::Create => {
                     let Spec { claim_ref, layout, bytes, source, .. } = spec.clone();
                     let wanted =
@@ -256,22 +256,6 @@ impl Agent {
         Ok(())
     }
 
-    async fn next_step(&self, key: &Key, spec: &Spec, status: &Status) -> Step {
-        // Measuring the disks is slow. It is only needed to tell lost data from a disk that is not mounted.
-        let is_missing = plan::has_existed(spec, status) && self.driver.record(key.kind, &key.name).is_none();
-        let disks = if is_missing { self.driver.disks().await } else { Vec::new() };
-        let disk = disks.iter().find(|disk| disk.name == spec.layout.disk);
-        match (self.driver.record(key.kind, &key.name), self.deleted(key)) {
-            (None, Some(deleted)) => plan::step_for_deleted_volume(spec, status, &deleted),
-            (record, _) => plan::next_step(spec, status, record.as_ref(), disk),
-        }
-    }
-
-    /// Looks for the data of an object in the trash, which holds only volumes.
-    fn deleted(&self, key: &Key) -> Option<Deleted> {
-        if key.kind == Kind::Volume { self.driver.deleted(&key.name) } else { None }
-    }
-
     /// Patches the status of an object, even if its spec has changed meanwhile. It is no error if the object is gone.
     async fn write_status<T: Object>(&self, object: &T, status: Value) -> Result<(), client::Error> {
         // A UID cannot be changed, so including it makes the patch fail for a newer object of the same name.
@@ -290,6 +274,26 @@ impl Agent {
     }
 }
 
+async fn next_step(driver: &Arc<Driver>, key: &Key, spec: &Spec, status: &Status) -> Step {
+    let has_record = driver.record(key.kind, &key.name).is_some();
+    // The driver does not list data whose record is unreadable. Such data is neither lost nor free to be replaced.
+    if !has_record && let Err(driver::Error::Damaged(file)) = driver.find(key.kind, &key.name).await {
+        return Step::Report(Problem::damaged(&file));
+    }
+    // Measuring the disks is slow. It is only needed to tell lost data from a disk that is not mounted.
+    let disks = if plan::has_existed(spec, status) && !has_record { driver.disks().await } else { Vec::new() };
+    let disk = disks.iter().find(|disk| disk.name == spec.layout.disk);
+    match (driver.record(key.kind, &key.name), deleted(driver, key)) {
+        (None, Some(deleted)) => plan::step_for_deleted_volume(spec, status, &deleted),
+        (record, _) => plan::next_step(spec, status, record.as_ref(), disk),
+    }
+}
+
+/// Looks for the data of an object in the trash, which holds only volumes.
+fn deleted(driver: &Driver, key: &Key) -> Option<Deleted> {
+    if key.kind == Kind::Volume { driver.deleted(&key.name) } else { None }
+}
+
 fn to_problem(error: driver::Error) -> Problem {
     let reason = if error.code() == Code::ResourceExhausted { Reason::NoRoom } else { Reason::Failed };
     Problem { reason, message: truncate_message(&daemon::chain(&error)) }
@@ -297,4 +301,38 @@ fn to_problem(error: driver::Error) -> Problem {
 
 fn truncate_message(message: &str) -> String {
     message.chars().take(MAX_MESSAGE_CHARS).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use serde_json::from_value;
+    use storage_api::{DATA, RECORD_FILE, Settings};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn data_with_an_unreadable_record_is_reported_as_damaged() {
+        let created = json!({"created": "2026-01-01T00:00:00Z"});
+        // The record is cut off, is that of another volume, or is missing.
+        for record in [Some("{"), Some(r#"{"id": "other"}"#), None] {
+            let root = tempfile::tempdir().unwrap();
+            let dir = root.path().canonicalize().unwrap().join(storage_api::directory(DATA)).join("localvolumes/a");
+            fs::create_dir_all(&dir).unwrap();
+            if let Some(record) = record {
+                fs::write(dir.join(RECORD_FILE), record).unwrap();
+            }
+            let driver = Driver::open(root.path(), "n1", Settings::default()).await.unwrap();
+            let key = Key { kind: Kind::Volume, name: "a".to_owned() };
+            for (spec, status) in [(json!({}), &created), (json!({"erase": true}), &created), (json!({}), &json!({}))] {
+                let (spec, status) = (from_value(spec).unwrap(), from_value(status.clone()).unwrap());
+                let step = next_step(&driver, &key, &spec, &status).await;
+                assert_eq!(step, Step::Report(Problem::damaged(&dir.join(RECORD_FILE))), "{record:?}");
+            }
+            fs::remove_dir_all(&dir).unwrap();
+            let step = next_step(&driver, &key, &Spec::default(), &from_value(created.clone()).unwrap()).await;
+            assert!(matches!(step, Step::Report(Problem { reason: Reason::Lost, .. })), "{step:?}");
+        }
+    }
 }

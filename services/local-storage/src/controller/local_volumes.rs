@@ -140,6 +140,10 @@ fn warn_if_unusable(plan: &mut Plan<'_>, local: &LocalVolume, claim: &Claim) {
         return plan.warn(claim.identity(), "VolumeOutdated", disagreement);
     }
     let name = &local.spec.node_name;
+    if let Some(problem) = local.status.problem.as_ref().filter(|problem| problem.is_damaged()) {
+        let message = format!("The volume on node {name} is damaged: {}", problem.message);
+        return plan.warn(claim.identity(), "VolumeDamaged", message);
+    }
     let node = plan.get::<Node>("", name);
     let unreachable = |detail: &str| ("VolumeUnreachable", format!("The volume is on node {name}, {detail}"));
     let (reason, cause) = match (node, &local.status.problem) {
