@@ -15,6 +15,9 @@ use crate::fleet::reason::{Reason, reason};
 
 /// The time within which a running kubelet corrects a restored Node. It sends an unchanged status every five minutes.
 const REPORT_TIME: Duration = Duration::from_secs(360);
+/// A step that began more recently than this comes from an earlier leader, and continues at once. The time is too short
+/// for a server to recover and for the store to be restored afterwards.
+const MAX_RECENT_AGE: Duration = Duration::from_secs(120);
 
 /// Returns `decision`, unless an inherited step would cut the power of a server that may be healthy.
 pub fn review(context: &MachineContext<'_>, decision: Decision) -> Result<Decision, Reason> {
@@ -38,7 +41,9 @@ pub fn review(context: &MachineContext<'_>, decision: Decision) -> Result<Decisi
     if context.is_node_ready() && context.wants_off() {
         return Ok(Decision::Enter(OperationStep::ShuttingDown));
     }
-    if !context.step_and_readiness_unchanged_for(REPORT_TIME) {
+    let operation = context.machine.active_operation();
+    let is_recent = operation.is_some_and(|operation| context.snapshot.is_recent(&operation.since, MAX_RECENT_AGE));
+    if !is_recent && !context.step_and_readiness_unchanged_for(REPORT_TIME) {
         return Err(reason("GracePeriod", "the step may be outdated, so the Node gets six minutes to report"));
     }
     Ok(decision)
