@@ -27,9 +27,9 @@ pub struct Options {
     /// Leave out the runs whose commands contain this text; may be repeated.
     #[arg(long, value_name = "FILTER")]
     skip: Vec<String>,
-    /// Start the runs that are expected to fit into this much time, such as 60m. Failed runs start first, and then those with
-    /// the oldest results. A run that has started is allowed to finish. Without this flag or a filter, all runs that
-    /// hold up a release are started.
+    /// Start the runs that are expected to fit into this much time, such as 60m. Failed runs start first, and then
+    /// those with the oldest results. A run that has started is allowed to finish. Without this flag or a filter, all
+    /// runs that hold up a release are started.
     #[arg(long = "for", value_name = "DURATION")]
     budget: Option<SignedDuration>,
     /// Start up to this many runs at a time. Runs in QEMU, and others that need a quiet host, always run alone.

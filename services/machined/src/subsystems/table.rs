@@ -41,8 +41,13 @@ pub(super) static SUBSYSTEMS: &[Subsystem] = &[
                 run(revocations::follow(inputs.machine(), inputs.peers()?, inputs.shutdown.clone()))
             }),
             // A tenure records which machine holds a node name.
-            lasting("tenure", Stage::Target, |inputs| run(tenure::run(inputs.machine(), inputs.running()?)))
-                .control_plane_only(),
+            lasting("tenure", Stage::Target, |inputs| {
+                let (machine, running) = (inputs.machine(), inputs.running()?);
+                let name = running.borrow().node.hostname.clone();
+                let members = move || membership::member_names(machine.clone(), running.borrow().clone());
+                run(tenure::run(inputs.machine(), name, members))
+            })
+            .control_plane_only(),
             finite("bootstrap token", Stage::Target, |inputs| {
                 run(tokens::bootstrap(inputs.machine(), inputs.publisher.latest().machine.token.clone()))
             })

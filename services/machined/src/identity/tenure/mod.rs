@@ -22,18 +22,14 @@ use memory::Outdated;
 use node_services::tenure::{NAMESPACE, PREFIX, Tenure};
 use pki::CertInfo;
 use serde_json::{Value, json};
-use tokio::sync::watch;
 use tokio_stream::StreamExt as _;
 use tonic::Status;
 
-use crate::config::Running;
 use crate::host::blocking::STATE_READS;
 use crate::identity::credentials::OWN_API;
 use crate::identity::join;
 use crate::identity::lifecycle::Lifecycle;
 use crate::machine::{Machine, Paths};
-use crate::subsystems::membership;
-use crate::subsystems::membership::plan::MembershipError;
 
 /// The label of all Leases that hold a tenure.
 const LABEL: &str = "corten.dev/node-certificates";
@@ -125,13 +121,22 @@ struct Claim<'a> {
 
 /// Runs on a control-plane machine. Keeps the machine registered as the holder of its name, keeps [`Machine::tenures`]
 /// current and on disk, and reapplies the revocations that the store has lost.
-pub(crate) async fn run(machine: Arc<Machine>, running: watch::Receiver<Arc<Running>>) {
+///
+/// `members` lists the names of the store's members. Unlike Nodes, the members do not go back in time with a restore.
+pub(crate) async fn run<F: Future<Output = Result<Vec<String>, Status>>>(
+    machine: Arc<Machine>,
+    name: String,
+    members: impl Fn() -> F,
+) {
     memory::load(&machine).await;
-    tokio::join!(memory::keep_saved(&machine), follow_forever(&machine, &running));
+    tokio::join!(memory::keep_saved(&machine), follow_forever(&machine, &name, members));
 }
 
-async fn follow_forever(machine: &Machine, running: &watch::Receiver<Arc<Running>>) {
-    let name = running.borrow().node.hostname.clone();
+async fn follow_forever<F: Future<Output = Result<Vec<String>, Status>>>(
+    machine: &Machine,
+    name: &str,
+    members: impl Fn() -> F,
+) {
     let mut backoff = RETRY;
     loop {
         // Wait until this machine runs its control plane.
@@ -142,12 +147,12 @@ async fn follow_forever(machine: &Machine, running: &watch::Receiver<Arc<Running
             .wait_for(|member_state| member_state.inactive_reason().is_none())
             .await;
         let since = STATE_READS.run_with(&machine.paths, machine_id_time).await.unwrap_or_default();
-        let claim = Claim { name: &name, fingerprint: own_fingerprint(&machine.paths), since };
+        let claim = Claim { name, fingerprint: own_fingerprint(&machine.paths), since };
         let followed = async {
             // This uses the machine's own API server on purpose. A machine that was removed from the control plane
             // cannot write through that server, and so cannot take its name back.
             let api = Client::for_server(&machine.paths.at("/etc/kubernetes/machined.conf"), OWN_API)?;
-            follow(machine, &api, &claim, || member_names(machine, running)).await
+            follow(machine, &api, &claim, &members).await
         };
         if let Err(error) = followed.await {
             tracing::debug!("following the holders of node names: {error}");
@@ -156,18 +161,8 @@ async fn follow_forever(machine: &Machine, running: &watch::Receiver<Arc<Running
     }
 }
 
-/// Lists the names of the store's members. Unlike Nodes, the members do not go back in time with a restore.
-async fn member_names(machine: &Machine, running: &watch::Receiver<Arc<Running>>) -> Result<Vec<String>, Status> {
-    let running = running.borrow().clone();
-    let cluster = membership::cluster(machine, &running).await?;
-    if !cluster.has_quorum {
-        return Err(MembershipError::NoQuorum.into());
-    }
-    Ok(cluster.members.into_iter().map(|member| member.name).collect())
-}
-
 /// Lists all tenures, claims this machine's name, and then watches. Returns when the watch ends or the machine loses
-/// its name. `members` is [`member_names`].
+/// its name.
 ///
 /// This uses a plain watch, because an informer would fill the console with warnings while the API server starts, and
 /// would wait longer before it reconnects, which would delay revocations.

@@ -5,6 +5,7 @@
 //! their observations may be outdated. A *view* is what one member reports about the cluster.
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::time::Duration;
 
 use client::resource::NODES;
@@ -48,6 +49,15 @@ pub(crate) async fn bootstrap(machine: &Machine, running: &Running) -> Result<()
     data::QUEUE.run_with(&machine.paths, data::bootstrap).await.map_err(internal)?;
     machine.stages.done("bootstrap", "founded the cluster");
     start(machine, running).await
+}
+
+/// Lists the names of the store's members. Fails unless a quorum confirms the list.
+pub(crate) async fn member_names(machine: Arc<Machine>, running: Arc<Running>) -> Result<Vec<String>, Status> {
+    let cluster = cluster(&machine, &running).await?;
+    if !cluster.has_quorum {
+        return Err(MembershipError::NoQuorum.into());
+    }
+    Ok(cluster.members.into_iter().map(|member| member.name).collect())
 }
 
 /// Describes the cluster of this machine's member. Fails if the machine is not a member, or if no member answers.

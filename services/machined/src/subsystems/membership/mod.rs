@@ -24,7 +24,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) use admin::{bootstrap, check_restore, cluster, leave, remove};
+pub(crate) use admin::{bootstrap, check_restore, cluster, leave, member_names, remove};
 use client::resource::LEASES;
 use daemon::backoff::Backoff;
 use data::Record;

@@ -168,12 +168,8 @@ impl<'a> NodeSearch<'a> {
         for plugin in self.profile.filter_plugins() {
             plugin.pre_filter(&cycle).map_err(|status| PlacementError::Unresolvable(status.reasons.join(", ")))?;
         }
-        let mut filters = Vec::new();
-        for plugin in self.profile.filter_plugins() {
-            if let Some(filter) = plugin.filter(&cycle) {
-                filters.push((plugin.name(), filter));
-            }
-        }
+        let plugins = self.profile.filter_plugins();
+        let filters: Vec<_> = plugins.filter_map(|plugin| Some((plugin.name(), plugin.filter(&cycle)?))).collect();
         let counts_reasons = matches!(nodes, Nodes::Candidates(_));
         let is_in_cache = matches!(nodes, Nodes::InCache);
         let mut groups = if is_in_cache { self.cache_groups.borrow_mut() } else { self.candidate_groups.borrow_mut() };
