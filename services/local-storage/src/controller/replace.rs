@@ -34,7 +34,7 @@ use storage_api::{LocalVolume, Source};
 use super::dependencies::ObjectKey;
 use super::indexes;
 use super::kinds::{Claim, Node, PersistentVolume, format_bytes};
-use super::persistent_volumes::set_local_source;
+use super::persistent_volumes::{name_for, set_local_source};
 use super::plan::{Plan, Write};
 use super::provision::PROVISIONING_FAILED;
 use crate::resources::event_subject;
@@ -184,7 +184,11 @@ fn abort(plan: &mut Plan<'_>, new: &LocalVolume, old: Option<&LocalVolume>) {
     }
     let may_have_been_used = new.spec.generation > 0 && !new.metadata.is_terminating();
     if new.spec.recovered || may_have_been_used {
-        let spec = json!({"replaces": null, "replacesGeneration": null, "bindRequested": false, "recovered": true});
+        let mut spec = json!({"replaces": null, "replacesGeneration": null, "bindRequested": false, "recovered": true});
+        // Without this field, the volume would be taken for a failed attempt to provision the claim, and be erased.
+        if new.spec.persistent_volume_name.is_none() {
+            spec["persistentVolumeName"] = name_for(&new.spec.claim_ref.uid).into();
+        }
         plan.patch(new, json!({"spec": spec}));
     } else if !plan.delete(new) {
         plan.patch(new, json!({"spec": {"replaces": null, "erase": true}}));

@@ -178,6 +178,29 @@ fn an_aborted_move_does_not_run_again() {
 }
 
 #[test]
+fn an_aborted_move_keeps_a_target_that_pods_may_have_used() {
+    run_scenario("Delete", async |world| {
+        let app = App::start(world).await;
+        let old = app.bound_volume().unwrap();
+        // A restored snapshot has the target after step 3 of a move, which can no longer finish.
+        let spec = Spec {
+            node_name: "b".to_owned(),
+            claim_ref: old.spec.claim_ref.clone(),
+            bytes: old.spec.bytes,
+            source: Some(storage_api::Source::Backup(BACKUP.parse().unwrap())),
+            replaces: Some("gone".to_owned()),
+            generation: 1,
+            ..Spec::default()
+        };
+        let metadata = json!({"name": "target", "finalizers": [FINALIZER]});
+        world.cluster.create(LocalVolume::RESOURCE, json!({"metadata": metadata, "spec": spec}));
+        world.settle().await;
+        let target = world.cluster.get::<LocalVolume>("", "target");
+        assert!(target.is_some_and(|target| target.awaits_claim()), "{}", app.describe());
+    });
+}
+
+#[test]
 fn a_moved_claim_is_pointed_to_its_new_volume() {
     run_scenario("Delete", async |world| {
         let mut app = App::start(world).await;
