@@ -5,6 +5,7 @@
 //! [`Ownership`].
 
 mod backup_id;
+pub mod catalog;
 mod claim_template;
 mod layout;
 mod objects;

@@ -8,9 +8,10 @@ use std::sync::Arc;
 
 use s3::Payload;
 use storage_api::BackupId;
+use storage_api::catalog::Kind;
 use tokio::task::spawn_blocking;
 
-use crate::catalog::{Kind, Origin};
+use crate::catalog::Origin;
 use crate::error::Error;
 use crate::image::Image;
 use crate::index::Index;

@@ -1,96 +1,22 @@
-//! Lists the backups in the bucket, with the cluster that each is from and whether it is pinned.
-//!
-//! The cluster and the pin are recorded in the names of small objects beside each manifest, so one listing shows both
-//! for all backups. The names are not valid backup IDs, so earlier releases ignore these objects. The objects are below
-//! `manifests/NODE/`, where a bucket policy already lets the node write.
-//!
-//! The *manifest* is the object that lists the data of one backup. An *origin* object names the backup's cluster and
-//! holds the template of its claim. A *pin* object keeps the backup from being pruned.
+//! Lists and pins the backups in the bucket, and records which cluster each is from. [`storage_api::catalog`] describes
+//! the objects.
 
-use std::collections::HashMap;
-
-use storage_api::{BackupId, ClaimTemplate, UNKNOWN_CLUSTER};
+use storage_api::catalog::{Backup, Kind, Object, PREFIX, backups};
+use storage_api::{BackupId, ClaimTemplate};
 
 use crate::error::Error;
 use crate::manifest;
 use crate::repository::Repository;
 
-const ORIGIN_INFIX: &str = ".from.";
-const PIN_SUFFIX: &str = ".pin";
 /// The size limit for reading an origin object. It is far above the size of the largest [`ClaimTemplate`].
 const MAX_ORIGIN_BYTES: usize = 1 << 20;
 
 /// Where a new backup is from.
 #[derive(Clone, Debug)]
 pub struct Origin {
-    /// The result of [`storage_api::cluster_id`], or [`UNKNOWN_CLUSTER`].
+    /// The result of [`storage_api::cluster_id`], or [`storage_api::UNKNOWN_CLUSTER`].
     pub cluster: String,
     pub claim: Option<ClaimTemplate>,
-}
-
-/// A backup in the bucket.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Backup {
-    pub id: BackupId,
-    /// The ID of the cluster that has made the backup, or [`UNKNOWN_CLUSTER`].
-    pub cluster: String,
-    pub is_pinned: bool,
-}
-
-/// An object below `manifests/`.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Object {
-    pub(crate) id: BackupId,
-    pub(crate) kind: Kind,
-}
-
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
-    Manifest,
-    Origin { cluster: String },
-    Pin,
-}
-
-impl Object {
-    pub(crate) fn name(&self) -> String {
-        let manifest = manifest::name(&self.id);
-        match &self.kind {
-            Kind::Manifest => manifest,
-            Kind::Origin { cluster } => format!("{manifest}{ORIGIN_INFIX}{cluster}"),
-            Kind::Pin => format!("{manifest}{PIN_SUFFIX}"),
-        }
-    }
-
-    fn parse(name: &str) -> Option<Object> {
-        let (volume_path, file) = name.strip_prefix(manifest::PREFIX)?.rsplit_once('/')?;
-        let (time, suffix) = file.split_at(file.find('.').unwrap_or(file.len()));
-        let kind = match suffix {
-            "" => Kind::Manifest,
-            PIN_SUFFIX => Kind::Pin,
-            _ => Kind::Origin { cluster: suffix.strip_prefix(ORIGIN_INFIX)?.to_owned() },
-        };
-        Some(Object { id: format!("{volume_path}/{time}").parse().ok()?, kind })
-    }
-}
-
-/// Combines the objects of each backup. The result is sorted from old to new. An origin or a pin without a manifest is
-/// ignored.
-pub(crate) fn backups(objects: &[Object]) -> Vec<Backup> {
-    let mut by_id = HashMap::new();
-    for Object { id, .. } in objects.iter().filter(|object| object.kind == Kind::Manifest) {
-        by_id.insert(id.to_string(), Backup { id: id.clone(), cluster: UNKNOWN_CLUSTER.to_owned(), is_pinned: false });
-    }
-    for Object { id, kind } in objects {
-        let Some(backup) = by_id.get_mut(&id.to_string()) else { continue };
-        match kind {
-            Kind::Manifest => {}
-            Kind::Origin { cluster } => backup.cluster.clone_from(cluster),
-            Kind::Pin => backup.is_pinned = true,
-        }
-    }
-    let mut backups: Vec<Backup> = by_id.into_values().collect();
-    backups.sort_by_cached_key(|backup| (backup.id.time, backup.id.to_string()));
-    backups
 }
 
 impl Repository {
@@ -156,27 +82,9 @@ impl Repository {
 
     /// Lists the objects of one volume, or of all volumes if `volume_path` is empty.
     pub(crate) async fn objects_in(&self, volume_path: &str) -> Result<Vec<Object>, Error> {
-        let start = format!("{}{volume_path}", manifest::PREFIX);
+        let start = format!("{PREFIX}{volume_path}");
         let mut objects = self.bucket.list(&start, |name, _| Object::parse(name)).await?;
         objects.retain(|object| manifest::volume_path(&object.id).starts_with(volume_path));
         Ok(objects)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::tests::id;
-
-    #[test]
-    fn only_a_manifest_looks_like_a_backup_to_earlier_releases() {
-        for kind in [Kind::Manifest, Kind::Pin, Kind::Origin { cluster: "a.pin.1a2b".to_owned() }] {
-            let object = Object { id: BackupId { claim: "data.db".to_owned(), ..id(1) }, kind };
-            let name = object.name();
-            let is_id = name.strip_prefix(manifest::PREFIX).unwrap().parse::<BackupId>().is_ok();
-            assert_eq!(is_id, object.kind == Kind::Manifest, "{name}");
-            assert_eq!(Object::parse(&name), Some(object));
-        }
-        assert_eq!(Object::parse(&format!("{}.notes", manifest::name(&id(1)))), None);
     }
 }

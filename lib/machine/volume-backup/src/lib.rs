@@ -54,7 +54,8 @@ mod segment;
 #[cfg(test)]
 mod tests;
 
-pub use catalog::{Backup, Origin};
+pub use catalog::Origin;
 pub use error::Error;
 pub use manifest::About;
 pub use repository::Repository;
+pub use storage_api::catalog::Backup;

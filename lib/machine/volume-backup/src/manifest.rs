@@ -1,11 +1,11 @@
 //! The name and encoding of a manifest, the object that lists the packs of one backup. A pack is an object with some
 //! blocks of one 16 MiB segment of the volume. The crate's documentation specifies both formats.
 
+pub(crate) use storage_api::catalog::manifest_name as name;
 use storage_api::{BackupId, Format};
 
 use crate::pack::Pack;
 
-pub(crate) const PREFIX: &str = "manifests/";
 /// The size limit of a manifest. It allows for eight packs in every segment of the largest possible volume.
 pub(crate) const MAX_OBJECT_BYTES: usize = 160 << 20;
 
@@ -21,10 +21,6 @@ pub(crate) struct Manifest {
     pub(crate) about: About,
     /// Sorted by segment. The packs of one segment are sorted from old to new.
     pub(crate) packs: Vec<Pack>,
-}
-
-pub(crate) fn name(id: &BackupId) -> String {
-    format!("{PREFIX}{id}")
 }
 
 /// Returns the path of the backup's volume below `manifests/` and below `packs/`, with a trailing slash.

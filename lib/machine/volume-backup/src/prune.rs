@@ -1,8 +1,8 @@
 //! Deletes the expired backups of a volume, and then the packs (data objects) that no remaining backup refers to.
 
+use storage_api::catalog::{self, Kind};
 use storage_api::{BackupId, Retention};
 
-use crate::catalog::{self, Kind};
 use crate::error::Error;
 use crate::repository::Repository;
 use crate::{manifest, retention};

@@ -1,9 +1,7 @@
 //! [`Repository`], the handle to the backups in a bucket, with the steps that backing up, restoring and pruning share.
 
-use std::path::Path;
 use std::sync::Arc;
 
-use daemon::tls::SYSTEM_CA_BUNDLE;
 use storage_api::{BackupId, Backups};
 use tokio::task::spawn_blocking;
 
@@ -27,7 +25,7 @@ impl Repository {
     /// # Errors
     /// Fails if the CA certificate in the bucket's settings is invalid.
     pub fn new(settings: &Backups) -> Result<Self, Error> {
-        let bucket = s3::Client::new(&settings.s3, Path::new(SYSTEM_CA_BUNDLE))?.with_retries(RETRIES);
+        let bucket = s3::Client::new(&settings.s3, daemon::tls::system_roots)?.with_retries(RETRIES);
         let keys = Keys::new(&settings.encryption_key).with_previous(&settings.previous_encryption_keys);
         Ok(Repository { bucket, keys: Arc::new(keys), is_read_only: settings.read_only })
     }

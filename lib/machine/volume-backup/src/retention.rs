@@ -1,8 +1,7 @@
 //! Decides which backups of a volume have expired. This module does no I/O.
 
+use storage_api::catalog::Backup;
 use storage_api::{BackupId, Retention};
-
-use crate::catalog::Backup;
 
 const HOUR: i64 = 3600;
 const DAY: i64 = 24 * HOUR;

@@ -4,7 +4,6 @@
 //! machines. Start reading at [`main`] and [`Shutdown`], then [`task`], [`tls`], [`accept`], [`web`] and [`backoff`].
 
 pub mod accept;
-pub mod backoff;
 pub mod child;
 pub mod clock;
 pub mod fs;
@@ -23,13 +22,11 @@ pub mod web;
 use std::pin::Pin;
 use std::process::ExitCode;
 
+pub use failures::{Failure, backoff, chain};
 pub use reloading::Reloading;
 pub use shutdown::{Shutdown, ShutdownTrigger};
 
-/// A fatal error, printed as one line before the process exits with code 1.
-pub type Failure = Box<dyn std::error::Error + Send + Sync>;
-
-/// The result of a whole process.
+/// The result of a whole process. An error is printed as one line before the process exits with code 1.
 pub type Outcome = Result<(), Failure>;
 
 /// The future that a process's `run` returns. A future is compiled in the crate that first boxes or polls it. Each
@@ -92,19 +89,4 @@ fn report(name: &str, failure: Failure) -> ExitCode {
     }
     eprintln!("{name}: {}", chain(failure.as_ref()));
     ExitCode::FAILURE
-}
-
-/// Formats an error chain on one line, omitting repeated causes.
-pub fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        let cause_text = cause.to_string();
-        if !text.contains(&cause_text) {
-            text.push_str(": ");
-            text.push_str(&cause_text);
-        }
-        source = cause.source();
-    }
-    text
 }

@@ -1,11 +1,9 @@
 //! The S3 client, which sends requests with timeouts and retries.
 
-use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use daemon::backoff::Backoff;
-use daemon::web::{self, Body};
+use failures::backoff::Backoff;
 use futures_util::Stream;
 use http::header::CONTENT_LENGTH;
 use http::{Method, Request};
@@ -14,6 +12,7 @@ use hyper::body::{Body as _, Incoming};
 use pki::Roots;
 use storage_api::Bucket;
 use tokio::time::timeout;
+use web_client::{self as web, Body};
 
 use crate::error::Error;
 use crate::request::{Operation, Payload, redact_signature, signed};
@@ -38,14 +37,14 @@ pub struct Client {
 }
 
 impl Client {
-    /// Creates a client that trusts the bucket's `ca`, or else the CAs in the file `public_roots`.
+    /// Creates a client that trusts the bucket's `ca`, or else the CAs that `public_roots` loads.
     ///
     /// # Errors
     /// The `ca` is invalid.
-    pub fn new(bucket: &Bucket, public_roots: &Path) -> Result<Self, Error> {
+    pub fn new(bucket: &Bucket, public_roots: impl FnOnce() -> Roots) -> Result<Self, Error> {
         let roots = match &bucket.ca {
             Some(ca) => Roots::from_pem(ca.as_bytes())?,
-            None if bucket.uses_tls => daemon::tls::roots(public_roots).unwrap_or_default(),
+            None if bucket.uses_tls => public_roots(),
             None => Roots::default(),
         };
         Ok(Client { bucket: bucket.clone(), web: web::Client::new(roots.client()), retries: 0 })
@@ -219,7 +218,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let authority = listener.local_addr().unwrap().to_string();
         let bucket = Bucket { uses_tls: false, authority, path_style: true, ..example() };
-        let client = Client::new(&bucket, Path::new("/")).unwrap();
+        let client = Client::new(&bucket, Roots::default).unwrap();
         let server = async {
             let mut stream = BufReader::new(listener.accept().await.unwrap().0);
             let mut head = String::new();

@@ -1,7 +1,7 @@
 //! The errors of S3 calls. None of them contains the request's URL, because the URL includes the signature.
 
-use daemon::web;
 use http::{Method, StatusCode};
+use web_client as web;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -13,7 +13,7 @@ pub enum Error {
     Endpoint(#[from] rusty_s3::BucketError),
     #[error(transparent)]
     Connection(#[from] web::Error),
-    #[error("the answer broke off: {}", daemon::chain(.0))]
+    #[error("the answer broke off: {}", failures::chain(.0))]
     Body(hyper::Error),
     #[error("{0} timed out")]
     Timeout(Method),

@@ -13,8 +13,8 @@ use tonic::Status;
 use super::{Chunks, Snapshot};
 use crate::machine::Paths;
 
-fn client(paths: &Paths, bucket: &Bucket) -> Result<s3::Client, s3::Error> {
-    s3::Client::new(bucket, &paths.at(SYSTEM_CA_BUNDLE))
+pub(super) fn client(paths: &Paths, bucket: &Bucket) -> Result<s3::Client, s3::Error> {
+    s3::Client::new(bucket, || daemon::tls::roots(&paths.at(SYSTEM_CA_BUNDLE)).unwrap_or_default())
 }
 
 /// Lists the names below the bucket's prefix that begin with `start`.

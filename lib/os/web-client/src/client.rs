@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use failures::Failure;
 use http::header::USER_AGENT;
 use http::{HeaderValue, Request, Response};
 use http_body_util::combinators::UnsyncBoxBody;
@@ -16,7 +17,6 @@ use tokio::net::TcpStream;
 use tower::util::MapResponse;
 
 use super::{Error, LenientEof, content, redirect};
-use crate::Failure;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_IDLE_CONNECTIONS: usize = 25;

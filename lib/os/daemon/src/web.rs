@@ -1,13 +1,13 @@
-//! Starts HTTP on a connection that the caller has dialled. Streams and bodies are boxed, so that all callers share one
-//! copy of hyper's client.
+//! The HTTP client of the crate `web-client`, and functions to start HTTP on a connection that the caller has dialled.
+//! Streams and bodies are boxed, so that all callers share one copy of hyper's client.
 
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt as _, TryFutureExt as _};
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::task::JoinHandle;
+pub use web_client::{Body, Client, Error, LenientEof, Stream, body, fetch, http1, http2, pool};
 
-use super::{Body, Stream};
 use crate::task;
 
 /// The task that drives an HTTP/2 connection until it closes. Dropping the handle leaves the task running.

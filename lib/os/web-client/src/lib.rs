@@ -1,13 +1,13 @@
 //! The HTTP client for servers outside Corten, such as webhooks and object stores. Such servers are usually tested only
 //! with Go's client, so this client is as lenient as Go's.
 //!
-//! Most callers need only [`Client`]. A caller that opens connections itself combines [`pool`] or [`handshake_http1`]
-//! with [`LenientEof`] and [`fetch`]. Only connecting has a timeout here; the caller must set a timeout for the whole
-//! request.
+//! This crate must build on every system that runs cortenctl. Services reach it as `daemon::web`. Start reading at
+//! [`Client`], which is all that most callers need. A caller that opens connections itself combines [`pool`] or
+//! [`http1()`] with [`LenientEof`] and [`fetch`]. Only connecting has a timeout here; the caller must set a timeout for
+//! the whole request.
 
 mod client;
 mod content;
-mod handshake;
 mod redirect;
 mod stream;
 
@@ -17,7 +17,6 @@ use hyper_util::rt::{TokioExecutor, TokioTimer};
 
 pub use client::{Body, Client, body};
 pub use content::fetch;
-pub use handshake::{handshake_http1, handshake_http2};
 pub use stream::{LenientEof, Stream};
 
 /// The limit on header fields in a response. It is far above hyper's default of 100, because Go's client limits only
@@ -29,7 +28,7 @@ const MAX_HEADERS: usize = 1000;
 pub enum Error {
     #[error("tls: failed to verify certificate: {0}")]
     Certificate(pki::VerifyError),
-    #[error("{}", crate::chain(.0))]
+    #[error("{}", failures::chain(.0))]
     Exchange(legacy::Error),
     #[error("the URL or the Location of a redirect is invalid")]
     Url,
