@@ -16,11 +16,13 @@ pub(crate) fn describe(file: &Path, label: Option<&Label>) -> String {
         Purpose::Secrets => ("the secrets", "from"),
         Purpose::Rotation => ("the new secrets for a rotation", "from"),
         Purpose::Snapshot => ("a snapshot", "from"),
+        Purpose::Recovery => ("the recovery key", "from"),
         Purpose::UpgradeKey => ("a key that signs upgrades", "from"),
     };
     let cluster = match (label.cluster.name.as_str(), label.cluster.authority.as_str()) {
         ("", "") => String::new(),
         ("", authority) => format!(" of the cluster with CA {authority}"),
+        (name, "") => format!(" of cluster {name}"),
         (name, authority) => format!(" of cluster {name} (CA {authority})"),
     };
     printable(&format!("{} holds {content}{cluster}, {before_time} {}", file.display(), with_age(&label.created)))

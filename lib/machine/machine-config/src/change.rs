@@ -75,6 +75,7 @@ const EFFECTS: &[(&str, Effect)] = &[
     ("cluster.storage", Effect::Live),
     ("cluster.telemetry", Effect::Live),
     ("cluster.dashboard", Effect::Live),
+    ("cluster.drill", Effect::Live),
     ("cluster.spiffe", Effect::Live),
     ("cluster.machines", Effect::Live),
     ("cluster.apiServer", Effect::Live),

@@ -9,8 +9,13 @@ use crate::document::Document;
 use crate::redact::redact;
 
 /// Sections with the keys of the control plane. These are random, so a digest does not give them away.
-const KEYS: [&str; 4] =
-    ["cluster.ca.key", "cluster.etcd", "cluster.serviceAccount", "cluster.apiServer.encryptionConfiguration"];
+const KEYS: [&str; 5] = [
+    "cluster.ca.key",
+    "cluster.etcd",
+    "cluster.serviceAccount",
+    "cluster.apiServer.encryptionConfiguration",
+    "cluster.snapshots.recoveryKey",
+];
 /// Like [`KEYS`], on workers too. A machine with another one could not restore the backups of the others.
 const BACKUP_KEYS: [&str; 2] =
     ["cluster.storage.backups.encryptionKey", "cluster.storage.backups.previousEncryptionKeys"];
@@ -39,6 +44,10 @@ impl Document {
         let is_unused =
             |path: &str| reason_to_ignore(path, false).is_some() || (is_worker && is_for_control_planes(path));
         settings.retain(|path, _| !is_unused(path));
+        // Even an empty section makes the machine part of a drill.
+        if tree["cluster"]["drill"].is_object() {
+            settings.insert("cluster.drill".to_owned(), true.to_string());
+        }
         // Each machine has its own names for its cards.
         settings.remove("cluster.machines.netboot.link");
         settings

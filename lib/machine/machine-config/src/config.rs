@@ -177,6 +177,15 @@ pub struct Cluster {
     pub telemetry: Option<Telemetry>,
     /// `None` if it is switched off.
     pub dashboard: Option<Dashboard>,
+    /// `None` unless the cluster is a restore drill.
+    pub drill: Option<Drill>,
+}
+
+/// The settings of a cluster that was restored from the backups of another one, which is still running.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Drill {
+    /// The namespaces whose pods may start. `*` stands for all.
+    pub namespaces: Vec<String>,
 }
 
 /// A named set of addresses.

@@ -21,6 +21,7 @@ pub enum Purpose {
     Rotation,
     Snapshot,
     UpgradeKey,
+    Recovery,
 }
 
 /// The marks by which a cluster is recognized. None of them is secret.

@@ -12,6 +12,7 @@ mod cluster_settings;
 mod config;
 mod dashboard;
 mod document;
+mod drill;
 mod encryption;
 mod firewall;
 mod generate;
@@ -21,6 +22,7 @@ mod machines;
 mod problem;
 mod read;
 mod reader;
+mod recovery_file;
 mod redact;
 mod reference;
 mod rotation;
@@ -34,13 +36,14 @@ mod tests;
 mod values;
 mod virtual_ip;
 mod volumes;
+mod worker_base;
 
 pub use change::{Change, Effect, changes};
 pub use cluster_settings::is_for_control_planes;
 pub use config::network;
 pub use config::{
-    ApiServer, Authority, Cluster, Cni, Config, ControlPlane, Devices, ExtraArgs, Function, Kubelet, Machine, Pool,
-    Proxy, Role, Scheduler, SriovCard,
+    ApiServer, Authority, Cluster, Cni, Config, ControlPlane, Devices, Drill, ExtraArgs, Function, Kubelet, Machine,
+    Pool, Proxy, Role, Scheduler, SriovCard,
 };
 pub use dashboard::{Dashboard, OidcClient};
 pub use document::{Document, parse, split_yaml};
@@ -51,6 +54,7 @@ pub use install::{DiskSelector, Install, InvalidSize, SizeRange};
 pub use label::{ClusterIdentity, Label, Purpose};
 pub use machines::Netboot;
 pub use problem::{Problem, Problems};
+pub use recovery_file::RecoveryFile;
 pub use redact::{REDACTED, Redacted};
 pub use reference::{json_schema, reference};
 pub use rotation::{RotationPhase, pem_bundle};
@@ -65,3 +69,4 @@ pub use storage_api::Bucket;
 pub use values::{Endpoint, is_token};
 pub use virtual_ip::VirtualIp;
 pub use volumes::Volume;
+pub use worker_base::worker_base;

@@ -3,6 +3,7 @@
 mod cluster_network;
 mod components;
 mod devices;
+mod drill;
 mod network;
 
 use component_flags::{API_SERVER, CONTROLLER_MANAGER, SCHEDULER, STORE};
@@ -46,7 +47,8 @@ pub(crate) fn document(root: Map<'_>) -> Option<Config> {
     let control_plane = machine_map.as_ref().and_then(|m| m.required("type")).and_then(|f| f.parse(machine_type));
     let needs_keys = control_plane == Some(true);
     let machine = machine_map.and_then(|m| machine(m, needs_keys));
-    let cluster = cluster_field.and_then(|f| cluster(f.map(), needs_keys, machine.as_ref().map(|(own, _)| own)));
+    let own = machine.as_ref().map(|(own, _)| own);
+    let cluster = cluster_field.as_ref().and_then(|f| cluster(f.map(), needs_keys, own));
     let warnings = root.warnings();
     root.finish();
     version?;
@@ -56,6 +58,10 @@ pub(crate) fn document(root: Map<'_>) -> Option<Config> {
     cluster_network::check_node_ips(&machine_field, &machine.kubelet.node_ips, &cluster.pod_subnets);
     let subnets = [cluster.pod_subnets.as_slice(), &cluster.service_subnets].concat();
     devices::check_subnets(&machine_field, &machine.devices.settings.classes, &subnets);
+    if cluster.drill.is_some() {
+        drill::check_machine(&machine_field, &machine);
+        drill::check_cluster(&cluster_field?, &cluster);
+    }
     keys.machine_ca = machine_ca;
     let role = if control_plane? { Role::ControlPlane(Box::new(control_plane_role(keys)?)) } else { Role::Worker };
     Some(Config { machine, cluster, role, warnings })
@@ -197,14 +203,17 @@ fn cluster(map: Map<'_>, needs_keys: bool, machine: Option<&Machine>) -> Option<
     let dns_enabled = !cluster_network::switch(&map, "dns", "disabled");
     let spiffe_enabled = !cluster_network::switch(&map, "spiffe", "disabled");
     let (machines_enabled, netboot) = crate::machines::read(&map);
-    let has_load_balancer = !cluster_network::switch(&map, "loadBalancer", "disabled");
+    let drill = map.optional("drill").map(|f| drill::read(f.map()));
+    // The restored Services of a drill have production's addresses in their status, which nobody must announce.
+    let has_load_balancer = !cluster_network::switch(&map, "loadBalancer", "disabled") && drill.is_none();
     let [gateway_enabled, gateway_host_ownership] = cluster_network::gateway(&map);
     let schedules = map.optional("allowSchedulingOnControlPlanes").and_then(|f| f.boolean());
     let load_balancer_pools = Some(pools(&map.items("loadBalancerPools"))).filter(|_| has_load_balancer);
     let own_addresses = machine.map(Machine::fixed_addresses).unwrap_or_default();
     let volumes = machine.filter(|_| needs_keys).map(|own| own.volumes.as_slice());
     let virtual_ip = map.optional("virtualIP").and_then(|f| virtual_ip::read(&f, &own_addresses));
-    let snapshots = map.optional("snapshots").map_or_else(snapshots::by_default, |f| snapshots::read(&f, volumes));
+    let snapshots =
+        map.optional("snapshots").map_or_else(snapshots::by_default, |f| snapshots::read(&f, volumes, needs_keys));
     let storage = map.optional("storage").map(|f| storage::read(f.map())).unwrap_or_default();
     let ships_logs = machine.is_some_and(|own| !own.settings.log_destinations.is_empty());
     let telemetry =
@@ -236,20 +245,19 @@ fn cluster(map: Map<'_>, needs_keys: bool, machine: Option<&Machine>) -> Option<
         storage,
         telemetry,
         dashboard,
+        drill,
     };
-    Some((
-        cluster,
-        Keys {
-            machine_ca: None,
-            cluster_ca,
-            etcd_ca,
-            service_account,
-            api_server,
-            store_args,
-            controller_manager_args,
-            scheduler,
-        },
-    ))
+    let keys = Keys {
+        machine_ca: None,
+        cluster_ca,
+        etcd_ca,
+        service_account,
+        api_server,
+        store_args,
+        controller_manager_args,
+        scheduler,
+    };
+    Some((cluster, keys))
 }
 
 /// Reads the key that signs tokens, and the accepted ones.

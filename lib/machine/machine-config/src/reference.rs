@@ -6,6 +6,7 @@ mod bgp;
 mod cluster_network;
 mod dashboard;
 mod devices;
+mod drill;
 mod encryption;
 mod firewall;
 mod install;
@@ -163,6 +164,7 @@ const SECTIONS: &[(&str, &str, &[Row])] = &[
     ("Storage", storage::ABOUT, storage::ROWS),
     ("Metrics, alerts and logs", telemetry::ABOUT, telemetry::ROWS),
     ("The dashboard", dashboard::ABOUT, dashboard::ROWS),
+    ("Restore drills", drill::ABOUT, drill::ROWS),
 ];
 
 const PEM: &str = "LS0tLS1CRUdJTiBDRVJUSUZJQ0FURS0tLS0tCg==";
@@ -431,7 +433,7 @@ mod tests {
     use std::path::Path;
 
     use super::{SECTIONS, example, reference};
-    use crate::parse;
+    use crate::{Problem, parse};
 
     fn everything() -> String {
         example(SECTIONS.iter().flat_map(|(_, _, rows)| *rows))
@@ -443,9 +445,17 @@ mod tests {
         parts.collect::<Vec<_>>().join("[")
     }
 
+    /// Lists the problems of a text with all examples, except that a drill excludes some of the others.
+    fn problems(text: &str) -> Vec<Problem> {
+        let mut list = parse("examples", text).unwrap_err().list;
+        list.retain(|problem| !problem.message.starts_with("cannot be combined with cluster.drill"));
+        list
+    }
+
     #[test]
     fn examples_are_valid() {
-        parse("examples", &everything()).unwrap();
+        let problems = problems(&everything());
+        assert!(problems.is_empty(), "{problems:?}");
     }
 
     /// Learns the parser's fields from its "unknown field" errors, which list the known ones.
@@ -465,7 +475,7 @@ mod tests {
             }
         }
         let mut known = BTreeSet::new();
-        for problem in parse("x", &text).unwrap_err().list {
+        for problem in problems(&text) {
             let mapping = without_indexes(problem.path.strip_suffix("unknown").expect(&problem.path));
             let names = problem.message.split_once("known fields: ").expect(&problem.message).1;
             known.extend(names.trim_end_matches(')').split(", ").map(|name| format!("{mapping}{name}")));

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use apimachinery::cron::{self, Schedule};
+use config_backup::PublicKey;
 use storage_api::Bucket;
 
 use crate::reader::{Field, Map};
@@ -23,6 +24,9 @@ pub struct Snapshots {
     pub retention: u32,
     pub directory: Option<String>,
     pub s3: Option<Bucket>,
+    /// The [`PublicKey`] to which the machines' configurations are encrypted in the bucket. It is a secret, because
+    /// whoever knows it can forge such a backup.
+    pub recovery_key: Option<String>,
 }
 
 impl Eq for Snapshots {}
@@ -30,21 +34,39 @@ impl Eq for Snapshots {}
 /// Returns the settings of a configuration without the section.
 pub(crate) fn by_default() -> Option<Snapshots> {
     let schedule = schedule(SCHEDULE).ok()?;
-    Some(Snapshots { schedule, retention: RETENTION, directory: Some(DIRECTORY.to_owned()), s3: None })
+    let directory = Some(DIRECTORY.to_owned());
+    Some(Snapshots { schedule, retention: RETENTION, directory, s3: None, recovery_key: None })
 }
 
 /// Checks the directory against the machine's `volumes`, if they are given.
-pub(crate) fn read(field: &Field<'_>, volumes: Option<&[Volume]>) -> Option<Snapshots> {
+pub(crate) fn read(field: &Field<'_>, volumes: Option<&[Volume]>, is_control_plane: bool) -> Option<Snapshots> {
     let map = field.map();
     let default = by_default()?;
     let is_disabled = map.optional("disabled").and_then(|f| f.boolean()).unwrap_or(false);
     let schedule = map.optional("schedule").and_then(|f| f.parse(schedule)).unwrap_or(default.schedule);
     let retention = map.optional("retention").and_then(|f| f.number(1, 10_000)).unwrap_or(default.retention);
     let local = map.optional("directory").and_then(|f| f.parse(|text| directory(text, volumes)));
-    let s3 = map.optional("s3").and_then(|f| bucket(f.map()));
+    let s3_field = map.optional("s3");
+    let s3 = s3_field.as_ref().and_then(|f| bucket(f.map()));
+    let recovery_key = map.optional("recoveryKey").and_then(|f| recovery_key(&f, is_control_plane, s3_field.is_some()));
     map.finish();
     let directory = local.or(default.directory.filter(|_| s3.is_none()));
-    (!is_disabled).then_some(Snapshots { schedule, retention, directory, s3 })
+    (!is_disabled).then_some(Snapshots { schedule, retention, directory, s3, recovery_key })
+}
+
+fn recovery_key(field: &Field<'_>, is_control_plane: bool, has_bucket: bool) -> Option<String> {
+    field.parse_secret(|text| {
+        if !is_control_plane {
+            return Err("must not be set on a worker, which could forge backups with it: remove it".into());
+        }
+        if !has_bucket {
+            return Err("needs cluster.snapshots.s3, the bucket in which the configurations are kept".into());
+        }
+        match text.parse::<PublicKey>() {
+            Ok(key) => Ok(key.to_string()),
+            Err(error) => Err(format!("{error}: use the patch from cortenctl gen recovery-file").into()),
+        }
+    })
 }
 
 pub(crate) fn schedule(text: &str) -> Result<Schedule, Invalid> {
@@ -143,6 +165,31 @@ mod tests {
         ] {
             let problems = with(section).check().unwrap_err().to_string();
             assert!(problems.contains(reason), "{section}: {problems}");
+        }
+    }
+
+    #[test]
+    fn the_recovery_key_is_a_secret_of_control_planes_with_a_bucket() {
+        let private = config_backup::PrivateKey::generate();
+        let (key, private) = (private.public_key().to_string(), private.expose());
+        let s3 = "s3: {endpoint: 'https://s3.example', bucket: b, accessKey: a, secretKey: s}";
+        let valid = with(&format!("recoveryKey: {key}, {s3}"));
+        assert_eq!(valid.check().unwrap().cluster.snapshots.unwrap().recovery_key.as_ref(), Some(&key));
+        assert!(!valid.redacted().text.contains(&key));
+        assert!(crate::is_for_control_planes("cluster.snapshots.recoveryKey"));
+
+        let patch = format!("cluster: {{snapshots: {{recoveryKey: {key}, {s3}}}}}");
+        let worker = Document::read("w", &documents().worker).unwrap().patch("p", &patch).unwrap();
+        for (document, reason) in [
+            (worker, "must not be set on a worker"),
+            (with(&format!("recoveryKey: {key}")), "needs cluster.snapshots.s3"),
+            (with(&format!("recoveryKey: {private}, {s3}")), "begins with age1"),
+        ] {
+            let problems = document.check().unwrap_err().to_string();
+            assert!(
+                problems.contains(reason) && !problems.contains(&key) && !problems.contains(&private),
+                "{problems}"
+            );
         }
     }
 

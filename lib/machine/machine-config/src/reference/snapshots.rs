@@ -23,6 +23,14 @@ pub(super) const ROWS: &[Row] = &[
         "/var/mnt/data/snapshots",
     ),
     row(
+        "cluster.snapshots.recoveryKey",
+        "public key of age",
+        Some("none"),
+        "Also keeps the configurations of all machines in the bucket, encrypted to this key from\n\
+         `cortenctl gen recovery-file`. It needs `s3`. Keep it secret; workers refuse it.",
+        "age12rv93cyctmx87czp32hse3dttpl59sjhp2yyp9dfarx2e58k2sgst5uy6t",
+    ),
+    row(
         "cluster.snapshots.s3.endpoint",
         "`https://host[:port]` or `http://host[:port]`",
         None,

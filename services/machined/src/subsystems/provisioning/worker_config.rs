@@ -3,7 +3,7 @@
 //! The base is the configuration of this control-plane machine, without its secrets and its hardware-specific settings.
 //! The patch of the Machine's pool is applied to the base first, followed by the Machine's own patch.
 
-use machine_config::{DiskSelector, Document, Problems, Role, is_for_control_planes};
+use machine_config::{DiskSelector, Document, Problems, Role, worker_base};
 use serde_json::{Value, json};
 
 use super::disk::Target;
@@ -11,8 +11,6 @@ use super::kinds::{Pool, Reason, reason};
 use super::plan::MachineContext;
 
 pub(super) const INVALID_CONFIG: &str = "InvalidConfig";
-/// The fields of the section `machine` that a worker inherits. They hold no secret and do not depend on the hardware.
-const INHERITED: [&str; 3] = ["acceptedCAs", "time", "upgrade"];
 
 pub(super) struct WorkerConfig {
     document: Document,
@@ -29,7 +27,8 @@ impl WorkerConfig {
             names.sort_unstable();
             return Err(reason("SeveralPools", format!("the pools {} all select it", names.join(", "))));
         }
-        let mut document = Document::read("the control plane", &base(control_plane).to_string()).map_err(invalid)?;
+        let mut document =
+            Document::read("the control plane", &worker_base(control_plane).to_string()).map_err(invalid)?;
         document = patch(document, "metadata.name", &json!({"machine": {"network": {"hostname": name}}}))?;
         if let Some(pool) = context.pools.first() {
             document = apply_pool(document, pool)?;
@@ -86,30 +85,6 @@ fn apply_pool(mut document: Document, pool: &Pool) -> Result<Document, Reason> {
         document = patch(document, &format!("spec.install.disk of the pool {name}"), &install)?;
     }
     patch(document, &format!("spec.patch of the pool {name}"), &pool.spec.patch)
-}
-
-/// Returns the parts of a control plane's configuration that every worker gets.
-fn base(control_plane: &Value) -> Value {
-    let own = &control_plane["machine"];
-    let mut machine = json!({"type": "worker", "ca": {"crt": own["ca"]["crt"]}});
-    for field in INHERITED.into_iter().filter(|field| !own[*field].is_null()) {
-        machine[field] = own[field].clone();
-    }
-    let mut cluster = control_plane["cluster"].clone();
-    remove_control_plane_fields("cluster", &mut cluster);
-    json!({"version": control_plane["version"], "machine": machine, "cluster": cluster})
-}
-
-/// Recursively removes the fields that only control-plane machines may have. `path` is the dotted path of `value`.
-fn remove_control_plane_fields(path: &str, value: &mut Value) {
-    let Some(fields) = value.as_object_mut() else {
-        return;
-    };
-    fields.retain(|name, field| {
-        let path = format!("{path}.{name}");
-        remove_control_plane_fields(&path, field);
-        !is_for_control_planes(&path)
-    });
 }
 
 /// Applies a patch, which is either a JSON tree or a string of YAML. `name` identifies the patch in error messages.
