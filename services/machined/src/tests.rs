@@ -406,15 +406,15 @@ fn fake_init(socket: &Path) {
 }
 
 /// A control-plane machine in a temporary directory, which serves its API on a loopback port.
-struct Served {
-    address: SocketAddr,
+pub(crate) struct Served {
+    pub(crate) address: SocketAddr,
     dir: tempfile::TempDir,
-    machine: Arc<Machine>,
+    pub(crate) machine: Arc<Machine>,
     ca: Ca,
     _stop: ShutdownTrigger,
 }
 
-async fn serve() -> Served {
+pub(crate) async fn serve() -> Served {
     daemon::tls::install_provider();
     let dir = tempfile::tempdir().unwrap();
     let machine = Arc::new(Machine::new(dir.path().to_owned()));

@@ -17,6 +17,8 @@ pub(crate) struct Reports {
     pub(crate) firewall: watch::Sender<Option<FirewallStatus>>,
     /// The state of the store's scheduled snapshots, keyed by the description of their destination.
     pub(crate) snapshots: watch::Sender<BTreeMap<String, Backup>>,
+    /// The backup of the machines' configurations, or `None` if no recovery key is configured.
+    pub(crate) configurations: watch::Sender<Option<ConfigBackup>>,
     /// The driver layers (add-on images with kernel modules), keyed by name.
     pub(crate) layers: watch::Sender<BTreeMap<String, machine_api::v1::Layer>>,
 }
@@ -66,5 +68,19 @@ impl fmt::Display for Holder {
 pub(crate) struct Backup {
     pub(crate) newest: Option<Timestamp>,
     /// The error that kept a scheduled snapshot from being saved, or old snapshots from being deleted.
+    pub(crate) failure: Option<String>,
+}
+
+/// The state of the backup of all machines' configurations. The lists hold the names of machines.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct ConfigBackup {
+    pub(crate) newest: Option<Timestamp>,
+    /// The machines that the newest backup lacks, but only since a short while.
+    pub(crate) awaited: Vec<String>,
+    /// The machines that have been missing for longer, each with the reason.
+    pub(crate) missing: Vec<String>,
+    /// The machines whose entries were kept without being read again. Only the store's leader knows them.
+    pub(crate) unread: Vec<String>,
+    /// The error that kept the backup from being read or written, or old ones from being deleted.
     pub(crate) failure: Option<String>,
 }

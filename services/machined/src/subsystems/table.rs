@@ -186,12 +186,16 @@ pub(super) static SUBSYSTEMS: &[Subsystem] = &[
         tasks: &[lasting("layers", Stage::Time, |inputs| run(layers::run(inputs.machine(), inputs.subscribe())))],
     },
     Subsystem {
-        // Scheduled snapshots of the store.
+        // Scheduled snapshots of the store, and the backup of the machines' configurations beside them.
         name: "snapshots",
         checks: &[],
-        tasks: &[lasting("snapshots", Stage::Credentials, |inputs| {
-            run(snapshots::run(inputs.machine(), inputs.running()?))
-        })],
+        tasks: &[
+            lasting("snapshots", Stage::Credentials, |inputs| run(snapshots::run(inputs.machine(), inputs.running()?))),
+            lasting("configuration backups", Stage::Target, |inputs| {
+                run(snapshots::configurations::run(inputs.machine(), inputs.running()?))
+            })
+            .control_plane_only(),
+        ],
     },
     Subsystem {
         name: provisioning::NAME,

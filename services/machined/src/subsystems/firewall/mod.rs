@@ -6,7 +6,7 @@
 //! The table stays in the kernel when machined stops.
 
 mod kernel;
-mod nodes;
+pub(super) mod nodes;
 mod rules;
 #[cfg(test)]
 mod tests;

@@ -50,7 +50,7 @@ impl PartialObject for Node {
 
 /// The addresses of all Nodes, by the Node's name.
 #[derive(Default)]
-pub(super) struct Nodes {
+pub(crate) struct Nodes {
     by_name: HashMap<Box<str>, Box<[IpAddr]>>,
     /// True once the first list of Nodes is complete.
     pub(super) is_listed: bool,
@@ -89,7 +89,7 @@ impl Nodes {
 }
 
 /// Keeps `nodes` current. Never returns.
-pub(super) async fn follow(paths: &Paths, nodes: &watch::Sender<Nodes>) {
+pub(crate) async fn follow(paths: &Paths, nodes: &watch::Sender<Nodes>) {
     let client = connect(paths).await.with_watch_proxy().with_node_view();
     let (sender, mut deltas) = mpsc::channel(64);
     let applying = async {

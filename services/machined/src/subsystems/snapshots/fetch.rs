@@ -5,7 +5,7 @@ use machine_api::v1::{StoreBackup, StoreBackupsResponse};
 use machine_config::Cluster;
 use tonic::Status;
 
-use super::{Chunks, Destination, plan};
+use super::{Chunks, Destination};
 use crate::machine::Paths;
 
 /// Lists the snapshots in all destinations, oldest first. Snapshots of an earlier cluster with the same name are
@@ -14,12 +14,14 @@ pub(crate) async fn list(paths: &Paths, cluster: &Cluster) -> StoreBackupsRespon
     let mut found = StoreBackupsResponse::default();
     for destination in cluster.snapshots.as_ref().map(Destination::all).unwrap_or_default() {
         let backup = |time| StoreBackup {
-            name: plan::name(&cluster.name, time),
+            name: config_backup::snapshot_name(&cluster.name, time),
             time: apimachinery::time::rfc3339(time),
             place: destination.to_string(),
         };
         match destination.list(paths, &cluster.name).await {
-            Ok(names) => found.snapshots.extend(plan::snapshot_times(&cluster.name, &names).into_iter().map(backup)),
+            Ok(names) => {
+                found.snapshots.extend(config_backup::snapshot_times(&cluster.name, &names).into_iter().map(backup))
+            }
             Err(error) => found.failures.push(format!("{destination}: {}", daemon::chain(&*error))),
         }
     }
@@ -34,7 +36,7 @@ pub(crate) async fn list(paths: &Paths, cluster: &Cluster) -> StoreBackupsRespon
 /// `Unavailable` if the destination fails.
 pub(crate) async fn read(paths: &Paths, cluster: &Cluster, backup: &StoreBackup) -> Result<Chunks, Status> {
     let StoreBackup { name, place, .. } = backup;
-    let is_snapshot = !plan::snapshot_times(&cluster.name, std::slice::from_ref(name)).is_empty();
+    let is_snapshot = !config_backup::snapshot_times(&cluster.name, std::slice::from_ref(name)).is_empty();
     let mut destinations = cluster.snapshots.iter().flat_map(Destination::all);
     let destination = match destinations.find(|destination| destination.to_string() == *place) {
         Some(destination) if is_snapshot => destination,

@@ -6,6 +6,7 @@
 //! the leader.
 
 mod bucket;
+pub(crate) mod configurations;
 mod directory;
 pub(crate) mod fetch;
 mod plan;
@@ -165,13 +166,13 @@ impl Job<'_> {
         let names = destination.list(paths, self.cluster).await.map_err(Error::Destination)?;
         let founded = tokio::time::timeout(STORE_TIMEOUT, founded(paths)).await.ok().flatten().ok_or(Error::Api)?;
         // Find the times of this cluster's snapshots. Older ones belong to an earlier cluster with the same name.
-        let times = plan::since(plan::snapshot_times(self.cluster, &names), founded, period);
+        let times = plan::since(config_backup::snapshot_times(self.cluster, &names), founded, period);
         let plan = plan::plan(&times, period, self.settings.retention);
         *newest = plan.newest;
         if !plan.is_due && plan.expired.is_empty() {
             return Ok(());
         }
-        let (channel, is_leader) = with_timeout(self.current_member()).await?;
+        let (channel, is_leader) = with_timeout(current_member(self.machine, self.running)).await?;
         if matches!(destination, Destination::Bucket(_)) && !is_leader {
             return if plan.is_due { Err(Error::NotUploaded) } else { Ok(()) };
         }
@@ -179,14 +180,14 @@ impl Job<'_> {
             // The time is rounded down to seconds, as in the name. It is kept within the period, so that a backward
             // step of the clock cannot give the new snapshot the name of an expired one.
             let time = Timestamp::from_second(Timestamp::now().as_second()).unwrap_or_default().max(period.start);
-            let name = plan::name(self.cluster, time);
+            let name = config_backup::snapshot_name(self.cluster, time);
             let snapshot = with_timeout(take(channel, self.running.config.cluster_identity())).await?;
             // Snapshots must not take the disk space that the store needs.
             if let Destination::Directory(path) = destination
                 && path.starts_with(ON_STORE_DISK)
             {
                 let past = times.iter().filter(|old| **old < time);
-                let old: Vec<String> = past.map(|old| plan::name(self.cluster, *old)).collect();
+                let old: Vec<String> = past.map(|old| config_backup::snapshot_name(self.cluster, *old)).collect();
                 quota::enforce(&paths.at(path), &paths.at(STORE_DATA), &old, snapshot.bytes)
                     .await
                     .map_err(|e| Error::Destination(e.into()))?;
@@ -199,19 +200,22 @@ impl Job<'_> {
             self.machine.events.record(Kind::Notice, &message);
         }
         for time in plan.expired {
-            destination.delete(paths, &plan::name(self.cluster, time)).await.map_err(Error::Destination)?;
+            destination
+                .delete(paths, &config_backup::snapshot_name(self.cluster, time))
+                .await
+                .map_err(Error::Destination)?;
         }
         Ok(())
     }
+}
 
-    /// Connects to the local member, and also returns whether that member is the leader. The linearizable read fails on
-    /// a member that is cut off from the quorum, whose old data would otherwise be saved as a new snapshot.
-    async fn current_member(&self) -> Result<(Channel, bool), Status> {
-        let channel = membership::connect(self.machine, self.running).await?;
-        ClusterClient::new(channel.clone()).member_list(pb::MemberListRequest { linearizable: true }).await?;
-        let status = MaintenanceClient::new(channel.clone()).status(pb::StatusRequest {}).await?.into_inner();
-        Ok((channel, status.header.is_some_and(|header| header.member_id == status.leader)))
-    }
+/// Connects to the local member, and also returns whether that member is the leader. The linearizable read fails on
+/// a member that is cut off from the quorum, whose old data would otherwise be saved as a new snapshot.
+async fn current_member(machine: &Machine, running: &Running) -> Result<(Channel, bool), Status> {
+    let channel = membership::connect(machine, running).await?;
+    ClusterClient::new(channel.clone()).member_list(pb::MemberListRequest { linearizable: true }).await?;
+    let status = MaintenanceClient::new(channel.clone()).status(pb::StatusRequest {}).await?.into_inner();
+    Ok((channel, status.header.is_some_and(|header| header.member_id == status.leader)))
 }
 
 /// Returns the time at which the cluster was founded, which is the creation time of the Service `kubernetes`. A restore

@@ -1,32 +1,9 @@
-//! Names the etcd snapshots of a cluster, and decides which to take and which to delete. This module does no I/O.
+//! Decides which etcd snapshots of a cluster to take and which to delete. This module does no I/O.
 
 use std::ops::Range;
 
 use apimachinery::cron::Schedule;
 use jiff::Timestamp;
-use jiff::civil::DateTime;
-use jiff::tz::Offset;
-
-/// The basic format of ISO 8601, which sorts by time and has no character that needs escaping.
-const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
-
-pub(super) fn name(cluster: &str, time: Timestamp) -> String {
-    format!("{cluster}-{}.snapshot", time.strftime(TIME_FORMAT))
-}
-
-/// Returns the times of the cluster's own snapshots in ascending order. Files with any other name are never touched.
-pub(super) fn snapshot_times(cluster: &str, names: &[String]) -> Vec<Timestamp> {
-    let time = |file: &String| {
-        let (_, text) = file.strip_suffix(".snapshot")?.rsplit_once('-')?;
-        let date_time: DateTime = text.strip_suffix('Z')?.parse().ok()?;
-        let time = Offset::UTC.to_timestamp(date_time).ok()?;
-        // Formatting the name again rejects other clusters and other spellings of the time.
-        if name(cluster, time) == *file { Some(time) } else { None }
-    };
-    let mut times: Vec<Timestamp> = names.iter().filter_map(time).collect();
-    times.sort();
-    times
-}
 
 /// Leaves out the snapshots from before this cluster was founded, which belong to an earlier cluster of the same name.
 /// If `founded` is after the current `period`, it came from a wrong clock, and nothing is left out.
@@ -69,21 +46,6 @@ mod tests {
 
     fn at(second: i64) -> Timestamp {
         Timestamp::from_second(second).unwrap()
-    }
-
-    #[test]
-    fn only_the_clusters_own_names_are_recognized() {
-        // Only the first two belong to the cluster `a-b`. They are from 100 and 5 seconds after the epoch.
-        let names = [
-            "a-b-19700101T000140Z.snapshot",
-            "a-b-19700101T000005Z.snapshot",
-            "a-19700101T000001Z.snapshot",
-            "a-b-c-19700101T000002Z.snapshot",
-            "a-b-19700101T000003Z.snapshot.kept",
-            "a-b-19700101T0004Z.snapshot",
-            "a-b-manual.snapshot",
-        ];
-        assert_eq!(snapshot_times("a-b", &names.map(str::to_owned)), [at(5), at(100)]);
     }
 
     #[test]
