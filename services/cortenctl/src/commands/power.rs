@@ -92,7 +92,7 @@ pub(crate) async fn remove_worker(name: String, global: &Global) -> anyhow::Resu
         client.machines(MachinesRequest {}).await?.get_ref().machines.iter().any(|machine| machine.name == name);
     let detail = if is_known { " and delete its Node" } else { ", although no machine is known by that name" };
     crate::confirm::ask_in_cluster(global, &format!("revoke the certificates of {name}{detail}"))?;
-    client.leave(LeaveRequest { hostname: name.clone(), machine_csr: String::new() }).await?;
+    client.leave(LeaveRequest { hostname: name.clone(), ..LeaveRequest::default() }).await?;
     println!("{name}: removed");
     Ok(())
 }

@@ -240,6 +240,7 @@ async fn restore(args: Restore, mut client: Client, global: &Global) -> anyhow::
         backup: backup.to_string(),
         node: args.to.unwrap_or_default(),
         storage_class: args.storage_class.unwrap_or_default(),
+        replaces: String::new(),
     };
     print_progress(&claim, client.volume_restore(request).await?.into_inner()).await
 }

@@ -10,6 +10,8 @@ pub const SERVICES: &[Role] = &[
         "system:machined",
         &[
             r(&["delete", "get", "list", "patch", "watch"], CORE, &["nodes"]),
+            // For clearing the status of a Node whose machine is replaced.
+            r(&["patch"], CORE, &["nodes/status"]),
             r(&["list"], &["networking.k8s.io"], &["ipaddresses", "servicecidrs"]),
             r(&["delete", "list"], CORE, &["pods"]),
             r(&["create"], CORE, &["pods/eviction"]),

@@ -117,6 +117,10 @@ impl Api {
     /// afterwards. If `caller` is the host name of this running machine, the call is ignored, because a call to itself
     /// does not show that others can reach the machine.
     async fn reached(&self, caller: &str, since: std::time::Instant) {
+        // A call that arrives on a schedule does not show that an administrator can still reach the machine.
+        if caller == crate::subsystems::snapshots::configurations::USER {
+            return;
+        }
         match &self.state {
             State::Running(applier) if caller != applier.running().node.hostname => applier.reached(since).await,
             State::Joining(unjoined) => unjoined.reached(&self.machine).await,
@@ -408,7 +412,7 @@ impl MachineService for Api {
     }
 
     async fn leave(&self, request: Request<LeaveRequest>) -> Result<Response<LeaveResponse>, Status> {
-        join::leave(&self.machine, &*self.running()?, request.get_ref()).await.map(Response::new)
+        join::leave(&self.machine, &self.running()?, request.get_ref()).await.map(Response::new)
     }
 
     async fn token_create(

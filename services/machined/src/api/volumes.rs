@@ -87,13 +87,16 @@ pub(super) fn move_to(machine: &Machine, running: &Running, request: VolumeMoveR
 }
 
 pub(super) fn restore(machine: &Machine, running: &Running, request: VolumeRestoreRequest) -> Result<Progress, Status> {
-    let VolumeRestoreRequest { claim, backup, node, storage_class } = request;
+    let VolumeRestoreRequest { claim, backup, node, storage_class, replaces } = request;
     let backup = parse_id(&backup)?;
     let node = Some(node).filter(|node| !node.is_empty());
     let class = Some(storage_class).filter(|class| !class.is_empty());
+    let replaces = Some(replaces).filter(|volume| !volume.is_empty());
     let config = running.config.clone();
     start(machine, running, claim, |operation| async move {
-        operation.restore(&storage::repository(&config)?, Restore { backup, node, class, template: None }).await
+        operation
+            .restore(&storage::repository(&config)?, Restore { backup, node, class, replaces, template: None })
+            .await
     })
 }
 

@@ -179,7 +179,11 @@ pub(crate) fn has_joined(paths: &Paths) -> bool {
 
 /// Builds the request with which an administrator deletes this machine's Node after a reset.
 pub(crate) fn leave_request(paths: &Paths, hostname: &str) -> Result<LeaveRequest, JoinError> {
-    Ok(LeaveRequest { machine_csr: pki::csr(&machine_key(paths)?, "")?, hostname: hostname.to_owned() })
+    Ok(LeaveRequest {
+        machine_csr: pki::csr(&machine_key(paths)?, "")?,
+        hostname: hostname.to_owned(),
+        keep_node: false,
+    })
 }
 
 /// Sends the request to the control-plane machines in the order in which they accept a connection, until one grants or

@@ -66,8 +66,13 @@ mod tests {
         let template = json!({"labels": {"app": "db"}, "annotations": {"owner": "helm", SELECTED_NODE: "n9"},
             "storageClassName": "fast", "accessModes": ["ReadWriteOncePod"], "storage": storage});
         let template = serde_json::from_value(template).unwrap();
-        let request =
-            Restore { backup: BACKUP.parse().unwrap(), node: None, class: class.map(str::to_owned), template };
+        let request = Restore {
+            backup: BACKUP.parse().unwrap(),
+            node: None,
+            class: class.map(str::to_owned),
+            replaces: None,
+            template,
+        };
         let classes = ["fast", "slow"].map(|name| json!({"metadata": {"name": name}, "provisioner": DRIVER}));
         let state = ClaimState { classes: classes.into(), ..ClaimState::default() };
         let name = Claim { namespace: "shop".to_owned(), name: name.to_owned() };

@@ -30,6 +30,8 @@ pub(crate) struct Restore {
     pub(crate) backup: BackupId,
     pub(crate) node: Option<String>,
     pub(crate) class: Option<String>,
+    /// If set, no other volume than the one of this name is replaced, and no claim is created.
+    pub(crate) replaces: Option<String>,
     /// The claim as the backup describes it. It is read only if the claim has to be created.
     pub(crate) template: Option<ClaimTemplate>,
 }
@@ -91,7 +93,7 @@ pub(super) fn restore(state: &ClaimState, name: &Claim, request: &Restore, about
     if let Some(node) = request.node.as_ref().filter(|node| !state.is_ready(node)) {
         return Err(Error::NodeNotReady(node.clone()));
     }
-    if state.claim.is_none() {
+    if state.claim.is_none() && request.replaces.is_none() {
         return new_claim::build(state, name, request, about).map(Start::CreateClaim);
     }
     let claim = claim(state)?;
@@ -114,6 +116,9 @@ pub(super) fn restore(state: &ClaimState, name: &Claim, request: &Restore, about
         return if is_same { Ok(Start::Resume(name)) } else { Err(Error::UnderWay(name)) };
     }
     let old = state.bound().ok_or(Error::NotLocal)?;
+    if request.replaces.as_ref().is_some_and(|expected| *expected != old.metadata.name) {
+        return Ok(Start::Resume(old.metadata.name.clone()));
+    }
     let node = request.node.as_ref().unwrap_or(&old.spec.node_name);
     if !state.is_ready(node) {
         return Err(Error::NeedsNode(node.clone()));

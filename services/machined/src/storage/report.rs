@@ -24,6 +24,7 @@ pub(crate) async fn list(api: &Client) -> Result<Vec<Volume>, Error> {
         // The status has no size until the node has created the volume.
         size_bytes: if volume.status.bytes > 0 { volume.status.bytes } else { volume.spec.bytes },
         state: state(volume, &volumes, &nodes, &persistent_volumes).to_owned(),
+        bound: phase(volume, &persistent_volumes) == Some("Bound"),
         problem: problem(volume).unwrap_or_default(),
         ..partial_row(&volume.spec.claim_ref, &volume.status.backup)
     };
@@ -81,14 +82,17 @@ pub(super) fn partial_row(claim: &ClaimRef, backup: &BackupStatus) -> Volume {
     }
 }
 
+/// Returns the phase of the volume's PersistentVolume.
+fn phase<'a>(volume: &LocalVolume, persistent: &'a [Value]) -> Option<&'a str> {
+    let object = persistent.iter().find(|object| handle(object) == Some(volume.metadata.name.as_str()))?;
+    object["status"]["phase"].as_str()
+}
+
 /// Sums up the state of a volume in a word or two, from its Node, its PersistentVolume and any replacement.
 pub(super) fn state(volume: &LocalVolume, all: &[LocalVolume], nodes: &[Value], persistent: &[Value]) -> &'static str {
     let name = volume.metadata.name.as_str();
     let node = nodes.iter().find(|node| node["metadata"]["name"] == volume.spec.node_name.as_str());
-    let phase = persistent
-        .iter()
-        .find(|object| handle(object) == Some(name))
-        .and_then(|object| object["status"]["phase"].as_str());
+    let phase = phase(volume, persistent);
     match node {
         None => "node gone",
         Some(node) if !is_ready(node) => "node down",

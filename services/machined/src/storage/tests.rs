@@ -154,10 +154,23 @@ fn a_restore_fits_the_state_of_the_claim() {
     let about = About { format: Format::Xfs, bytes: 2 << 30 };
     let named = |namespace: &str| Claim { namespace: namespace.to_owned(), name: "data".to_owned() };
     for (change, node, expected) in table {
-        let request = Restore { backup: backup(), node: node.map(str::to_owned), class: None, template: None };
+        let request =
+            Restore { backup: backup(), node: node.map(str::to_owned), class: None, replaces: None, template: None };
         assert_outcome(plan::restore(&claim_state(*change), &named("shop"), &request, &about), expected);
     }
-    let request = Restore { backup: backup(), node: None, class: Some("fast".to_owned()), template: None };
+    // A request that names the volume to replace spares any other volume, and does not bring a deleted claim back.
+    let table: &[(Change, &str, &str)] = &[
+        (|_| {}, "old", "volume replaces:old"),
+        (|_| {}, "earlier", "resume old"),
+        (|state| state.claim = None, "old", "NoClaim"),
+    ];
+    for (change, replaces, expected) in table {
+        let replaces = Some((*replaces).to_owned());
+        let request = Restore { backup: backup(), node: None, class: None, replaces, template: None };
+        assert_outcome(plan::restore(&claim_state(*change), &named("shop"), &request, &about), expected);
+    }
+    let request =
+        Restore { backup: backup(), node: None, class: Some("fast".to_owned()), replaces: None, template: None };
     assert_outcome(plan::restore(&claim_state(|_| {}), &named("shop"), &request, &about), "OtherClass(local)");
     assert_outcome(plan::restore(&claim_state(|_| {}), &named("spy"), &request, &about), "OtherNamespace(shop)");
 }

@@ -185,8 +185,11 @@ impl Compromised<'_> {
         let address = self.pair.node().address.to_string();
         let mut client = machine_client::open(&address, (*tls).clone()).await?;
         if certificate {
-            let leave =
-                LeaveRequest { machine_csr: request.csrs["machine"].clone(), hostname: self.worker.name.clone() };
+            let leave = LeaveRequest {
+                machine_csr: request.csrs["machine"].clone(),
+                hostname: self.worker.name.clone(),
+                keep_node: false,
+            };
             ensure!(client.leave(leave).await.is_err(), "a worker deleted its own Node");
             let other = client.service_list(ServiceListRequest {}).await;
             ensure!(other.is_err(), "a machine's certificate lists services");

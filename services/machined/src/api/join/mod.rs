@@ -5,7 +5,7 @@
 //!
 //! The Lease `kube-system/machine-NAME` records which machine key holds a name. The Node owns the Lease once it
 //! registers, so deleting the Node frees the name. Only an administrator may delete the Node, because it carries the
-//! taints and the cordon that confine its machine.
+//! taints and the cordon that confine its machine. An administrator can also [`release`] the name and keep the Node.
 //!
 //! A second record, the name's [`tenure`], outlives the Node. It says which earlier holders of the name are revoked.
 //! A machine's certificates stay valid until the tenure revokes them.
@@ -15,6 +15,7 @@
 
 mod leave;
 mod plan;
+mod release;
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -106,6 +107,7 @@ pub(super) async fn call(
     let in_use = InUse {
         nodes: nodes(&api, name, &requester.addresses).await.map_err(api_status)?,
         holder: lease.as_ref().and_then(holder),
+        released: lease.as_ref().and_then(release::read).map(str::to_owned),
         tenure: tenure_record.tenure.clone(),
         lifecycle: if has_machine_objects {
             Lifecycle::get(&api, name).await.map_err(api_status)?
@@ -276,10 +278,17 @@ async fn record_holder(api: &Client, name: &str, key: &str, old: Option<Value>) 
         }
         Some(old) => {
             let version = &old["metadata"]["resourceVersion"];
-            let patch = json!({"metadata": {"resourceVersion": version, "ownerReferences": null}, "spec": spec});
+            // The same write ends a release, so that only one machine can use it.
+            let annotations = json!({release::ANNOTATION: null});
+            let metadata = json!({"resourceVersion": version, "ownerReferences": null, "annotations": annotations});
+            let patch = json!({"metadata": metadata, "spec": spec});
             api.patch(LEASES, Some(NAMESPACE), &lease_name(name), None, &Patch::Merge(patch)).await
         }
     }
+}
+
+fn owner_reference(node: &str, uid: &str) -> Value {
+    json!({"apiVersion": NODES.api_version(), "kind": NODES.kind, "name": node, "uid": uid})
 }
 
 /// Waits for the Node to register and makes it the owner of the Lease.
@@ -287,7 +296,7 @@ async fn make_node_own_lease(api: Client, name: String, lease: Value) {
     let nodes = NodeMetadata::informer(&api, &name);
     let registered = nodes.wait_for("", &name, |node| node.is_some());
     let Ok(Some(node)) = tokio::time::timeout(REGISTRATION_TIMEOUT, registered).await else { return };
-    let owner = json!({"apiVersion": NODES.api_version(), "kind": NODES.kind, "name": name, "uid": node.metadata.uid});
+    let owner = owner_reference(&name, &node.metadata.uid);
     let metadata = json!({"resourceVersion": lease["metadata"]["resourceVersion"], "ownerReferences": [owner]});
     let patch = Patch::Merge(json!({"metadata": metadata}));
     if let Err(error) = api.patch(LEASES, Some(NAMESPACE), &lease_name(&name), None, &patch).await {

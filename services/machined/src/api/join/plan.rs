@@ -7,6 +7,8 @@
 //! - The [`Tenure`] is kept after the Node is deleted, so that the last owner can be recognized. The tenure also says
 //!   which keys and certificates are revoked.
 //!
+//! An administrator can *release* a name without deleting its Node, so that the next machine takes that Node over.
+//!
 //! A worker *sleeps* while the autoscaler has powered it off.
 
 use std::net::IpAddr;
@@ -83,6 +85,8 @@ pub(super) struct InUse {
     pub(super) nodes: Vec<Node>,
     /// The latest holder of the requested name.
     pub(super) holder: Option<Holder>,
+    /// Set if the name is released: the UID of the Node that may be taken over, or empty if there was no Node.
+    pub(super) released: Option<String>,
     pub(super) tenure: Tenure,
     /// Whether the machine with the requested name sleeps or has been reinstalled.
     pub(super) lifecycle: Lifecycle,
@@ -168,8 +172,10 @@ pub(super) fn decide(requester: &Requester, in_use: &InUse, now: Timestamp) -> R
     }
     let certificate = requester.certificate.filter(|own| !tenure.revokes(&requester.key, own.issued_at));
     let node = in_use.nodes.iter().find(|node| node.name == requester.name);
+    let is_released = is_released(in_use.released.as_deref(), node);
     // Ignore a holder whose claim has ended or whose key is revoked.
     let holder = in_use.holder.as_ref().filter(|holder| holder.holds(node, now) && !tenure.has_revoked(&holder.key));
+    let holder = holder.filter(|_| !is_released);
     // Also ignore a holder without a Node if its machine has since been reinstalled, which has erased the key.
     let is_erased = |holder: &Holder| matches!(in_use.lifecycle, Lifecycle::Installed(at) if holder.since < at);
     let holder = holder.filter(|holder| node.is_some() || !is_erased(holder));
@@ -210,11 +216,33 @@ pub(super) fn decide(requester: &Requester, in_use: &InUse, now: Timestamp) -> R
         (true, ..) => Ok(Grant::Renewal),
         // Nobody holds the name, and a certificate or the tenure shows that the requester held it before.
         (false, _, None) if newer_certificate.is_some() || tenure.is_held_by(&requester.key) => Ok(Grant::Return),
+        (false, Some(_), _) if is_released => Ok(Grant::Joining),
         (false, Some(_), _) => Err(Rejection::NodeExists(requester.name.clone())),
         (false, None, _) if is_sleeping => Err(Rejection::Sleeping(requester.name.clone())),
         (false, None, Some(_)) => Err(Rejection::NameReserved(requester.name.clone())),
         (false, None, None) => Ok(Grant::Joining),
     }
+}
+
+/// Returns true if a release is in effect. It ends once a kubelet reports addresses, or another Node has the name.
+fn is_released(released: Option<&str>, node: Option<&Node>) -> bool {
+    match node {
+        Some(node) => node.addresses.is_empty() && released == Some(node.uid.as_str()),
+        None => released == Some(""),
+    }
+}
+
+/// Returns true if releasing a name must revoke its holder. A repeated request must not, since the successor may have
+/// joined meanwhile, and a revoked machine has to be reset. A holder that is spared is revoked when another one joins.
+pub(super) fn release_revokes(
+    released: Option<&str>,
+    holder: Option<&Holder>,
+    node: Option<&Node>,
+    now: Timestamp,
+) -> bool {
+    let has_reported = node.is_some_and(|node| !node.addresses.is_empty());
+    let is_arriving = holder.is_some_and(|holder| holder.holds(node, now) && holder.is_recent(now)) && !has_reported;
+    !is_released(released, node) && !is_arriving
 }
 
 /// Returns a Unix time such that all certificates issued for the name up to that time belong to earlier machines, and
@@ -237,8 +265,12 @@ impl Holder {
             (Some(uid), node) => node.is_some_and(|node| node.uid == *uid),
             // A Node has registered, but the Lease does not have its UID yet.
             (None, Some(_)) => true,
-            (None, None) => now.duration_since(self.since).unsigned_abs() < REGISTRATION_TIMEOUT,
+            (None, None) => self.is_recent(now),
         }
+    }
+
+    fn is_recent(&self, now: Timestamp) -> bool {
+        now.duration_since(self.since).unsigned_abs() < REGISTRATION_TIMEOUT
     }
 }
 
@@ -496,6 +528,69 @@ mod tests {
         let is_signed = true;
         assert_eq!(ask(Sleeping, "old", is_signed, Token::Valid, &tenure), Err(Rejection::Revoked));
         assert_eq!(ask(Sleeping, "new", is_signed, Token::Valid, &tenure), Ok(Grant::Joining));
+    }
+
+    #[test]
+    fn a_released_node_is_taken_over_once() {
+        let mut released = InUse { released: Some("w1-uid".into()), ..in_use() };
+        released.nodes[1].addresses.clear();
+        released.tenure.hand_to("old", NO_CUTOFF);
+        released.tenure.vacate(NO_CUTOFF);
+        let sleeping = InUse { lifecycle: Lifecycle::Sleeping, ..released.clone() };
+        let unreleased = InUse { released: None, ..released.clone() };
+        let other_node = InUse { released: Some("earlier-uid".into()), ..released.clone() };
+        let reported = InUse { nodes: in_use().nodes, ..released.clone() };
+        let mut taken = unreleased.clone();
+        taken.holder = Some(Holder { key: "new".into(), since: now(), node: None });
+        taken.tenure.hand_to("new", NO_CUTOFF);
+        let again = InUse { released: released.released.clone(), ..taken.clone() };
+        let without_node = InUse { released: Some(String::new()), nodes: Vec::new(), ..taken.clone() };
+        let exists = || Err(Rejection::NodeExists("w1".into()));
+        for (case, in_use, key, token, expected) in [
+            ("the successor", &released, "new", Token::Valid, Ok(Grant::Joining)),
+            ("no token", &released, "new", Token::Missing, Err(Rejection::TokenMissing)),
+            ("the former holder", &released, "old", Token::Valid, Err(Rejection::Revoked)),
+            ("its Machine sleeps", &sleeping, "new", Token::Valid, Ok(Grant::Joining)),
+            ("a kubelet has cleared its addresses", &unreleased, "new", Token::Valid, exists()),
+            ("another Node was released", &other_node, "new", Token::Valid, exists()),
+            ("a kubelet has reported since", &reported, "new", Token::Valid, exists()),
+            ("the successor's answer was lost", &taken, "new", Token::Valid, Ok(Grant::Renewal)),
+            ("a second successor", &taken, "third", Token::Valid, exists()),
+            ("released again, same successor", &again, "new", Token::Valid, Ok(Grant::Return)),
+            ("released again, another successor", &again, "third", Token::Valid, Ok(Grant::Joining)),
+            ("released without a Node", &without_node, "third", Token::Valid, Ok(Grant::Joining)),
+        ] {
+            assert_eq!(
+                decide(&Requester { key: key.into(), token, ..requester("w1") }, in_use, now()),
+                expected,
+                "{case}"
+            );
+        }
+        // The former address of the released Node is free for other machines.
+        let moved = Requester { name: "w3".into(), ..requester("w1") };
+        assert_eq!(decide(&moved, &InUse { holder: None, ..unreleased }, now()), Ok(Grant::Joining));
+    }
+
+    #[test]
+    fn a_repeated_release_spares_the_successor() {
+        let reported = Node { uid: "uid".into(), addresses: vec!["10.0.0.11".into()], ..Node::default() };
+        let cleared = Node { addresses: Vec::new(), ..reported.clone() };
+        // `ago` is the number of seconds since the holder took the name.
+        for (case, released, ago, node, expected) in [
+            ("the first request", None, Some(9000), Some(&reported), true),
+            ("a young cluster", None, Some(5), Some(&reported), true),
+            ("no Lease", None, None, Some(&reported), true),
+            ("neither Lease nor Node", None, None, None, true),
+            ("a kubelet has cleared its addresses", None, Some(9000), Some(&cleared), true),
+            ("an earlier release has ended", Some("uid"), Some(5), Some(&reported), true),
+            ("nobody has joined since", Some("uid"), Some(9000), Some(&cleared), false),
+            ("the successor has not reported yet", None, Some(5), Some(&cleared), false),
+            ("the successor has not registered yet", None, Some(5), None, false),
+        ] {
+            let since = |ago| now() - jiff::SignedDuration::from_secs(ago);
+            let holder = ago.map(|ago| Holder { key: "key".into(), since: since(ago), node: None });
+            assert_eq!(release_revokes(released, holder.as_ref(), node, now()), expected, "{case}");
+        }
     }
 
     #[test]
