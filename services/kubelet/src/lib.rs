@@ -18,6 +18,7 @@ mod cgroups;
 mod config;
 mod cpuset;
 mod downward_api;
+mod drill;
 mod eviction;
 mod exec_exits;
 mod expansion;
@@ -215,6 +216,7 @@ fn build(
         pods: Informer::start(client.with_watch_proxy(), resource::PODS, by("spec.nodeName")),
         node: Informer::start(client.with_watch_proxy(), resource::NODES, by("metadata.name")),
         node_labels: flags.node_labels.clone(),
+        drill: flags.drill.then(|| drill::Drill::new(flags.drill_namespaces.clone())),
         handlers: parking_lot::Mutex::default(),
         static_pods_read: AtomicBool::new(false),
         shutting_down: watch::Sender::new(false),

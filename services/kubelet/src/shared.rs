@@ -20,6 +20,7 @@ use crate::allocation::claims::DraManager;
 use crate::cgroups::Cgroups;
 use crate::config::KubeletConfiguration;
 use crate::downward_api::DownwardContext;
+use crate::drill::Drill;
 use crate::images::ImageManager;
 use crate::machine_info::{MachineInfo, Pressure, node_labels};
 use crate::memory_qos::MemoryQos;
@@ -47,6 +48,8 @@ pub struct Shared {
     pub client: Client,
     /// The value of `--node-labels`.
     pub node_labels: Vec<String>,
+    /// `None` unless the cluster is a restore drill.
+    pub drill: Option<Drill>,
     /// Watches this node's object only.
     pub node: Informer,
     pub pod_allocations: PodAllocations,

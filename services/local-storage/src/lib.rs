@@ -23,7 +23,7 @@ use daemon::{Outcome, Running, Shutdown, task};
 use storage_api::Settings;
 use tokio::task::JoinSet;
 
-use self::controller::SnapshotController;
+use self::controller::{NfsAccess, SnapshotController};
 use self::driver::Driver;
 
 const NAME: &str = "local-storage";
@@ -53,6 +53,9 @@ struct Flags {
     /// Address on which to serve /metrics, in plain HTTP and without authentication. By default none is served.
     #[arg(long)]
     metrics_bind_address: Option<std::net::SocketAddr>,
+    /// Run in a restore drill: make no scheduled backups, and never contact an NFS server.
+    #[arg(long)]
+    drill: bool,
     /// Remove the classes, the driver and the unused definitions from the cluster, and exit.
     #[arg(long, requires = "controller_kubeconfig")]
     cleanup: bool,
@@ -78,7 +81,8 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     let schedule = settings.backups.as_ref().map(|backups| apimachinery::cron::parse(&backups.schedule)).transpose()?;
     let snapshot_controller =
         if settings.snapshot_controller { SnapshotController::Enabled } else { SnapshotController::Disabled };
-    let retention = settings.deleted_volume_retention;
+    let trash_retention = settings.deleted_volume_retention;
+    let nfs_access = if flags.drill { NfsAccess::Forbidden } else { NfsAccess::Allowed { trash_retention } };
     let driver = Driver::open(&flags.host_root, &flags.node_name, settings).await?;
     let mut tasks = JoinSet::new();
     let socket = csi::serve(Arc::clone(&driver), flags.node_name.clone(), flags.kubelet_root_dir);
@@ -95,13 +99,14 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
         }));
     }
     if let Some(path) = &flags.kubeconfig {
-        let agent = agent::run(Client::from_kubeconfig(path)?, flags.node_name, Arc::clone(&driver), schedule);
+        let agent =
+            agent::run(Client::from_kubeconfig(path)?, flags.node_name, Arc::clone(&driver), schedule, flags.drill);
         tasks.spawn(task::lasting("agent", agent));
     }
     // Both arms return when the shutdown begins.
     match &controller_client {
         Some(client) => {
-            task::lasting("leader", controller::lead(client, snapshot_controller, retention, &shutdown)).await
+            task::lasting("leader", controller::lead(client, snapshot_controller, nfs_access, &shutdown)).await
         }
         None => shutdown.wait().await,
     }

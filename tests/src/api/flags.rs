@@ -19,9 +19,11 @@ use crate::support::stack::Stack;
 pub const ARGUMENTS: &[&str] = &["--request-timeout=2s"];
 
 /// Flags of our programs that no machine configuration sets.
-const NO_SETTINGS: [&str; 10] = [
+const NO_SETTINGS: [&str; 12] = [
     "help",
     "check-config",
+    "drill",
+    "drill-namespaces",
     "enable-gateway",
     "enable-machines",
     "record-host-claims",

@@ -67,6 +67,12 @@ pub struct Flags {
     /// Comma-separated Name=true|false pairs. They override featureGates in the config file.
     #[arg(long)]
     pub feature_gates: Vec<FeatureGates>,
+    /// Run in a restore drill: start only the pods of the drill's namespaces, and mount no NFS or iSCSI volume.
+    #[arg(long)]
+    pub drill: bool,
+    /// Comma-separated namespaces whose pods start in a drill, or `*` for all.
+    #[arg(long, value_delimiter = ',', requires = "drill")]
+    pub drill_namespaces: Vec<String>,
 }
 
 /// The fields of the kubelet.config.k8s.io/v1beta1 configuration that this kubelet follows or shows in `/configz`.

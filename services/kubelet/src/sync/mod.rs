@@ -10,6 +10,7 @@ pub mod dns;
 pub mod env;
 mod env_file;
 pub mod error;
+mod hold;
 mod images;
 pub mod plan;
 mod prepare;
@@ -136,6 +137,9 @@ impl PodSync {
     /// # Errors
     /// The sync should be retried. Errors that concern users have been recorded as events.
     pub async fn sync(&mut self, pod: &Arc<Pod>) -> Result<SyncResult, SyncError> {
+        if self.hold_for_drill(pod).await? {
+            return Ok(SyncResult::default());
+        }
         let (fetched, observed) = tokio::join!(self.prefetch_claims(pod), self.shared.cri.observe(&pod.metadata.uid));
         let mut observed = observed?;
         self.handler.clone_from(&observed.handler);

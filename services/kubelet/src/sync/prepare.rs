@@ -14,6 +14,7 @@ use super::error::{SandboxError, SyncError};
 use super::users::UserNamespace;
 use super::{dns, sandbox};
 use crate::blocking::on_own_thread;
+use crate::drill;
 use crate::objects::{self, Kind};
 use crate::path_error::PathError;
 use crate::pod::{Pod, Volume};
@@ -149,6 +150,9 @@ impl PodSync {
     async fn setup_volumes(&mut self, pod: &Arc<Pod>) -> Result<volumes::Mounted, SyncError> {
         let cancel = self.cancel.clone();
         cancel.or_cancelled(self.resolve_claims(pod)).await??;
+        if self.shared.drill.is_some() {
+            drill::check_volumes(pod, &self.claims)?;
+        }
         self.counted_volumes = CountedVolumes::new(pod, &self.claims, self.mounted.as_ref());
         let mut tokens = HashMap::new();
         for (audience, seconds) in payload::token_requests(pod) {

@@ -56,6 +56,11 @@ pub enum VolumeError {
     TooLarge(#[from] crate::allowance::TooLarge),
     #[error("volume type {volume_type}: not supported by this kubelet")]
     Unsupported { volume_type: String },
+    #[error(
+        "volume type {volume_type}: not mounted in a restore drill (cluster.drill), since production may be using \
+         the same data; give the pod another volume"
+    )]
+    RefusedInDrill { volume_type: &'static str },
     #[error("volume type iscsi: {0}")]
     Iscsi(#[from] IscsiError),
     #[error("mounting {export} failed: {source}")]

@@ -41,6 +41,7 @@ struct FailedAttempts {
 
 pub struct Backups {
     schedule: Option<Schedule>,
+    is_drill: bool,
     /// Holds the names of LocalVolumes, which are also the keys of `failures`.
     queue: WorkQueue<String>,
     failures: Mutex<HashMap<String, FailedAttempts>>,
@@ -48,16 +49,16 @@ pub struct Backups {
 }
 
 impl Backups {
-    pub fn new(client: &Client, node: &str, schedule: Option<Schedule>) -> Self {
+    pub fn new(client: &Client, node: &str, schedule: Option<Schedule>, is_drill: bool) -> Self {
         let recorder = EventRecorder::new(client.clone(), crate::NAME, Some(node));
-        Backups { schedule, queue: WorkQueue::new(), failures: Mutex::default(), recorder }
+        Backups { schedule, is_drill, queue: WorkQueue::new(), failures: Mutex::default(), recorder }
     }
 
     /// Queues a backup of the volume if one may be due, and returns the backup status to report. `record` is the
     /// volume's state as this node has stored it.
     pub fn observe(&self, driver: &Driver, spec: &Spec, record: &Record) -> BackupStatus {
         let request = plan::pending_request(spec, record);
-        if request.is_some() || plan::is_backup_due(spec, record, driver.is_in_use(&record.id), self.period_start()) {
+        if request.is_some() || self.is_due(spec, record, driver.is_in_use(&record.id)) {
             self.queue.add(record.id.clone());
         }
         // A client that waits for its request must not mistake an earlier failure for the answer.
@@ -71,6 +72,13 @@ impl Backups {
         let controller = Controller::with_queue("local-storage-backups", self.queue.clone());
         let reconcile = |name: String| async move { Ok(self.reconcile(agent, &name).await) };
         tokio::join!(controller.run(reconcile), self.follow_schedule(agent));
+    }
+
+    /// A drill may not write to the bucket, so it skips the scheduled backups that production's claims ask for. A
+    /// requested backup is still attempted, so that its failure answers the request.
+    fn is_due(&self, spec: &Spec, record: &Record, is_in_use: bool) -> bool {
+        let is_wanted = !self.is_drill || plan::pending_request(spec, record).is_some();
+        is_wanted && plan::is_backup_due(spec, record, is_in_use, self.period_start())
     }
 
     /// Returns the latest scheduled time that has passed. Intervals count from 1970, so a restart does not shift them.
@@ -106,7 +114,7 @@ impl Backups {
             // The error can be ignored, because the backup would fail for the same reason and report it.
             let _ = agent.driver.refresh_usage(name).await;
         }
-        if !plan::is_backup_due(spec, &record, agent.driver.is_in_use(name), self.period_start()) {
+        if !self.is_due(spec, &record, agent.driver.is_in_use(name)) {
             self.failures.lock().remove(name);
             // A requested backup is not due if the volume is being erased, if it is being sealed or unsealed, or if it
             // is sealed and a pod still uses it. All of these states except erasure are temporary, so poll until they

@@ -82,13 +82,20 @@ struct Agent {
     backups: Backups,
 }
 
-/// Runs until the future is dropped. `schedule` says when to take backups, if backups are configured.
-pub async fn run(client: Client, node: String, driver: Arc<Driver>, schedule: Option<Schedule>) -> Outcome {
+/// Runs until the future is dropped. `schedule` says when to take backups, if backups are configured. A restore
+/// drill takes none.
+pub async fn run(
+    client: Client,
+    node: String,
+    driver: Arc<Driver>,
+    schedule: Option<Schedule>,
+    is_drill: bool,
+) -> Outcome {
     let agent = Agent {
         volumes: start_informer(&client, &node),
         snapshots: start_informer(&client, &node),
         storage_node: start_informer(&client, &node),
-        backups: Backups::new(&client, &node, schedule),
+        backups: Backups::new(&client, &node, schedule, is_drill),
         queue: WorkQueue::new(),
         busy_slots: Mutex::default(),
         failing: Mutex::default(),

@@ -20,11 +20,11 @@ use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde_json::Value;
 
-use super::SnapshotController;
 use super::caches::Caches;
 use super::dependencies::{Dependencies, Dependency, ObjectKey};
 use super::kinds::{Cached, UnscheduledPod};
 use super::plan::{Event, Incomplete, Plan, Precondition, Write};
+use super::{NfsAccess, SnapshotController};
 use crate::NAME;
 
 const WORKERS: usize = 8;
@@ -52,7 +52,7 @@ pub struct Executor {
 struct Reconciler {
     client: Client,
     snapshot_controller: SnapshotController,
-    deleted_volume_retention: Duration,
+    nfs_access: NfsAccess,
     caches: Caches,
     decisions: HashMap<Resource<'static>, Decide>,
     dependencies: Arc<Mutex<Dependencies>>,
@@ -61,13 +61,13 @@ struct Reconciler {
 }
 
 impl Executor {
-    pub fn new(client: &Client, snapshot_controller: SnapshotController, deleted_volume_retention: Duration) -> Self {
+    pub fn new(client: &Client, snapshot_controller: SnapshotController, nfs_access: NfsAccess) -> Self {
         Executor {
             controller: Controller::new(NAME).workers(WORKERS).backoff(BACKOFF),
             reconciler: Reconciler {
                 client: client.clone(),
                 snapshot_controller,
-                deleted_volume_retention,
+                nfs_access,
                 caches: Caches::default(),
                 decisions: HashMap::new(),
                 dependencies: Arc::default(),
@@ -138,6 +138,7 @@ impl Reconciler {
     async fn reconcile(&self, key: Arc<ObjectKey>) -> Result<Action, Error> {
         let now = Timestamp::try_from(daemon::clock::now()).map_err(Failure::from)?;
         let mut plan = Plan::new(&self.caches, now, self.snapshot_controller);
+        plan.may_use_nfs = self.nfs_access != NfsAccess::Forbidden;
         if let Some(decide) = self.decisions.get(&key.resource) {
             decide(&mut plan, &key);
         }
@@ -244,7 +245,10 @@ impl Reconciler {
                 let patch = volume.and_then(|volume| successor.patch(&volume)).ok_or(Error::StaleCache)?;
                 self.patch(&successor.local_volume, None, patch).await?;
             }
-            Write::Nfs(directory, operation) => directory.apply(operation, self.deleted_volume_retention).await?,
+            Write::Nfs(directory, operation) => match self.nfs_access {
+                NfsAccess::Allowed { trash_retention } => directory.apply(operation, trash_retention).await?,
+                NfsAccess::Forbidden => return Err(Error::Object("a restore drill does not use NFS".to_owned())),
+            },
         }
         Ok(Effect::Complete)
     }

@@ -54,19 +54,32 @@ pub enum SnapshotController {
     Disabled,
 }
 
-/// Runs the controller whenever this process is the leader, until shutdown. `retention` is how long the trash of an NFS
-/// share keeps a deleted volume.
-pub async fn lead(client: &Client, snapshot_controller: SnapshotController, retention: Duration, shutdown: &Shutdown) {
+/// Says whether the controller may work on NFS shares.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NfsAccess {
+    /// `trash_retention` is how long the trash of a share keeps a deleted volume.
+    Allowed { trash_retention: Duration },
+    /// The cluster is a restore drill, whose classes and volumes name the shares of production.
+    Forbidden,
+}
+
+/// Runs the controller whenever this process is the leader, until shutdown.
+pub async fn lead(
+    client: &Client,
+    snapshot_controller: SnapshotController,
+    nfs_access: NfsAccess,
+    shutdown: &Shutdown,
+) {
     LeaderElector::new(client, NAMESPACE, NAME)
-        .run(shutdown, || run(client.clone(), snapshot_controller, retention))
+        .run(shutdown, || run(client.clone(), snapshot_controller, nfs_access))
         .await;
 }
 
 /// Installs the CRDs and reconciles all objects, until the future is dropped.
-async fn run(client: Client, snapshot_controller: SnapshotController, retention: Duration) {
+async fn run(client: Client, snapshot_controller: SnapshotController, nfs_access: NfsAccess) {
     let client = &client;
     let own_capacities = Informer::builder(client).namespace(NAMESPACE).labels(format!("{MANAGED_BY}={NAME}"));
-    let mut executor = Executor::new(client, snapshot_controller, retention)
+    let mut executor = Executor::new(client, snapshot_controller, nfs_access)
         .reconciles(Informer::builder(client), reconcile_claim)
         .reconciles(Informer::builder(client), persistent_volumes::reconcile)
         .reconciles(Informer::builder(client), local_volumes::reconcile_volume)

@@ -81,6 +81,8 @@ pub struct Plan<'a> {
     caches: &'a Caches,
     pub now: Timestamp,
     pub snapshot_controller: SnapshotController,
+    /// False in a restore drill, which must leave the shares of production alone.
+    pub may_use_nfs: bool,
     /// The reads whose change causes another reconciliation.
     pub dependencies: Vec<Dependency>,
     pub preconditions: Vec<Precondition>,
@@ -101,6 +103,7 @@ impl<'a> Plan<'a> {
             caches,
             now,
             snapshot_controller,
+            may_use_nfs: true,
             dependencies: Vec::new(),
             preconditions: Vec::new(),
             incomplete: None,

@@ -53,6 +53,9 @@ const FAILED_DELETE: &str = "VolumeFailedDelete";
 
 /// Plans the directory and the PersistentVolume of an unbound claim. This function is pure.
 pub fn provision(plan: &mut Plan<'_>, claim: &Claim, class: &StorageClass) -> Result<(), ProvisionError> {
+    if !plan.may_use_nfs {
+        return invalid("a restore drill (cluster.drill) makes no folders on NFS servers; use another StorageClass");
+    }
     request::check_unsupported_fields(claim)?;
     let parameter = |name: &str| class.parameters.get(name).map_or("", String::as_str);
     let invalid_parameter =
@@ -88,6 +91,7 @@ pub fn provision(plan: &mut Plan<'_>, claim: &Claim, class: &StorageClass) -> Re
 pub fn reconcile_class(plan: &mut Plan<'_>, class: &StorageClass) {
     // Invalid parameters are reported to the claims of the class.
     if class.provisioner == NFS_PROVISIONER
+        && plan.may_use_nfs
         && let Some(server) = class.parameters.get("server").filter(|server| !server.is_empty())
         && let Some(share) = class.parameters.get("share").filter(|share| share.starts_with('/'))
         && let path = format!("{}/{}", share.trim_end_matches('/'), share::TRASH)
@@ -102,6 +106,10 @@ pub fn reconcile_class(plan: &mut Plan<'_>, class: &StorageClass) {
 /// Plans the next step of the reclaim policy Delete, other than the change of the PersistentVolume that must follow it.
 /// This function is pure.
 pub fn delete(plan: &mut Plan<'_>, volume: &PersistentVolume) {
+    // In a drill only the PersistentVolume is deleted. Its directory belongs to production.
+    if !plan.may_use_nfs {
+        return;
+    }
     let Some(directory) = NfsDirectory::of(volume).filter(|_| volume.metadata.has_finalizer(FINALIZER)) else { return };
     // The first check comes before the PersistentVolume is deleted, so that a refused one can still be bound again.
     let operation = if volume.metadata.is_terminating() { Operation::Delete } else { Operation::Verify };
@@ -111,7 +119,7 @@ pub fn delete(plan: &mut Plan<'_>, volume: &PersistentVolume) {
 
 /// Plans to record a changed reclaim policy or claim on the share. This function is pure.
 pub fn record_binding(plan: &mut Plan<'_>, volume: &PersistentVolume) {
-    let Some(directory) = NfsDirectory::of(volume) else { return };
+    let Some(directory) = NfsDirectory::of(volume).filter(|_| plan.may_use_nfs) else { return };
     let binding = binding(volume);
     if binding.current == binding.recorded {
         return;

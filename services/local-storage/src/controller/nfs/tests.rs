@@ -18,6 +18,7 @@ struct Lab {
     root: tempfile::TempDir,
     share: PathFd,
     retention: Duration,
+    may_use_nfs: bool,
     /// Null once the PersistentVolume is gone.
     volume: Value,
 }
@@ -42,7 +43,7 @@ impl Lab {
             },
             "status": {"phase": "Bound"},
         });
-        Lab { root, share, retention, volume }
+        Lab { root, share, retention, may_use_nfs: true, volume }
     }
 
     fn patch(&mut self, patch: &Value) {
@@ -82,6 +83,7 @@ impl Lab {
         volume.trim();
         let caches = Caches::default();
         let mut plan = Plan::new(&caches, NOW, SnapshotController::Enabled);
+        plan.may_use_nfs = self.may_use_nfs;
         persistent_volumes::reconcile(&mut plan, &volume);
         for write in &plan.writes {
             match write {
@@ -199,4 +201,22 @@ fn links_on_the_share_are_not_followed() {
         let _ = share::sweep(&lab.share, Duration::ZERO, NOW, share::is_short_of_space);
         assert_eq!((fs::read_dir(outside.path()).unwrap().count(), lab.place_of_data()), (1, "kept"), "{link}");
     }
+}
+
+#[test]
+fn a_drill_leaves_the_share_alone() {
+    let mut lab = Lab { may_use_nfs: false, ..Lab::new(Duration::ZERO) };
+    let before = lab.names("");
+    lab.play("Retain run Delete run release run").unwrap();
+    assert_eq!((&lab.volume, lab.names(""), lab.place_of_data()), (&Value::Null, before, "kept"));
+
+    let class = json!({"provisioner": NFS_PROVISIONER, "parameters": {"server": "nas", "share": "/export"}});
+    let class: StorageClass = serde_json::from_value(class).unwrap();
+    let caches = Caches::default();
+    let mut plan = Plan::new(&caches, NOW, SnapshotController::Enabled);
+    plan.may_use_nfs = false;
+    reconcile_class(&mut plan, &class);
+    let outcome = provision(&mut plan, &Claim::default(), &class);
+    assert!(matches!(outcome, Err(ProvisionError::Invalid(message)) if message.contains("drill")));
+    assert!(plan.writes.is_empty());
 }

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use storage_api::{FINALIZER, LocalVolume};
 
 use super::schemas::previous_definitions;
-use super::world::{SHOP, World, create_basic_objects};
+use super::world::{NFS_ACCESS, SHOP, World, create_basic_objects};
 use crate::NAME;
 use crate::controller::kinds::{Namespace, StorageClass, VolumeSnapshot, VolumeSnapshotClass};
 use crate::controller::{SnapshotController, clean_up, install, run};
@@ -34,7 +34,7 @@ async fn run_until_quiet(cluster: &Cluster, snapshot_controller: SnapshotControl
         cluster.settle(Duration::from_secs(240)).await;
     };
     tokio::select! {
-        () = run(cluster.client(), snapshot_controller, Duration::ZERO) => unreachable!(),
+        () = run(cluster.client(), snapshot_controller, NFS_ACCESS) => unreachable!(),
         () = waiting => {}
     }
 }
@@ -58,7 +58,7 @@ fn create_snapshot(cluster: &Cluster) {
 fn a_cluster_gets_its_definitions_and_one_default_class() {
     simulate(0..2, async |cluster| {
         create_basic_objects(cluster, "Delete");
-        cluster.start_replicas(2, |client| run(client, SnapshotController::Enabled, Duration::ZERO));
+        cluster.start_replicas(2, |client| run(client, SnapshotController::Enabled, NFS_ACCESS));
         let is_installed =
             || count_definitions(cluster) == ALL_CRDS && cluster.list::<VolumeSnapshotClass>().len() == 1;
         cluster.wait_until("everything is installed", is_installed).await;

@@ -11,7 +11,7 @@ use serde_json::json;
 use storage_api::{DRIVER, FINALIZER, LocalVolume};
 
 use super::nodes::run_node;
-use super::world::{CLAIM, QUIET, SHOP, World, bind_or_release, create_basic_objects};
+use super::world::{CLAIM, NFS_ACCESS, QUIET, SHOP, World, bind_or_release, create_basic_objects};
 use crate::controller::kinds::{Claim, Node, PersistentVolume};
 use crate::controller::{SnapshotController, install, persistent_volumes, run};
 
@@ -45,7 +45,7 @@ async fn start_with_volumes(cluster: &Cluster, count: usize) {
         let metadata = json!({"name": name, "finalizers": [FINALIZER]});
         cluster.create(LocalVolume::RESOURCE, json!({"metadata": metadata, "spec": spec}));
     }
-    tokio::spawn(daemon::task::isolated(run(cluster.client(), SnapshotController::Enabled, Duration::ZERO)));
+    tokio::spawn(daemon::task::isolated(run(cluster.client(), SnapshotController::Enabled, NFS_ACCESS)));
     cluster.settle(QUIET).await;
 }
 

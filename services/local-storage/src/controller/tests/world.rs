@@ -15,8 +15,9 @@ use super::nodes::{Disks, run_nodes};
 use crate::controller::kinds::{
     Claim, Namespace, Node, PersistentVolume, STORAGE_PROVISIONER, StorageClass, VolumeSnapshotClass,
 };
-use crate::controller::{SnapshotController, run};
+use crate::controller::{NfsAccess, SnapshotController, run};
 
+pub const NFS_ACCESS: NfsAccess = NfsAccess::Allowed { trash_retention: Duration::ZERO };
 /// The seeds for the random faults and delays. Each scenario runs once with each seed.
 pub const SEEDS: Range<u64> = 0..4;
 /// The time without changes after which the controller has nothing left to do.
@@ -82,7 +83,7 @@ impl World {
         cluster.add_actor(ACTOR_DELAY, run_kubelet);
         // Faults are off during the installation, which has tests of its own.
         cluster.set_faults(Faults::NONE);
-        cluster.start_replicas(2, |client| run(client, SnapshotController::Enabled, Duration::ZERO));
+        cluster.start_replicas(2, |client| run(client, SnapshotController::Enabled, NFS_ACCESS));
         // The installation creates a StorageNode for each of the two nodes, and one VolumeSnapshotClass.
         let is_installed =
             || cluster.list::<StorageNode>().len() == 2 && cluster.list::<VolumeSnapshotClass>().len() == 1;

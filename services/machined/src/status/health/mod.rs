@@ -9,6 +9,7 @@ mod capacity;
 mod certificates;
 pub(crate) mod clock;
 mod disk;
+mod drill;
 mod encryption;
 mod fallback;
 mod firewall;
@@ -74,6 +75,7 @@ type Findings = Vec<(Option<String>, Verdict)>;
 pub(crate) async fn check(machine: &Machine, running: &Running) -> Vec<Check> {
     let checks: Vec<(&'static str, BoxFuture<Findings>)> = vec![
         (SERVICES, Box::pin(services::check(machine, running))),
+        ("drill", without_subjects(drill::check(running))),
         ("trust", without_subjects(trust::check(machine))),
         ("clock", without_subjects(clock::check(machine))),
         ("certificates", without_subjects(certificates::leaves(running))),

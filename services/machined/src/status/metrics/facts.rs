@@ -67,6 +67,8 @@ fn backups(page: &mut Page, machine: &Machine, running: &Running) {
     let schedule =
         running.config.cluster.storage.backups.as_ref().and_then(|backups| cron::parse(&backups.schedule).ok());
     if let Some(due) = schedule.and_then(|schedule| due(&schedule, Timestamp::now())) {
+        // A drill makes no backups, so none is ever overdue. Without the metric, an alert would ask for a schedule.
+        let due = if running.config.cluster.drill.is_some() { Timestamp::UNIX_EPOCH } else { due };
         let help = "Unix time of the latest scheduled backup of volumes that should have finished by now.";
         page.single("corten_volume_backups_due_timestamp_seconds", Gauge, help, due.as_second());
     }

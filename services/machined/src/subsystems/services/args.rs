@@ -309,6 +309,10 @@ fn kube_apiserver(config: &Config, control_plane: &ControlPlane, node: &Node) ->
     if control_plane.api_server.denies_external_ips {
         args.push("--enable-admission-plugins=DenyServiceExternalIPs".to_owned());
     }
+    if config.cluster.drill.is_some() {
+        // A webhook is either production's, or a pod that the drill holds back and whose absence would block changes.
+        args.push("--disable-admission-plugins=MutatingAdmissionWebhook,ValidatingAdmissionWebhook".to_owned());
+    }
     if !control_plane.api_server.admission_control.is_empty() {
         args.push(format!("--admission-control-config-file={ADMISSION}"));
     }
@@ -423,6 +427,10 @@ fn kubelet(config: &Config, node: &Node) -> Vec<String> {
     ];
     if matches!(config.role, Role::ControlPlane(_)) && !config.cluster.schedule_on_control_planes {
         args.push("--register-with-taints=node-role.kubernetes.io/control-plane=:NoSchedule".to_owned());
+    }
+    if let Some(drill) = &config.cluster.drill {
+        args.push("--drill".to_owned());
+        args.extend(drill.namespaces.iter().map(|name| format!("--drill-namespaces={name}")));
     }
     with_extra(args, &config.machine.kubelet.extra_args)
 }

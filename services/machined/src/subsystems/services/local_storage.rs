@@ -40,6 +40,9 @@ pub(super) fn args(config: &Config, node: &Node) -> Vec<String> {
         args.push("--controller-kubeconfig=/etc/kubernetes/local-storage.conf".to_owned());
         args.push(format!("--metrics-bind-address=127.0.0.1:{}", telemetry_api::metrics_port::LOCAL_STORAGE));
     }
+    if config.cluster.drill.is_some() {
+        args.push("--drill".to_owned());
+    }
     args
 }
 
@@ -133,6 +136,12 @@ mod tests {
             let settings: Settings = serde_json::from_str(&file.content).unwrap();
             assert_eq!((settings.keep_free_percent, settings.keep_free_bytes), expected, "{kubelet}");
         }
+    }
+
+    #[test]
+    fn the_service_is_told_of_a_drill() {
+        let is_drill = |patch| args(&config(patch), &node()).contains(&"--drill".to_owned());
+        assert!(is_drill("cluster: {drill: {}}") && !is_drill("{}"));
     }
 
     #[test]
