@@ -13,7 +13,7 @@ use jiff::Timestamp;
 use machine_config::{Authority, ClusterIdentity, Document, Label, NewCluster, Purpose, Secrets};
 use pki::{Ca, IssueRequest};
 
-use super::{gen_addon, gen_manifest, write_secret};
+use super::{gen_addon, gen_manifest, gen_recovery_file, write_secret};
 use crate::{Global, confirm, context, documents, labels, output};
 
 #[derive(Debug, clap::Subcommand)]
@@ -22,6 +22,8 @@ pub(crate) enum Gen {
     Config(Config),
     /// Generate a file with a cluster's certificate authorities and keys
     Secrets(SecretsFile),
+    /// Generate the file from which `cluster restore` starts, and print the patch that backs up the configurations
+    RecoveryFile(gen_recovery_file::Args),
     /// Print the JSON Schema of the machine configuration
     Schema,
     /// Generate the unsigned addon with the kernel arguments of a configuration, to sign it for Secure Boot
@@ -65,15 +67,23 @@ pub(crate) struct Config {
 
 #[derive(Debug, Clone, Default, PartialEq, clap::Args)]
 pub(super) struct Patches {
-    /// Patch for both machine configurations, inline or as @FILE; can be repeated
+    /// Patch for all machines, inline or as @FILE; can be repeated
     #[arg(long, value_name = "PATCH")]
     pub(super) config_patch: Vec<String>,
-    /// Patch for controlplane.yaml only
+    /// Patch for the control planes only
     #[arg(long, value_name = "PATCH")]
     pub(super) config_patch_control_plane: Vec<String>,
-    /// Patch for worker.yaml only
+    /// Patch for the workers only
     #[arg(long, value_name = "PATCH")]
     pub(super) config_patch_worker: Vec<String>,
+}
+
+impl Patches {
+    /// Returns the patches for a worker or for a control plane, in the order in which they are applied.
+    pub(super) fn of_role(&self, is_worker: bool) -> Vec<String> {
+        let of_role = if is_worker { &self.config_patch_worker } else { &self.config_patch_control_plane };
+        [self.config_patch.as_slice(), of_role].concat()
+    }
 }
 
 /// The machine configurations of a cluster.
@@ -85,13 +95,13 @@ pub(super) struct Configs {
 impl Configs {
     pub(super) fn generate(cluster: &NewCluster, secrets: &Secrets, patches: &Patches) -> anyhow::Result<Self> {
         let generated = machine_config::generate(cluster, secrets)?;
-        let patched = |file, text, role_patches: &[String]| {
-            let patches = documents::patches(&[&patches.config_patch, role_patches].concat())?;
+        let patched = |file, text| {
+            let patches = documents::patches(&patches.of_role(file == WORKER))?;
             documents::checked(Document::read(file, text)?, &patches)
         };
         Ok(Self {
-            controlplane: patched(CONTROLPLANE, &generated.controlplane, &patches.config_patch_control_plane)?,
-            worker: patched(WORKER, &generated.worker, &patches.config_patch_worker)?,
+            controlplane: patched(CONTROLPLANE, &generated.controlplane)?,
+            worker: patched(WORKER, &generated.worker)?,
         })
     }
 }
@@ -130,6 +140,7 @@ pub(crate) fn run(command: Gen, global: &Global) -> anyhow::Result<()> {
     match command {
         Gen::Config(args) => config(&args, global),
         Gen::Secrets(args) => secrets_file(&args, global),
+        Gen::RecoveryFile(args) => gen_recovery_file::run(&args),
         Gen::Addon(args) => gen_addon::run(&args),
         Gen::UpgradeKey(args) => gen_manifest::key(&args),
         Gen::Manifest(args) => gen_manifest::manifest(&args),

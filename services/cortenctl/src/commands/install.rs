@@ -24,7 +24,7 @@ pub(crate) struct Install {
     no_reboot: bool,
 }
 
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Clone, clap::Args)]
 pub(super) struct DiskFlags {
     #[command(flatten)]
     selector: Selector,

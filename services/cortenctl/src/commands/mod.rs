@@ -20,6 +20,7 @@ pub(crate) mod fleet;
 mod gen_addon;
 pub(crate) mod gen_config;
 mod gen_manifest;
+mod gen_recovery_file;
 pub(crate) mod get;
 pub(crate) mod health;
 pub(crate) mod images;

@@ -12,13 +12,13 @@ use jiff::Timestamp;
 use machine_config::{Document, NewCluster, Secrets};
 
 use super::Common;
-use super::target::{self, Target};
+use super::target::{self, MachineFlags, Target};
 use crate::commands::gen_config::{self, CONTROLPLANE, CREDENTIALS, Configs, Patches, WORKER};
 use crate::commands::{create_new_secret, create_parent, replace_secret};
 use crate::context::{self, Context};
 use crate::{documents, progress};
 
-const API_PORT: u16 = 6443;
+pub(super) const API_PORT: u16 = 6443;
 
 #[derive(Debug, Default, PartialEq, clap::Args)]
 pub(crate) struct Settings {
@@ -45,6 +45,11 @@ impl Settings {
     }
 }
 
+/// Returns true if a directory is missing or empty.
+pub(super) fn is_unused(path: &Path) -> bool {
+    !path.exists() || fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none())
+}
+
 pub(super) struct ClusterDirectory {
     pub(super) path: PathBuf,
     /// True if this run has generated the files. They are not on disk until [`ClusterDirectory::save`] is called.
@@ -67,9 +72,13 @@ impl ClusterDirectory {
 
     /// Opens the directory, or generates the files in memory if it is missing or empty. Existing files are never
     /// changed, since machines may already have been configured from them.
-    pub(super) fn open_or_generate(args: &Common, settings: &Settings) -> anyhow::Result<Self> {
-        if !args.dir().exists() || fs::read_dir(args.dir()).is_ok_and(|mut entries| entries.next().is_none()) {
-            return Self::generate(args, settings);
+    pub(super) fn open_or_generate(
+        args: &Common,
+        machines: &MachineFlags,
+        settings: &Settings,
+    ) -> anyhow::Result<Self> {
+        if is_unused(args.dir()) {
+            return Self::generate(args, machines, settings);
         }
         let directory =
             Self::open(args).context("--dir must name a new directory, or the directory of an earlier run")?;
@@ -88,17 +97,23 @@ impl ClusterDirectory {
         Ok(directory)
     }
 
-    fn generate(args: &Common, settings: &Settings) -> anyhow::Result<Self> {
+    fn generate(args: &Common, machines: &MachineFlags, settings: &Settings) -> anyhow::Result<Self> {
         let secrets = gen_config::new_secrets()?;
         // The endpoint is the first control plane's address, which a patch may change. Generate a draft with a
         // placeholder endpoint to learn that address.
         let draft = settings.generate(&args.name, &format!("https://localhost:{API_PORT}"), &secrets)?;
-        let endpoints = target::endpoints(&args.machines.targets(&draft, &settings.patches)?);
+        let endpoints = target::endpoints(&machines.targets(&draft, &settings.patches)?);
         let first = endpoints.first().context("a cluster needs --control-plane")?;
         let (host, _port) = machine_client::split(first)?;
         let url = format!("https://{}", SocketAddr::new(host.parse()?, API_PORT));
         let configs = settings.generate(&args.name, &url, &secrets)?;
-        let credentials = gen_config::credentials(&args.name, &endpoints, &secrets.machine_ca, "admin")?;
+        Self::new(args, configs, &endpoints)
+    }
+
+    /// Issues the administrator's credentials for these configurations. Nothing is written yet.
+    pub(super) fn new(args: &Common, configs: Configs, endpoints: &[String]) -> anyhow::Result<Self> {
+        let secrets = Secrets::of(configs.controlplane.check()?).context("the control plane has no keys")?;
+        let credentials = gen_config::credentials(&args.name, endpoints, &secrets.machine_ca, "admin")?;
         Ok(Self { is_new: true, ..Self::checked(args, configs, credentials)? })
     }
 
@@ -195,9 +210,11 @@ mod tests {
         // A path that ends in `.` cannot be replaced by a rename, so the files must be written in place.
         let path = temporary.path().join(".");
         let line = ["create", "demo", "--control-plane", "192.0.2.1", "--dir", path.to_str().unwrap()];
-        let matches = Common::augment_args(clap::Command::new("create")).try_get_matches_from(line).unwrap();
+        let command = MachineFlags::augment_args(Common::augment_args(clap::Command::new("create")));
+        let matches = command.try_get_matches_from(line).unwrap();
+        let machines = MachineFlags::from_arg_matches(&matches).unwrap();
         let args = Common::from_arg_matches(&matches).unwrap();
-        let directory = ClusterDirectory::open_or_generate(&args, &Settings::default()).unwrap();
+        let directory = ClusterDirectory::open_or_generate(&args, &machines, &Settings::default()).unwrap();
         directory.save().unwrap();
         assert!(directory.save().is_err());
         assert_eq!(ClusterDirectory::open(&args).unwrap().credentials, directory.credentials);

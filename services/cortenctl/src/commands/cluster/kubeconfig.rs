@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use crate::commands::replace_secret;
+use crate::progress;
 
 /// client-go's `clientcmd/api/v1.Config`. The fields that the merge does not touch are preserved in `rest`.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -75,6 +76,13 @@ impl Kubeconfig {
             context = format!("{user_name}-{suffix}");
         }
         // The cluster and context of an earlier run are kept: the user may have set a namespace or another address.
+        let kept = self.clusters.iter().find(|existing| existing["name"] == name);
+        if let Some(server) = cluster["cluster"]["server"].as_str()
+            && kept.is_some_and(|kept| kept["cluster"]["server"] != server)
+        {
+            let remedy = format!("kubectl config set-cluster {name} --server {server}");
+            progress::warn(&format!("the kubeconfig keeps another address for the cluster; `{remedy}` changes it"));
+        }
         add_if_absent(&mut self.clusters, json!({"name": name, "cluster": cluster["cluster"]}));
         add_if_absent(&mut self.contexts, json!({"name": context, "context": {"cluster": name, "user": context}}));
         self.users.retain(|existing| existing["name"] != context);

@@ -1,5 +1,5 @@
 //! `cortenctl cluster create` and `cortenctl cluster add` turn blank machines into Ready nodes: they install, configure
-//! and bootstrap them.
+//! and bootstrap them. `cortenctl cluster` [`restore`] takes the same steps, with configurations and data from backups.
 //!
 //! No record of progress is kept. Each run [`observe`]s the machines, makes a [`plan`] of the missing steps, asks for
 //! confirmation, and [`perform`]s the plan. An interrupted run is therefore resumed by running it again. The cluster's
@@ -11,6 +11,7 @@ mod observe;
 mod patched;
 mod perform;
 mod plan;
+mod restore;
 mod session;
 mod target;
 
@@ -39,21 +40,28 @@ pub(crate) enum Cluster {
         #[command(flatten)]
         common: Common,
         #[command(flatten)]
+        machines: MachineFlags,
+        #[command(flatten)]
         settings: Settings,
         /// File to merge the kubeconfig into [default: the first in $KUBECONFIG, else ~/.kube/config]
         #[arg(long, value_name = "FILE")]
         kubeconfig: Option<PathBuf>,
     },
     /// Install and configure further machines, and wait for their Nodes; run it again to resume
-    Add(Common),
+    Add {
+        #[command(flatten)]
+        common: Common,
+        #[command(flatten)]
+        machines: MachineFlags,
+    },
+    /// Rebuild a lost cluster's configurations, store and volumes from its backups; run it again to resume
+    Restore(restore::Args),
 }
 
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Clone, clap::Args)]
 pub(crate) struct Common {
     /// Name of the cluster
     name: String,
-    #[command(flatten)]
-    machines: MachineFlags,
     #[command(flatten)]
     disk: DiskFlags,
     /// Directory with the cluster's configurations and keys [default: NAME]
@@ -73,19 +81,26 @@ impl Common {
 pub(crate) async fn run(command: &Cluster, global: &Global) -> anyhow::Result<()> {
     ensure!(
         global.nodes.is_empty() && global.endpoints.is_empty() && global.config.is_none() && global.context.is_none(),
-        "leave out -n, -e, --config and --context: this command takes --control-plane, --worker and --dir"
+        "leave out -n, -e, --config and --context: this command has flags of its own for the machines, and --dir"
     );
     match command {
-        Cluster::Create { common, settings, kubeconfig } => {
-            create(common, settings, &kubeconfig::destination(kubeconfig.as_deref())?, global).await
+        Cluster::Create { common, machines, settings, kubeconfig } => {
+            create(common, machines, settings, &kubeconfig::destination(kubeconfig.as_deref())?, global).await
         }
-        Cluster::Add(common) => add(common, global).await,
+        Cluster::Add { common, machines } => add(common, machines, global).await,
+        Cluster::Restore(args) => restore::run(args, global).await,
     }
 }
 
-async fn create(args: &Common, settings: &Settings, kubeconfig: &Path, global: &Global) -> anyhow::Result<()> {
-    let directory = ClusterDirectory::open_or_generate(args, settings)?;
-    let targets = args.machines.targets(&directory.configs, &settings.patches)?;
+async fn create(
+    args: &Common,
+    machines: &MachineFlags,
+    settings: &Settings,
+    kubeconfig: &Path,
+    global: &Global,
+) -> anyhow::Result<()> {
+    let directory = ClusterDirectory::open_or_generate(args, machines, settings)?;
+    let targets = machines.targets(&directory.configs, &settings.patches)?;
     let session = Session::new(args, &directory, &targets, global)?;
     let plan = check_and_plan(&session, &targets, Goal::Create { endpoints: &directory.context.endpoints }).await?;
     let merge_step = format!("merge the kubeconfig into {}, as its current context", kubeconfig.display());
@@ -94,17 +109,22 @@ async fn create(args: &Common, settings: &Settings, kubeconfig: &Path, global: &
     directory.save()?;
     perform::all(&session, &plan).await?;
     directory.add_endpoints(&targets)?;
+    hand_over(&args.name, &session, kubeconfig).await
+}
+
+/// Merges the kubeconfig, and tells the user how to reach the cluster.
+async fn hand_over(name: &str, session: &Session<'_>, kubeconfig: &Path) -> anyhow::Result<()> {
     let issued = session.control_plane().await?.kubeconfig(super::kubeconfig::for_admin()).await?.into_inner();
     let context = kubeconfig::merge_into(kubeconfig, &issued.kubeconfig)?;
-    progress::println(&format!("cluster {} is ready: context {context} in {}", args.name, kubeconfig.display()));
-    let credentials = std::path::absolute(directory.path.join(CREDENTIALS))?;
+    progress::println(&format!("cluster {name} is ready: context {context} in {}", kubeconfig.display()));
+    let credentials = std::path::absolute(session.directory.join(CREDENTIALS))?;
     println!("for cortenctl, set CORTENCONFIG={}", credentials.display());
     Ok(())
 }
 
-async fn add(args: &Common, global: &Global) -> anyhow::Result<()> {
+async fn add(args: &Common, machines: &MachineFlags, global: &Global) -> anyhow::Result<()> {
     let directory = ClusterDirectory::open(args).context("--dir must name the cluster's directory")?;
-    let targets = args.machines.targets(&directory.configs, &Patches::default())?;
+    let targets = machines.targets(&directory.configs, &Patches::default())?;
     let session = Session::new(args, &directory, &targets, global)?;
     let plan = check_and_plan(&session, &targets, Goal::Add).await?;
     print_plan(&directory, plan.lines());
@@ -122,7 +142,8 @@ async fn check_and_plan<'a>(session: &Session<'_>, targets: &'a [Target], goal: 
     let machines = try_join_all(targets.iter().map(&observe)).await?;
     let plan = plan::make(goal, &machines)?;
     // Without a bootstrap step the cluster exists already, so new machines must match its keys and use unique names.
-    if !plan.bootstraps() {
+    // Restored machines are meant to take the names of others.
+    if !plan.bootstraps() && !matches!(goal, Goal::Restore { .. }) {
         let mut client = session.control_plane().await?;
         let running = client.get_config(GetConfigRequest {}).await?.into_inner().running;
         let running = Document::read("config", &running)?;
@@ -150,7 +171,7 @@ async fn check_and_plan<'a>(session: &Session<'_>, targets: &'a [Target], goal: 
 fn print_plan(directory: &ClusterDirectory, steps: impl Iterator<Item = String>) {
     progress::println(&format!("Plan for the cluster at {}:", directory.endpoint));
     if directory.is_new {
-        progress::println(&format!("  write new keys and configurations to {}", directory.path.display()));
+        progress::println(&format!("  write the keys and configurations to {}", directory.path.display()));
     }
     for step in steps {
         progress::println(&format!("  {}", step.replace('\n', "\n  ")));

@@ -2,16 +2,21 @@
 //! the step is already done, since the response to an earlier attempt may have been lost.
 
 use std::cell::Cell;
+use std::path::Path;
 
 use anyhow::{Context as _, bail, ensure};
 use futures_util::future::join_all;
-use machine_api::v1::{ApplyConfigRequest, BootstrapRequest, HealthRequest, HealthStatus, TokenCreateRequest};
+use machine_api::v1::{
+    ApplyConfigRequest, BootstrapRequest, HealthRequest, HealthStatus, LeaveRequest, TokenCreateRequest,
+};
 use serde_json::json;
+use tonic::Code;
 
 use super::observe;
 use super::plan::{InstallDisk, Plan, Step};
 use super::session::{Fatal, Session};
 use super::target::{Role, Target};
+use crate::commands::store;
 use crate::machines::Results;
 use crate::progress;
 
@@ -39,6 +44,12 @@ async fn perform_step(session: &Session<'_>, target: &Target, step: &Step) -> an
         }
         Step::Configure { .. } => session.retry(target, "configuring", async || configure(session, target).await).await,
         Step::Bootstrap => session.retry(target, "bootstrapping", async || bootstrap(session, target).await).await,
+        Step::RestoreStore(file) => {
+            session.retry(target, "restoring the store", async || restore_store(session, target, file).await).await
+        }
+        Step::ReleaseName => {
+            session.retry(target, "releasing its name", async || release_name(session, target).await).await
+        }
         Step::AwaitReady { .. } => {
             session.retry(target, "waiting", async || require_ready(session, target).await).await
         }
@@ -114,6 +125,31 @@ async fn bootstrap(session: &Session<'_>, target: &Target) -> anyhow::Result<()>
     }
     say(target, "bootstrapped");
     Ok(())
+}
+
+async fn restore_store(session: &Session<'_>, target: &Target, snapshot: &Path) -> anyhow::Result<()> {
+    let answer = session.find(target).await?;
+    let client = answer.member.context("it has not taken its configuration yet")?;
+    if answer.version.store_address.is_empty() {
+        let file = tokio::fs::File::open(snapshot).await.with_context(|| Fatal(snapshot.display().to_string()))?;
+        let size = file.metadata().await?.len();
+        say(target, &store::restore::send(client, file, Some(size)).await?);
+    }
+    Ok(())
+}
+
+async fn release_name(session: &Session<'_>, target: &Target) -> anyhow::Result<()> {
+    // A machine that has joined since the plan was made holds the name itself.
+    if session.find(target).await?.member.is_some() {
+        return Ok(());
+    }
+    let hostname = target.hostname.clone().context(Fatal("its configuration has no host name".to_owned()))?;
+    let request = LeaveRequest { hostname, keep_node: true, ..LeaveRequest::default() };
+    match session.control_plane().await?.leave(request).await {
+        // The name is unknown if its worker has joined after the snapshot was taken.
+        Err(status) if status.code() != Code::NotFound => Err(status.into()),
+        _ => Ok(()),
+    }
 }
 
 async fn require_ready(session: &Session<'_>, target: &Target) -> anyhow::Result<()> {

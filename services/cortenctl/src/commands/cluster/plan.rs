@@ -1,7 +1,9 @@
-//! Plans `cortenctl cluster create` and `add`: from the state of each machine, decides which steps remain to make it a
-//! Ready node. This module does no I/O.
+//! Plans the commands of `cortenctl cluster`: from the state of each machine, decides which steps remain to make it
+//! a Ready node. This module does no I/O.
 //!
 //! Bootstrapping starts the store (Corten's etcd) on one control plane. The other control planes join it automatically.
+
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 use machine_api::v1::ClusterMachine;
@@ -18,6 +20,10 @@ pub(super) enum Goal<'a> {
         endpoints: &'a [String],
     },
     Add,
+    /// `snapshot` is the file to which the snapshot of the store will be downloaded.
+    Restore {
+        snapshot: &'a Path,
+    },
 }
 
 /// How far a machine has come. A machine without a configuration is in "maintenance mode".
@@ -51,9 +57,17 @@ pub(super) struct InstallDisk {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step {
     Install(InstallDisk),
-    Configure { notes: Vec<String> },
+    Configure {
+        notes: Vec<String>,
+    },
     Bootstrap,
-    AwaitReady { ignored: Vec<String> },
+    /// Starts the store from the snapshot in this file.
+    RestoreStore(PathBuf),
+    /// Revokes the worker that has had this name, so that the machine can take over its Node.
+    ReleaseName,
+    AwaitReady {
+        ignored: Vec<String>,
+    },
 }
 
 /// A sequence of stages. The steps within a stage run concurrently.
@@ -80,11 +94,18 @@ pub(super) fn make<'a>(goal: Goal<'_>, machines: &[(&'a Target, State)]) -> anyh
                 configure_steps.push((*target, step));
             }
         }
+        if role == Role::Worker && matches!(goal, Goal::Restore { .. }) {
+            stages.push(configure_steps.iter().map(|(target, _)| (*target, Step::ReleaseName)).collect());
+        }
         stages.push(configure_steps);
         if role == Role::ControlPlane
             && let Some(target) = machine_to_bootstrap(goal, machines)?
         {
-            stages.push(vec![(target, Step::Bootstrap)]);
+            let step = match goal {
+                Goal::Restore { snapshot } => Step::RestoreStore(snapshot.to_owned()),
+                Goal::Create { .. } | Goal::Add => Step::Bootstrap,
+            };
+            stages.push(vec![(target, step)]);
         }
         stages.push(group().map(|(target, state)| (*target, await_ready(state))).collect());
     }
@@ -130,7 +151,12 @@ fn await_ready(state: &State) -> Step {
 /// is not among `machines`. That control plane may have been bootstrapped already, and a second bootstrap would create
 /// two clusters with the same keys.
 fn machine_to_bootstrap<'a>(goal: Goal<'_>, machines: &[(&'a Target, State)]) -> anyhow::Result<Option<&'a Target>> {
-    let Goal::Create { endpoints } = goal else { return Ok(None) };
+    let endpoints = match goal {
+        Goal::Create { endpoints } => endpoints,
+        // A restore has asked the former control planes already.
+        Goal::Restore { .. } => &[],
+        Goal::Add => return Ok(None),
+    };
     if machines.iter().any(|(_, state)| matches!(state, State::Member { has_store: true, .. })) {
         return Ok(None);
     }
@@ -187,6 +213,10 @@ impl Plan<'_> {
         self.stages.iter().flatten().any(|(_, step)| *step == Step::Bootstrap)
     }
 
+    pub(super) fn restores_store(&self) -> bool {
+        self.stages.iter().flatten().any(|(_, step)| matches!(step, Step::RestoreStore(_)))
+    }
+
     /// Describes each step for the user.
     pub(super) fn lines(&self) -> impl Iterator<Item = String> {
         self.stages.iter().flatten().map(|(target, step)| {
@@ -198,6 +228,11 @@ impl Plan<'_> {
                     lines.join("\n  ")
                 }
                 Step::Bootstrap => "bootstrap".to_owned(),
+                Step::RestoreStore(_) => "start the store from the snapshot".to_owned(),
+                Step::ReleaseName => format!(
+                    "take over the Node {}, and revoke the machine that has had it",
+                    target.hostname.as_deref().unwrap_or_default()
+                ),
                 Step::AwaitReady { ignored } if ignored.is_empty() => "wait until its Node is Ready".to_owned(),
                 Step::AwaitReady { ignored } => format!(
                     "wait until its Node is Ready\n  it has joined already, so the patches do not change its {}: \
@@ -252,6 +287,8 @@ mod tests {
                 Step::Install(_) => "install",
                 Step::Configure { .. } => "apply",
                 Step::Bootstrap => "bootstrap",
+                Step::RestoreStore(_) => "restore",
+                Step::ReleaseName => "release",
                 Step::AwaitReady { .. } => "wait",
             };
             let addresses: String = stage.iter().map(|(target, _)| target.address.as_str()).collect();
@@ -263,7 +300,12 @@ mod tests {
     #[test]
     fn only_the_missing_steps_are_planned() {
         let create = Goal::Create { endpoints: &["a".to_owned(), "b".to_owned()] };
+        let restore = Goal::Restore { snapshot: Path::new("file") };
         for (goal, states, expected) in [
+            (restore, "blank installed blank", "install:aw apply:ab restore:a wait:ab release:w apply:w wait:w"),
+            (restore, "store waiting joining", "wait:ab release:w apply:w wait:w"),
+            // A worker that has survived keeps its certificates.
+            (restore, "installed installed worker", "apply:ab restore:a wait:ab wait:w"),
             (create, "blank blank blank", "install:abw apply:ab bootstrap:a wait:ab apply:w wait:w"),
             (create, "installed blank", "install:b apply:ab bootstrap:a wait:ab"),
             (create, "waiting installed", "apply:b bootstrap:a wait:ab"),

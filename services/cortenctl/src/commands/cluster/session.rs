@@ -185,6 +185,11 @@ impl<'a> Session<'a> {
         }
     }
 
+    /// Returns true if a machine of this cluster is at the address, and has the cluster's store.
+    pub(super) async fn has_store(&self, address: &str) -> bool {
+        self.ask(address).await.is_ok_and(|answer| answer.member.is_some() && !answer.version.store_address.is_empty())
+    }
+
     /// Connects to any control plane on which the store (Corten's etcd) is running.
     pub(super) async fn control_plane(&self) -> anyhow::Result<Client> {
         let open = async |address: &String| {

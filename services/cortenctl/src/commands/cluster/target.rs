@@ -12,13 +12,19 @@ use crate::commands::gen_config::{Configs, Patches};
 use crate::{connect, documents};
 
 #[derive(Debug, clap::Args)]
-pub(super) struct MachineFlags {
+pub(crate) struct MachineFlags {
     /// IP addresses of control-plane machines, as their consoles show them, separated by commas
     #[arg(long, value_delimiter = ',', value_name = "ADDR")]
     control_plane: Vec<String>,
     /// IP addresses of workers, separated by commas
     #[arg(long, value_delimiter = ',', value_name = "ADDR")]
     worker: Vec<String>,
+    #[command(flatten)]
+    patches: MachinePatches,
+}
+
+#[derive(Debug, clap::Args)]
+pub(super) struct MachinePatches {
     /// Patch for one machine, such as its host name or static address, inline or as ADDR=@FILE; can be repeated
     #[arg(long, value_name = "ADDR=PATCH", value_parser = address_and_patch)]
     config_patch_for: Vec<(String, String)>,
@@ -81,17 +87,26 @@ impl MachineFlags {
         let control_planes = self
             .control_plane
             .iter()
-            .map(|address| self.target(address, Role::ControlPlane, &configs.controlplane, shared));
-        let workers = self.worker.iter().map(|address| self.target(address, Role::Worker, &configs.worker, shared));
+            .map(|address| self.patches.target(address, Role::ControlPlane, &configs.controlplane, shared));
+        let workers =
+            self.worker.iter().map(|address| self.patches.target(address, Role::Worker, &configs.worker, shared));
         let targets = control_planes.chain(workers).collect::<anyhow::Result<Vec<_>>>()?;
         ensure!(!targets.is_empty(), "name the machines with --control-plane or --worker");
+        self.patches.check(&targets)?;
+        Ok(targets)
+    }
+}
+
+impl MachinePatches {
+    /// Fails if a patch is for none of the machines, or if two machines would have the same address or host name.
+    pub(super) fn check(&self, targets: &[Target]) -> anyhow::Result<()> {
         for (address, _) in &self.config_patch_for {
             let is_named = targets.iter().any(|target| target.address == *address);
-            ensure!(is_named, "--config-patch-for: {address} is in neither --control-plane nor --worker");
+            ensure!(is_named, "--config-patch-for: {address} is not the address of one of the machines");
         }
         // No address or host name may occur twice. `owners` maps each to the machine that has it.
         let mut owners = BTreeMap::new();
-        for target in &targets {
+        for target in targets {
             for claim in target.addresses().chain(&target.hostname) {
                 // The key is the host and the port, so that an address is recognized with or without the default port.
                 match owners.insert(machine_client::split(claim)?, &target.address) {
@@ -101,10 +116,17 @@ impl MachineFlags {
                 }
             }
         }
-        Ok(targets)
+        Ok(())
     }
 
-    fn target(&self, address: &str, role: Role, base: &Document, shared: &Patches) -> anyhow::Result<Target> {
+    /// Applies a machine's patches to `base`, to which the `shared` patches must already have been applied.
+    pub(super) fn target(
+        &self,
+        address: &str,
+        role: Role,
+        base: &Document,
+        shared: &Patches,
+    ) -> anyhow::Result<Target> {
         // Require an IP address, because a machine's certificate lists its addresses but not all of its DNS names.
         let (host, _port) = machine_client::split(address)?;
         let ip: IpAddr = host.parse().ok().with_context(|| format!("{address:?} is not an IP address"))?;
@@ -114,11 +136,7 @@ impl MachineFlags {
         let for_machine = self.config_patch_for.iter().filter(|(patched_address, _)| patched_address == address);
         let patches = documents::patches(&for_machine.map(|(_, patch)| patch.clone()).collect::<Vec<_>>())?;
         let config = documents::checked(base.clone(), &patches).with_context(|| address.to_owned())?;
-        let of_role = match role {
-            Role::ControlPlane => &shared.config_patch_control_plane,
-            Role::Worker => &shared.config_patch_worker,
-        };
-        let shared_patches = documents::patches(&[shared.config_patch.as_slice(), of_role.as_slice()].concat())?;
+        let shared_patches = documents::patches(&shared.of_role(role == Role::Worker))?;
         let patched = shared_patches.iter().chain(&patches).flat_map(|patch| patched::fields(&patch.text)).collect();
         let checked = config.check()?;
         let is_worker = checked.role == machine_config::Role::Worker;

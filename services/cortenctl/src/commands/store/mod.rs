@@ -2,8 +2,8 @@
 //! snapshots. The subcommands correspond to those of etcdctl.
 
 mod changed_volumes;
-mod restore;
-mod snapshots;
+pub(super) mod restore;
+pub(super) mod snapshots;
 
 use std::path::PathBuf;
 

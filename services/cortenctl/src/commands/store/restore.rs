@@ -20,7 +20,7 @@ use crate::progress::Progress;
 use crate::{Global, confirm, labels};
 
 /// How much of a snapshot is searched for its label.
-const HEAD_BYTES: u64 = 64 << 10;
+pub(crate) const HEAD_BYTES: u64 = 64 << 10;
 const TAR_BLOCK_BYTES: u64 = 512;
 const SHA256_BYTES: u64 = 32;
 /// How many chunks are read ahead of the upload.
@@ -80,7 +80,7 @@ fn action(machine: &str, objects: &str) -> String {
 }
 
 /// Reads the label from the first bytes of a snapshot.
-fn label_of(head: &[u8]) -> Option<Label> {
+pub(crate) fn label_of(head: &[u8]) -> Option<Label> {
     let mut archive = tar::Archive::new(head);
     let mut entries = archive.entries().ok()?;
     let first = entries.next()?.ok()?;
@@ -91,7 +91,7 @@ fn label_of(head: &[u8]) -> Option<Label> {
 }
 
 /// Returns the reason why a snapshot does not fit this cluster, if there is one.
-fn mismatch(snapshot: &ClusterIdentity, cluster: &ClusterIdentity) -> Option<String> {
+pub(crate) fn mismatch(snapshot: &ClusterIdentity, cluster: &ClusterIdentity) -> Option<String> {
     if !snapshot.is_same(cluster) {
         return Some(format!("it belongs to another cluster than {} (CA {})", cluster.name, cluster.authority));
     }
@@ -119,7 +119,11 @@ fn choose<'a>(set_aside: &'a [StoreBackup], name: Option<&str>) -> anyhow::Resul
 }
 
 /// Uploads a snapshot, and returns the machine's response message.
-async fn send(mut client: Client, mut source: impl AsyncRead + Unpin, size: Option<u64>) -> anyhow::Result<String> {
+pub(crate) async fn send(
+    mut client: Client,
+    mut source: impl AsyncRead + Unpin,
+    size: Option<u64>,
+) -> anyhow::Result<String> {
     let progress = &Progress::transfer("sending the snapshot", size);
     let (sender, receiver) = mpsc::channel(READ_AHEAD_CHUNKS);
     let read_chunks = async move {

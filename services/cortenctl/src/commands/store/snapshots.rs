@@ -3,8 +3,10 @@
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 
 use anyhow::{Context as _, ensure};
+use futures_util::{Stream, TryStreamExt as _};
 use machine_api::v1::{Data, StoreBackup, StoreBackupsRequest, StoreBackupsResponse, StoreRequest, VersionRequest};
 use sha2::{Digest as _, Sha256};
 use tonic::Streaming;
@@ -72,6 +74,7 @@ async fn save(chunks: Streaming<Data>, file: &Path) -> anyhow::Result<()> {
     ensure!(!file.exists(), "{} already exists", file.display());
     let mut part = file.as_os_str().to_owned();
     part.push(".part");
+    let chunks = chunks.map_ok(|chunk| chunk.bytes).err_into();
     let saved = download(chunks, part.as_ref()).await.and_then(|()| Ok(std::fs::rename(&part, file)?));
     if saved.is_err() {
         let _ = std::fs::remove_file(&part);
@@ -81,17 +84,19 @@ async fn save(chunks: Streaming<Data>, file: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn download(mut chunks: Streaming<Data>, file: &Path) -> anyhow::Result<()> {
+/// Writes a snapshot to a file that only its owner can read, and fails unless its checksum matches.
+pub(crate) async fn download(chunks: impl Stream<Item = anyhow::Result<Vec<u8>>>, file: &Path) -> anyhow::Result<()> {
+    let mut chunks = pin!(chunks);
     let mut out = create_secret(file)?;
     let progress = Progress::transfer("receiving the snapshot", None);
     let mut digest = Sha256::new();
     // A snapshot ends with the SHA-256 of all preceding bytes. The last 32 bytes received so far may be that checksum,
     // so they stay in `trailer` and are not hashed.
     let mut trailer = Vec::new();
-    while let Some(chunk) = chunks.message().await? {
-        out.write_all(&chunk.bytes)?;
-        progress.advance(chunk.bytes.len());
-        trailer.extend(chunk.bytes);
+    while let Some(chunk) = chunks.try_next().await? {
+        out.write_all(&chunk)?;
+        progress.advance(chunk.len());
+        trailer.extend(chunk);
         digest.update(trailer.drain(..trailer.len().saturating_sub(Sha256::output_size())));
     }
     ensure!(trailer == digest.finalize()[..], "the snapshot is damaged: it does not match its checksum");
