@@ -204,6 +204,10 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario { needs_cluster: false, ..everywhere("postgres", pods::postgres::run) },
     Scenario { needs_cluster: false, ..everywhere("volume_recovery", pods::volume_recovery::run) },
+    Scenario {
+        needs_cluster: false,
+        ..namespace_only("disaster_recovery", "five emulated machines are too slow", cluster::disaster_recovery::run)
+    },
     namespace_only("devices", "its device plugin is a process of this host", devices::device_plugins::run),
     Scenario {
         needs_cluster: false,

@@ -1,13 +1,14 @@
-//! SeaweedFS as the S3 server for the backups of volumes, behind a relay that can break off an upload.
+//! SeaweedFS as the S3 server for the backups of volumes, behind a relay that records requests, and can hold them
+//! back or break off an upload.
 
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
-use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -17,10 +18,11 @@ use nix::sys::socket;
 use qemu::DriverName;
 use qemu::drivers::namespace::{BRIDGE_ADDRESS, segment};
 use qemu::kubectl::output;
+use qemu::wait::Deadline;
 use serde_json::{Value, json};
 
 use super::packages;
-use crate::context::Context;
+use crate::context::{Context, TIMEOUT};
 
 const BUCKET: &str = "backups";
 const ACCESS_KEY: &str = "access-key-of-the-test";
@@ -40,6 +42,40 @@ pub struct SeaweedFs {
     endpoint: SocketAddr,
     /// The bytes that the relay will still pass to the server.
     allowance: Arc<AtomicI64>,
+    journal: Arc<Journal>,
+}
+
+/// A request that has reached the relay.
+#[derive(Clone, Debug)]
+pub struct Request {
+    pub client: IpAddr,
+    /// Its first line, such as `GET /backups/key HTTP/1.1`.
+    pub line: String,
+}
+
+#[derive(Default)]
+struct Journal {
+    requests: Mutex<Vec<Request>>,
+    /// Requests whose first line contains this text wait in the relay.
+    held: Mutex<Option<&'static str>>,
+}
+
+impl Journal {
+    /// Records a request if `bytes` begin one, and waits while it is held. Clients send a request only after the
+    /// previous response, so each begins with a read of its own.
+    fn observe(&self, client: IpAddr, bytes: &[u8]) {
+        let line = String::from_utf8_lossy(bytes.split(|byte| *byte == b'\r').next().unwrap_or_default());
+        if !line.ends_with(" HTTP/1.1") {
+            return;
+        }
+        lock(&self.requests).push(Request { client, line: line.to_string() });
+        let is_held = || lock(&self.held).is_some_and(|text| line.contains(text));
+        let _ = Deadline::after(TIMEOUT).until("the release of a request", || Ok((!is_held()).then_some(())));
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl SeaweedFs {
@@ -71,11 +107,13 @@ impl SeaweedFs {
         let log = folder.join("log");
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(File::create(&log)?);
         let allowance = Arc::new(AtomicI64::new(i64::MAX));
-        let (listener, shared) = (relay.try_clone()?, Arc::clone(&allowance));
+        let journal = Arc::new(Journal::default());
+        let (listener, shared_allowance, shared_journal) =
+            (relay.try_clone()?, Arc::clone(&allowance), Arc::clone(&journal));
         let process = command.spawn().context("weed")?;
-        let server = SeaweedFs { process, port, sockets, relay, endpoint, allowance };
-        std::thread::spawn(move || accept(&listener, port, &shared));
-        let made = context.within(START_LIMIT, "a bucket", || server.request("PUT").map(drop));
+        let server = SeaweedFs { process, port, sockets, relay, endpoint, allowance, journal };
+        std::thread::spawn(move || accept(&listener, port, &shared_allowance, &shared_journal));
+        let made = context.within(START_LIMIT, "a bucket", || server.request("PUT", "").map(drop));
         made.with_context(|| fs::read_to_string(&log).unwrap_or_default())?;
         Ok(server)
     }
@@ -100,22 +138,42 @@ impl SeaweedFs {
         self.vanish_after(i64::MAX);
     }
 
+    /// Makes the requests wait whose first line contains `text`, until [`SeaweedFs::release`] is called.
+    pub fn hold(&self, text: &'static str) {
+        *lock(&self.journal.held) = Some(text);
+    }
+
+    pub fn release(&self) {
+        *lock(&self.journal.held) = None;
+    }
+
+    /// Returns the requests that have reached the relay since the last call.
+    pub fn take_requests(&self) -> Vec<Request> {
+        std::mem::take(&mut lock(&self.journal.requests))
+    }
+
+    /// Returns an object that holds text.
+    pub fn object(&self, key: &str) -> Result<String> {
+        self.request("GET", &format!("/{key}"))
+    }
+
     /// Lists the first thousand keys of the bucket.
     pub fn keys(&self) -> Result<Vec<String>> {
-        let listing = self.request("GET")?;
+        let listing = self.request("GET", "")?;
         Ok(listing.split("<Key>").filter_map(|rest| Some(rest.split_once("</Key>")?.0.to_owned())).collect())
     }
 
-    fn request(&self, method: &str) -> Result<String> {
+    fn request(&self, method: &str, path: &str) -> Result<String> {
         let mut curl = Command::new("curl");
         curl.args(["-sSf", "--noproxy", "*", "--max-time", "30", "-u", &format!("{ACCESS_KEY}:{SECRET_KEY}")]);
         curl.args(["--aws-sigv4", "aws:amz:us-east-1:s3", "-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]);
-        output(curl.args(["-X", method, &format!("http://127.0.0.1:{}/{BUCKET}", self.port)]))
+        output(curl.args(["-X", method, &format!("http://127.0.0.1:{}/{BUCKET}{path}", self.port)]))
     }
 }
 
 impl Drop for SeaweedFs {
     fn drop(&mut self) {
+        self.release();
         // Ends the thread that waits in accept(2).
         let _ = socket::shutdown(self.relay.as_raw_fd(), socket::Shutdown::Both);
         let _ = self.process.kill();
@@ -136,24 +194,25 @@ fn listen(context: &Context) -> Result<(TcpListener, Ipv4Addr)> {
     Ok((listener, BRIDGE_ADDRESS))
 }
 
-fn accept(listener: &TcpListener, port: u16, allowance: &Arc<AtomicI64>) {
-    while let Ok((client, _)) = listener.accept() {
+fn accept(listener: &TcpListener, port: u16, allowance: &Arc<AtomicI64>, journal: &Arc<Journal>) {
+    while let Ok((client, address)) = listener.accept() {
         let Ok(server) = TcpStream::connect((Ipv4Addr::LOCALHOST, port)) else { continue };
-        let allowance = Arc::clone(allowance);
+        let (allowance, journal) = (Arc::clone(allowance), Arc::clone(journal));
         std::thread::spawn(move || {
             let _ = (client.set_nodelay(true), server.set_nodelay(true));
             std::thread::scope(|scope| {
-                scope.spawn(|| pass(&server, &client, &AtomicI64::new(i64::MAX)));
-                pass(&client, &server, &allowance);
+                scope.spawn(|| pass(&server, &client, &AtomicI64::new(i64::MAX), |_| {}));
+                pass(&client, &server, &allowance, |bytes| journal.observe(address.ip(), bytes));
             });
         });
     }
 }
 
 /// Copies until one side or the allowance ends, and then closes both sides.
-fn pass(mut from: &TcpStream, mut to: &TcpStream, allowance: &AtomicI64) {
+fn pass(mut from: &TcpStream, mut to: &TcpStream, allowance: &AtomicI64, observe: impl Fn(&[u8])) {
     let mut buffer = vec![0; 1 << 16];
     while let Ok(count @ 1..) = from.read(&mut buffer) {
+        observe(&buffer[..count]);
         let cost = i64::try_from(count).unwrap_or_default();
         if allowance.fetch_sub(cost, Ordering::Relaxed) < cost || to.write_all(&buffer[..count]).is_err() {
             break;

@@ -1,4 +1,4 @@
-//! The load on the database, and the proof that a copy of it is whole.
+//! The database, the load on it, and the proof that a copy of it is whole.
 
 use std::fs::{self, File};
 use std::path::PathBuf;
@@ -6,6 +6,7 @@ use std::process::{Child, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 use qemu::DriverName;
+use serde_json::{Value, json};
 
 use crate::context::Context;
 use crate::support::{postgres, volumes};
@@ -47,6 +48,20 @@ impl Drop for Background {
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
+}
+
+/// Returns the StatefulSet of [`POD`] and [`CLAIM`].
+pub fn stateful_set(class: Option<&str>, size: &str) -> Value {
+    let labels = json!({"app": "storage", "role": "primary"});
+    json!({
+        "apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": "postgres"},
+        "spec": {
+            "serviceName": "postgres",
+            "selector": {"matchLabels": labels},
+            "template": {"metadata": {"labels": labels}, "spec": postgres::pod_spec(postgres::SERVE)},
+            "volumeClaimTemplates": [volumes::claim("data", class, size)],
+        },
+    })
 }
 
 /// Starts pgbench at a rate that leaves the processors to others. It ends with the first error or restart.

@@ -2,7 +2,7 @@
 //! the worker loses power, is reset, and the database is restored on the other node. [`notes`] takes a small claim
 //! through the schedule, a move and its deletion.
 
-mod database;
+pub mod database;
 mod loss;
 mod notes;
 
@@ -83,16 +83,7 @@ fn class(context: &Context) -> Option<&'static str> {
 }
 
 fn install(context: &Context) -> Result<()> {
-    let labels = json!({"app": "storage", "role": "primary"});
-    let set = json!({
-        "apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": "postgres"},
-        "spec": {
-            "serviceName": "postgres",
-            "selector": {"matchLabels": labels},
-            "template": {"metadata": {"labels": labels}, "spec": postgres::pod_spec(postgres::SERVE)},
-            "volumeClaimTemplates": [volumes::claim("data", class(context), FIRST_SIZE)],
-        },
-    });
+    let set = database::stateful_set(class(context), FIRST_SIZE);
     // Only its volume ties the pod to the worker.
     context.kubectl(&format!("cordon {}", context.node().name))?;
     volumes::create(context, &[volumes::xfs_class(), set])?;
