@@ -209,11 +209,9 @@ fn cluster(map: Map<'_>, needs_keys: bool, machine: Option<&Machine>) -> Option<
     let [gateway_enabled, gateway_host_ownership] = cluster_network::gateway(&map);
     let schedules = map.optional("allowSchedulingOnControlPlanes").and_then(|f| f.boolean());
     let load_balancer_pools = Some(pools(&map.items("loadBalancerPools"))).filter(|_| has_load_balancer);
-    let own_addresses = machine.map(Machine::fixed_addresses).unwrap_or_default();
     let volumes = machine.filter(|_| needs_keys).map(|own| own.volumes.as_slice());
-    let virtual_ip = map.optional("virtualIP").and_then(|f| virtual_ip::read(&f, &own_addresses));
-    let snapshots =
-        map.optional("snapshots").map_or_else(snapshots::by_default, |f| snapshots::read(&f, volumes, needs_keys));
+    let virtual_ip = map.optional("virtualIP").and_then(|f| virtual_ip::read(&f, &fixed_addresses(machine)));
+    let snapshots = snapshots::read(&map, volumes, needs_keys);
     let storage = map.optional("storage").map(|f| storage::read(f.map())).unwrap_or_default();
     let ships_logs = machine.is_some_and(|own| !own.settings.log_destinations.is_empty());
     let telemetry =
@@ -258,6 +256,10 @@ fn cluster(map: Map<'_>, needs_keys: bool, machine: Option<&Machine>) -> Option<
         scheduler,
     };
     Some((cluster, keys))
+}
+
+fn fixed_addresses(machine: Option<&Machine>) -> Vec<std::net::IpAddr> {
+    machine.map(Machine::fixed_addresses).unwrap_or_default()
 }
 
 /// Reads the key that signs tokens, and the accepted ones.

@@ -445,10 +445,11 @@ mod tests {
         parts.collect::<Vec<_>>().join("[")
     }
 
-    /// Lists the problems of a text with all examples, except that a drill excludes some of the others.
+    /// Lists the problems of a text with all examples, except that a drill and a worker exclude some of them.
     fn problems(text: &str) -> Vec<Problem> {
         let mut list = parse("examples", text).unwrap_err().list;
-        list.retain(|problem| !problem.message.starts_with("cannot be combined with cluster.drill"));
+        let exclusions = ["cannot be combined with cluster.drill", "must not be set on a worker"];
+        list.retain(|problem| !exclusions.iter().any(|text| problem.message.starts_with(text)));
         list
     }
 

@@ -32,14 +32,15 @@ pub struct Snapshots {
 impl Eq for Snapshots {}
 
 /// Returns the settings of a configuration without the section.
-pub(crate) fn by_default() -> Option<Snapshots> {
+fn by_default() -> Option<Snapshots> {
     let schedule = schedule(SCHEDULE).ok()?;
     let directory = Some(DIRECTORY.to_owned());
     Some(Snapshots { schedule, retention: RETENTION, directory, s3: None, recovery_key: None })
 }
 
-/// Checks the directory against the machine's `volumes`, if they are given.
-pub(crate) fn read(field: &Field<'_>, volumes: Option<&[Volume]>, is_control_plane: bool) -> Option<Snapshots> {
+/// Reads the section from `cluster`. Checks the directory against the machine's `volumes`, if they are given.
+pub(crate) fn read(cluster: &Map<'_>, volumes: Option<&[Volume]>, is_control_plane: bool) -> Option<Snapshots> {
+    let Some(field) = cluster.optional("snapshots") else { return by_default() };
     let map = field.map();
     let default = by_default()?;
     let is_disabled = map.optional("disabled").and_then(|f| f.boolean()).unwrap_or(false);
@@ -174,7 +175,10 @@ mod tests {
         let (key, private) = (private.public_key().to_string(), private.expose());
         let s3 = "s3: {endpoint: 'https://s3.example', bucket: b, accessKey: a, secretKey: s}";
         let valid = with(&format!("recoveryKey: {key}, {s3}"));
-        assert_eq!(valid.check().unwrap().cluster.snapshots.unwrap().recovery_key.as_ref(), Some(&key));
+        assert_eq!(
+            crate::parse("c", valid.text()).unwrap().cluster.snapshots.unwrap().recovery_key.as_ref(),
+            Some(&key)
+        );
         assert!(!valid.redacted().text.contains(&key));
         assert!(crate::is_for_control_planes("cluster.snapshots.recoveryKey"));
 
@@ -185,7 +189,7 @@ mod tests {
             (with(&format!("recoveryKey: {key}")), "needs cluster.snapshots.s3"),
             (with(&format!("recoveryKey: {private}, {s3}")), "begins with age1"),
         ] {
-            let problems = document.check().unwrap_err().to_string();
+            let problems = crate::parse("c", document.text()).unwrap_err().to_string();
             assert!(
                 problems.contains(reason) && !problems.contains(&key) && !problems.contains(&private),
                 "{problems}"

@@ -158,7 +158,16 @@ fn a_restore_fits_the_state_of_the_claim() {
             Restore { backup: backup(), node: node.map(str::to_owned), class: None, replaces: None, template: None };
         assert_outcome(plan::restore(&claim_state(*change), &named("shop"), &request, &about), expected);
     }
-    // A request that names the volume to replace spares any other volume, and does not bring a deleted claim back.
+    let request =
+        Restore { backup: backup(), node: None, class: Some("fast".to_owned()), replaces: None, template: None };
+    assert_outcome(plan::restore(&claim_state(|_| {}), &named("shop"), &request, &about), "OtherClass(local)");
+    assert_outcome(plan::restore(&claim_state(|_| {}), &named("spy"), &request, &about), "OtherNamespace(shop)");
+}
+
+#[test]
+fn a_restore_that_names_the_old_volume_spares_others_and_creates_no_claim() {
+    let about = About { format: Format::Xfs, bytes: 2 << 30 };
+    let claim = Claim { namespace: "shop".to_owned(), name: "data".to_owned() };
     let table: &[(Change, &str, &str)] = &[
         (|_| {}, "old", "volume replaces:old"),
         (|_| {}, "earlier", "resume old"),
@@ -167,12 +176,8 @@ fn a_restore_fits_the_state_of_the_claim() {
     for (change, replaces, expected) in table {
         let replaces = Some((*replaces).to_owned());
         let request = Restore { backup: backup(), node: None, class: None, replaces, template: None };
-        assert_outcome(plan::restore(&claim_state(*change), &named("shop"), &request, &about), expected);
+        assert_outcome(plan::restore(&claim_state(*change), &claim, &request, &about), expected);
     }
-    let request =
-        Restore { backup: backup(), node: None, class: Some("fast".to_owned()), replaces: None, template: None };
-    assert_outcome(plan::restore(&claim_state(|_| {}), &named("shop"), &request, &about), "OtherClass(local)");
-    assert_outcome(plan::restore(&claim_state(|_| {}), &named("spy"), &request, &about), "OtherNamespace(shop)");
 }
 
 #[test]

@@ -45,7 +45,11 @@ fn production(machine_type: &str) -> Document {
     let page = reference();
     let examples = page.split("```yaml\n").skip(1).map(|rest| rest.split_once("```").unwrap().0);
     let all = Document::read("c", &examples.collect::<Vec<_>>().join("---\n")).unwrap();
-    all.patch("p", &format!("{{machine: {{type: {machine_type}}}, cluster: {{drill: null}}}}")).unwrap()
+    let mut patch = json!({"machine": {"type": machine_type}, "cluster": {"drill": null}});
+    if machine_type == "worker" {
+        patch["cluster"]["snapshots"] = json!({"recoveryKey": null});
+    }
+    all.patch("p", &patch.to_string()).unwrap()
 }
 
 #[test]

@@ -104,16 +104,14 @@ pub(super) async fn call(
     let lease = tenure::lease(&api, &lease_name(name)).await.map_err(api_status)?;
     let tenure_record = Record::get(&api, name).await.map_err(api_status)?;
     let requester = requester(peer, &request, certificate, token, is_signed)?;
+    let lifecycle =
+        if has_machine_objects { Lifecycle::get(&api, name).await.map_err(api_status)? } else { Lifecycle::Ordinary };
     let in_use = InUse {
         nodes: nodes(&api, name, &requester.addresses).await.map_err(api_status)?,
         holder: lease.as_ref().and_then(holder),
         released: lease.as_ref().and_then(release::read).map(str::to_owned),
         tenure: tenure_record.tenure.clone(),
-        lifecycle: if has_machine_objects {
-            Lifecycle::get(&api, name).await.map_err(api_status)?
-        } else {
-            Lifecycle::Ordinary
-        },
+        lifecycle,
         ..reserved(running)
     };
     let grant = plan::decide(&requester, &in_use, Timestamp::now()).inspect_err(|rejection| {

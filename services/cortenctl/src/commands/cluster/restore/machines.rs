@@ -251,12 +251,13 @@ mod tests {
 
     #[test]
     fn a_machine_gets_its_name_but_no_permission_to_erase() {
-        let patch =
-            "machine: {install: {disk: /dev/sda, wipe: true}, volumes: [{name: v, disk: /dev/sdb, wipe: true}]}";
+        let patch = "machine:
+            install: {disk: /dev/sda, wipe: true}
+            volumes: [{name: v, diskSelector: {serial: ABC}, wipe: true}]";
         let machines = restore(&recorded("192.0.2.1", patch), "").unwrap();
         for (target, name) in machines.targets.iter().zip(["a", "b", "w"]) {
             assert_eq!(target.hostname.as_deref(), Some(name));
-            assert!(target.config.text().contains("/dev/sdb") && !target.config.text().contains("wipe"), "{name}");
+            assert!(target.config.text().contains("serial") && !target.config.text().contains("wipe"), "{name}");
         }
         assert!(!machines.templates().unwrap().worker.text().contains("hostname"));
     }

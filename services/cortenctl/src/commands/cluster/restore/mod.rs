@@ -207,10 +207,7 @@ fn print_sources(backups: &Backups, machines: &Machines, plan: &Plan<'_>) {
         let target = machines.target(&recorded.name);
         let place = target.map_or("is left out".to_owned(), |target| format!("goes to {}", target.address));
         let (name, role) = (&recorded.name, recorded.role().name());
-        progress::println(&format!(
-            "    {name} ({role} at {}, {}) {place}",
-            recorded.address, recorded.version
-        ));
+        progress::println(&format!("    {name} ({role} at {}, {}) {place}", recorded.address, recorded.version));
     }
     if plan.restores_store() {
         progress::println(&format!("  snapshot of the store from {}", age(backups.snapshot_time())));
