@@ -25,6 +25,8 @@ const TAR_BLOCK_BYTES: u64 = 512;
 const SHA256_BYTES: u64 = 32;
 /// How many chunks are read ahead of the upload.
 const READ_AHEAD_CHUNKS: usize = 4;
+const REVOCATIONS: &str =
+    "bootstrap tokens, ServiceAccounts and RBAC bindings that were deleted since then come back: delete them again";
 
 pub(super) async fn from_snapshot(file: &Path, force: bool, global: &Global) -> anyhow::Result<()> {
     let name = || file.display().to_string();
@@ -56,6 +58,7 @@ pub(super) async fn from_snapshot(file: &Path, force: bool, global: &Global) -> 
         Some(label) => changed_volumes::print(&label.created, global).await,
         None => eprintln!("cortenctl: the snapshot has no time, so changes of volumes since then cannot be shown"),
     }
+    eprintln!("cortenctl: {REVOCATIONS}");
     confirm::ask_in_cluster(global, &action(&machine, &format!("those in {}", name())))?;
     println!("{}", send(client, head.as_slice().chain(source), size).await?);
     Ok(())
@@ -66,6 +69,7 @@ pub(super) async fn undo(name: Option<&str>, global: &Global) -> anyhow::Result<
     let set_aside = client.store_backups(StoreBackupsRequest { set_aside_only: true }).await?.into_inner().set_aside;
     let backup = choose(&set_aside, name).with_context(|| machine.clone())?;
     changed_volumes::print(&backup.time, global).await;
+    eprintln!("cortenctl: {REVOCATIONS}");
     confirm::ask_in_cluster(global, &action(&machine, &format!("those of {}", labels::with_age(&backup.time))))?;
     println!("{}", client.store_undo_restore(backup.clone()).await?.into_inner().message);
     Ok(())
