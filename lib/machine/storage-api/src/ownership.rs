@@ -26,6 +26,8 @@ pub struct Ownership {
     /// The LocalVolume that has taken this volume's place, if there is one.
     #[schemars(length(max = 253))]
     pub replaced_by: Option<String>,
+    /// True if the volume's reclaim policy was last known to be Retain.
+    pub retained: bool,
 }
 
 impl Ownership {
@@ -86,7 +88,7 @@ impl Orphan {
     /// Builds the spec of a new LocalVolume or LocalSnapshot for this orphan on `node`. The spec describes the data as
     /// it is, so the node changes nothing.
     pub fn spec(&self, node: &str) -> Spec {
-        let Ownership { generation, claim_ref, replaced_by } = self.ownership.clone();
+        let Ownership { generation, claim_ref, replaced_by, retained } = self.ownership.clone();
         Spec {
             node_name: node.to_owned(),
             layout: Layout { disk: self.disk.clone(), format: self.format, sparse: self.sparse },
@@ -103,6 +105,7 @@ impl Orphan {
             generation,
             claim_ref,
             replaced_by,
+            retained,
             ..Spec::default()
         }
     }

@@ -44,6 +44,7 @@ pub struct Record {
     pub generation_time: String,
     pub replaced_by: Option<String>,
     pub released: bool,
+    pub retained: bool,
     pub scheduled_backups: bool,
 }
 
@@ -53,6 +54,7 @@ impl Record {
             generation: self.generation,
             claim_ref: self.claim_ref.clone(),
             replaced_by: self.replaced_by.clone(),
+            retained: self.retained,
         }
     }
 }

@@ -46,9 +46,9 @@ pub struct Spec {
     /// The LocalVolume that has taken this volume's place. No pod can use this volume until it is bound again.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replaced_by: Option<String>,
-    /// A counter that is raised when the volume is given to a claim, is replaced, or stays after an aborted
-    /// replacement. The node does not follow a spec with a lower generation than one that it has seen, such as a spec
-    /// that a restore of the store has brought back.
+    /// A counter that is raised when the volume is given to a claim, is replaced, becomes retained, or stays after an
+    /// aborted replacement. The node does not follow a spec with a lower generation than one that it has seen, such as
+    /// a spec that a restore of the store has brought back.
     pub generation: u64,
     /// If true, this object was made for data that was already on the node's disk, and no claim has been bound to it
     /// since. The node never creates such data, and no reclaim policy deletes it.
@@ -57,6 +57,9 @@ pub struct Spec {
     pub bind_requested: bool,
     /// If true, no claim uses the volume. Set this on a recovered volume to keep it without binding it.
     pub released: bool,
+    /// If true, the reclaim policy of the PersistentVolume is Retain. The node records this, so that a restore of the
+    /// store does not bring the policy Delete back.
+    pub retained: bool,
     /// If true, no further pod may start to use the volume, and a requested backup waits until no pod uses it.
     pub sealed: bool,
     /// If true, the node backs the volume up on the cluster's schedule. This mirrors the claim's label

@@ -59,8 +59,14 @@ pub fn updated_record(spec: &Spec, record: &Record) -> Record {
         let is_for_former_owner = spec.claim_ref.uid != record.claim_ref.uid;
         return Record { sealed: record.sealed || is_for_former_owner, ..record.clone() };
     }
-    let Spec { claim_ref, sealed, generation, replaced_by, released, scheduled_backups, .. } = spec.clone();
-    Record { claim_ref, sealed, generation, replaced_by, released, scheduled_backups, ..record.clone() }
+    let Spec { claim_ref, sealed, mut generation, replaced_by, released, retained, scheduled_backups, .. } =
+        spec.clone();
+    // The control plane raises the generation when it removes a seal, but a restore of the store does not. Pods may
+    // write from now on, so the sealed spec, with the final backup of its move, must be outdated if it comes back.
+    if record.sealed && !sealed && generation == record.generation && generation > 0 {
+        generation = generation.saturating_add(1);
+    }
+    Record { claim_ref, sealed, generation, replaced_by, released, retained, scheduled_backups, ..record.clone() }
 }
 
 /// Decides about a LocalVolume whose data is in the trash.
@@ -184,6 +190,28 @@ mod tests {
             let status = from_value(status.clone()).unwrap();
             let found = next_step(&from_value(spec.clone()).unwrap(), &status, record.as_ref(), disk.as_ref());
             assert_eq!(found, expected, "{spec}");
+        }
+    }
+
+    #[test]
+    fn removing_a_seal_raises_the_generation() {
+        // Each state is a generation, and whether the volume is sealed.
+        for (spec, record, expected) in [
+            // A restore of the store has removed a move, and a second restore brings it back.
+            ((1, false), (1, true), (2, false)),
+            ((1, true), (2, false), (2, false)),
+            // The control plane has raised the generation itself.
+            ((2, false), (1, true), (2, false)),
+            ((1, false), (1, false), (1, false)),
+            ((1, true), (1, true), (1, true)),
+            // The control plane of an earlier release knows no generations, and would never catch up.
+            ((0, false), (0, true), (0, false)),
+        ] {
+            let updated = updated_record(
+                &Spec { generation: spec.0, sealed: spec.1, ..Spec::default() },
+                &Record { generation: record.0, sealed: record.1, ..Record::default() },
+            );
+            assert_eq!((updated.generation, updated.sealed), expected, "{spec:?} {record:?}");
         }
     }
 

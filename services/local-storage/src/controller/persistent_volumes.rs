@@ -67,7 +67,7 @@ pub fn reconcile(plan: &mut Plan<'_>, volume: &PersistentVolume) {
         }
     }
     if let Some(local) = &local
-        && record_binding(plan, volume, local)
+        && (record_binding(plan, volume, local) || record_policy(plan, volume, local))
     {
         return;
     }
@@ -113,6 +113,21 @@ fn delete_with_data(plan: &mut Plan<'_>, volume: &PersistentVolume, local: Optio
     plan.remove_finalizers(volume, &[FINALIZER]);
 }
 
+/// Records in a LocalVolume whether its data is retained. Returns true if a write is planned.
+fn record_policy(plan: &mut Plan<'_>, volume: &PersistentVolume, local: &LocalVolume) -> bool {
+    let spec = &local.spec;
+    // A new generation would abort a replacement, or hide that the spec is outdated.
+    let is_settled = !spec.sealed && spec.replaces.is_none() && !spec.recovered && local.newer_ownership().is_none();
+    let retained = !volume.has_delete_policy();
+    if !is_settled || spec.erase || spec.retained == retained {
+        return false;
+    }
+    // The node refuses an erasure from before the volume was retained, because that has a lower generation.
+    let generation = spec.generation.saturating_add(retained.into());
+    spec.persistent_volume_name.as_deref() == Some(volume.name())
+        && plan.patch(local, json!({"spec": {"retained": retained, "generation": generation}}))
+}
+
 /// Records in a LocalVolume which PersistentVolume and claim it serves. An administrator or a volume populator may bind
 /// the data to another volume or claim later. Returns true if a write is planned.
 fn record_binding(plan: &mut Plan<'_>, volume: &PersistentVolume, local: &LocalVolume) -> bool {
@@ -149,6 +164,8 @@ fn record_binding(plan: &mut Plan<'_>, volume: &PersistentVolume, local: &LocalV
         spec["claimRef"] = json!(claim);
         spec["recovered"] = false.into();
         spec["bindRequested"] = false.into();
+    } else {
+        spec["retained"] = json!(!volume.has_delete_policy());
     }
     plan.patch(local, json!({"spec": spec}))
 }

@@ -58,12 +58,7 @@ fn provision_local_volume(plan: &mut Plan<'_>, claim: &Claim, class: &StorageCla
     }
     let waits_for_scheduler = selected.is_empty() && class.volume_binding_mode == "WaitForFirstConsumer";
     let mut spec = request::volume_spec(plan, claim, class)?;
-    // A node's disk may still hold the data of an earlier claim of this name, which a new volume would hide. Only a
-    // restore from a backup skips this check, since the user has explicitly chosen other data. A clone does not skip
-    // it, because reapplying an old manifest also brings back the claim's data source.
-    if !matches!(spec.source, Some(Source::Backup(_))) {
-        recovery::check_no_data_is_waiting(plan, claim)?;
-    }
+    check_hides_no_data(plan, claim, &spec)?;
     if !spec.node_name.is_empty() {
         // A copy must be made on the node of its source.
         if plan.get::<Node>("", &spec.node_name).is_none() {
@@ -101,6 +96,16 @@ fn provision_local_volume(plan: &mut Plan<'_>, claim: &Claim, class: &StorageCla
     Ok(())
 }
 
+/// Fails if a node's disk still holds the data of an earlier claim of this name, which a new volume would hide.
+fn check_hides_no_data(plan: &mut Plan<'_>, claim: &Claim, spec: &Spec) -> Result<(), ProvisionError> {
+    // Only a restore from a backup skips this check, since the user has explicitly chosen other data. A clone does not
+    // skip it, because reapplying an old manifest also brings back the claim's data source.
+    if matches!(spec.source, Some(Source::Backup(_))) {
+        return Ok(());
+    }
+    recovery::check_no_data_is_waiting(plan, claim)
+}
+
 /// Returns the name of a claim's LocalVolume. It includes a hash of the node's name, so that a LocalVolume on a dead
 /// node does not block a second attempt elsewhere.
 fn local_volume_name(claim: &Claim, node: &str) -> String {
@@ -134,6 +139,9 @@ pub fn reconcile_new_volume(plan: &mut Plan<'_>, local: &LocalVolume) {
     };
     if let Some(problem) = &local.status.problem {
         handle_problem(plan, local, &claim, problem);
+    } else if let Err(ProvisionError::Invalid(message)) = check_hides_no_data(plan, &claim, spec) {
+        // After a restore of the store, a node may report the claim's data only when this volume has been requested.
+        plan.warn(claim.identity(), PROVISIONING_FAILED, message);
     } else if local.status.created.is_some() {
         let mut volume = persistent_volumes::build(&claim, &class, spec.bytes);
         persistent_volumes::set_local_source(&mut volume, local.name(), &spec.node_name);

@@ -122,6 +122,16 @@ fn follow_disk(plan: &mut Plan<'_>, local: &LocalVolume, on_disk: &Ownership, is
     if is_claimed && !serves_same_claim {
         return;
     }
+    // The policy comes first, because the current generation would let the policy Delete erase the data.
+    if on_disk.retained
+        && let Some(name) = &local.spec.persistent_volume_name
+        && let Some(volume) = plan.get::<PersistentVolume>("", name)
+        && volume.is_backed_by(local.name())
+        && volume.has_delete_policy()
+    {
+        plan.patch(&*volume, json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}}));
+        return;
+    }
     let mut spec = json!(on_disk);
     // No further pod may start to use a sealed volume.
     spec["sealed"] = json!(!is_claimed);
@@ -154,6 +164,9 @@ fn bind(plan: &mut Plan<'_>, local: &LocalVolume, claim: &Claim) {
     };
     let mut volume = persistent_volumes::build(claim, &class, local.spec.bytes);
     volume["metadata"]["name"] = name.into();
+    if local.spec.retained {
+        volume["spec"]["persistentVolumeReclaimPolicy"] = "Retain".into();
+    }
     persistent_volumes::set_local_source(&mut volume, local.name(), &local.spec.node_name);
     persistent_volumes::create(plan, claim, volume);
 }

@@ -93,8 +93,11 @@ pub fn reconcile(plan: &mut Plan<'_>, new: &LocalVolume, old_name: &str) {
         return;
     }
     // Generation 1 marks the new volume on its disk as belonging to the claim. That generation must be set before any
-    // pod can write to the volume.
-    let has_planned_patch = plan.patch(new, json!({"spec": {"generation": new.spec.generation.max(1)}}));
+    // pod can write to the volume. The seal keeps pods away until the node has the generation of step 5 too, with which
+    // it refuses an abort. An abort does not erase a recovered volume.
+    let sealed = new.spec.sealed || !new.spec.recovered;
+    let spec = json!({"generation": new.spec.generation.max(1), "sealed": sealed});
+    let has_planned_patch = plan.patch(new, json!({"spec": spec}));
     if !has_planned_patch {
         plan.writes.push(Write::SaveSuccessor(Successor::new(&volume, new)));
     }
@@ -270,9 +273,11 @@ fn recreate_persistent_volume(plan: &mut Plan<'_>, new: &LocalVolume, old: Optio
         "replaces": null,
         "replacesGeneration": null,
         "persistentVolumeName": volume.name(),
+        "retained": !volume.has_delete_policy(),
         // A rollback of the store can bring back an order to abort. The higher generation makes the node refuse that
         // order, which would erase the volume.
         "generation": new.spec.generation.saturating_add(1),
+        "sealed": new.spec.sealed && new.spec.recovered,
         // If the PersistentVolume of this name is backed by some other volume, `new` is marked as recovered, so that
         // the claim's owner is warned of its data.
         "recovered": new.spec.recovered || !is_replaced,

@@ -5,18 +5,16 @@
 //! An [`App`] stands for the pod that uses the claim. Its writes are numbered, and the content of a simulated volume is
 //! the number of the last write that the volume has received.
 
-use std::ops::Range;
-
 use api_types::custom_resource::definition_name;
 use api_types::{Meta as _, Object as _};
 use client::resource::CUSTOMRESOURCEDEFINITIONS;
 use controller_testing::{Faults, Snapshot, simulate};
 use serde_json::{Value, json};
-use storage_api::{FINALIZER, LocalVolume, Orphan, Spec};
+use storage_api::{BACKUP_LABEL, FINALIZER, LocalVolume, Orphan, Source, Spec, StorageNode};
 
 use super::nodes::Data;
-use super::world::{BACKUP, CLAIM, QUIET, SHOP, World, run_scenario};
-use crate::controller::kinds::{Claim, PersistentVolume};
+use super::world::{BACKUP, CLAIM, QUIET, SHOP, World, create_node, run_scenario};
+use crate::controller::kinds::{Claim, Node, PersistentVolume};
 use crate::resources::claim_ref;
 
 /// The application that uses the claim, and its administrator.
@@ -24,14 +22,22 @@ struct App<'a> {
     world: &'a World,
     /// The number of the last acknowledged write.
     latest: u64,
-    moves: usize,
+    replacements: usize,
+    /// The restores of a backup that the administrator has confirmed, and that may still take effect.
+    restores: Vec<RestoreOrder>,
+}
+
+struct RestoreOrder {
+    new: String,
+    old: String,
+    old_generation: u64,
 }
 
 impl App<'_> {
     async fn start(world: &World) -> App<'_> {
         world.create_bound_claim(SHOP).await;
         world.cluster.settle(QUIET).await;
-        let mut app = App { world, latest: 0, moves: 0 };
+        let mut app = App { world, latest: 0, replacements: 0, restores: Vec::new() };
         assert!(app.write());
         app
     }
@@ -47,9 +53,20 @@ impl App<'_> {
         Some(data.clone())
     }
 
-    /// Writes once, if a pod can start and finds its last write. Returns true if it has written.
+    /// Returns true if `data` is the volume of a confirmed restore, which no pod has used yet.
+    fn is_restored(&self, data: &Data) -> bool {
+        self.restores.iter().any(|order| order.new == data.record.id)
+    }
+
+    /// Writes once, if a pod can start and finds its last write or a backup that was asked for. Returns true if it has
+    /// written.
     fn write(&mut self) -> bool {
-        let Some(data) = self.mountable().filter(|data| data.content == self.latest) else { return false };
+        let Some(data) = self.mountable() else { return false };
+        if data.content != self.latest && !self.is_restored(&data) {
+            return false;
+        }
+        // A restore is void once the application has gone on with another volume, or after the node has seen an abort.
+        self.restores.retain(|order| order.old == data.record.id && order.old_generation >= data.record.generation);
         self.latest += 1;
         self.world.disks.lock().data.get_mut(&data.record.id).unwrap().content = self.latest;
         true
@@ -59,6 +76,13 @@ impl App<'_> {
     fn newest(&self) -> Vec<Data> {
         let disks = self.world.disks.lock();
         disks.data.values().filter(|data| data.content == self.latest && !data.is_in_trash).cloned().collect()
+    }
+
+    /// Returns the volumes with which the application may go on. A confirmed restore gives up the last write.
+    fn acceptable(&self) -> Vec<Data> {
+        let disks = self.world.disks.lock();
+        let is_acceptable = |data: &&Data| !data.is_in_trash && (data.content == self.latest || self.is_restored(data));
+        disks.data.values().filter(is_acceptable).cloned().collect()
     }
 
     /// Returns what `cortenctl health` would warn of.
@@ -78,13 +102,35 @@ impl App<'_> {
     /// Starts to move the volume to the other node, under the conditions of `cortenctl volumes move`.
     fn start_move(&mut self) -> Option<String> {
         let old = self.bound_volume().filter(|old| !old.is_lost() && old.newer_ownership().is_none())?;
-        if self.world.cluster.list::<LocalVolume>().iter().any(|volume| volume.spec.replaces.is_some()) {
+        // The application first tries the data that a restore has delivered.
+        if self.restores.iter().any(|order| order.new == old.name()) {
             return None;
         }
-        self.moves += 1;
-        let name = format!("moved-{}", self.moves);
+        self.start_replacement(&old, if old.spec.node_name == "a" { "b" } else { "a" }, None)
+    }
+
+    /// Starts to restore an empty backup on `node`, as `cortenctl volumes restore` does.
+    fn start_restore(&mut self, node: &str) {
+        let Some(old) = self.bound_volume() else { return };
+        if let Some(new) = self.start_replacement(&old, node, Some(Source::Backup(BACKUP.parse().unwrap()))) {
+            let old_generation = old.latest_generation();
+            self.restores.push(RestoreOrder { new, old: old.name().to_owned(), old_generation });
+        }
+    }
+
+    fn is_replacement_under_way(&self) -> bool {
+        self.world.cluster.list::<LocalVolume>().iter().any(|volume| volume.spec.replaces.is_some())
+    }
+
+    fn start_replacement(&mut self, old: &LocalVolume, node: &str, source: Option<Source>) -> Option<String> {
+        if self.is_replacement_under_way() {
+            return None;
+        }
+        self.replacements += 1;
+        let name = format!("{}-{}", if source.is_some() { "restored" } else { "moved" }, self.replacements);
         let spec = Spec {
-            node_name: if old.spec.node_name == "a" { "b" } else { "a" }.to_owned(),
+            node_name: node.to_owned(),
+            source,
             claim_ref: old.spec.claim_ref.clone(),
             bytes: old.spec.bytes,
             replaces: Some(old.name().to_owned()),
@@ -109,6 +155,17 @@ impl App<'_> {
             cluster.create(LocalVolume::RESOURCE, json!({"metadata": metadata, "spec": spec}));
         }
         self.world.settle().await;
+    }
+
+    /// Brings a volume back from the trash, as `cortenctl volumes undelete` does for a claim that is gone.
+    async fn undelete(&self, id: &str) {
+        let deleted = self.world.disks.lock().data[id].clone();
+        assert!(deleted.is_in_trash, "{}", self.describe());
+        // The claim names no node, so that no volume is provisioned for it in the meantime.
+        let mut claim = super::world::claim(SHOP, CLAIM);
+        claim["metadata"]["annotations"] = json!({});
+        self.world.cluster.create(Claim::RESOURCE, claim);
+        self.bind(&deleted).await;
     }
 
     /// Deletes the CRD of LocalVolumes as the API server does: it stays until all its objects are gone.
@@ -178,6 +235,27 @@ fn an_aborted_move_does_not_run_again() {
 }
 
 #[test]
+fn a_move_that_a_restore_of_the_store_has_removed_does_not_run_again() {
+    run_scenario("Delete", async |world| {
+        let mut app = App::start(world).await;
+        let before_move = world.cluster.snapshot();
+        world.set_stopped_node("b");
+        app.start_move().unwrap();
+        world.settle().await;
+        let during_move = world.cluster.snapshot();
+        app.restore_store(&before_move);
+        world.settle().await;
+        assert!(app.write());
+
+        // This is what `cortenctl store undo-restore` does.
+        app.restore_store(&during_move);
+        world.set_stopped_node("");
+        world.settle().await;
+        app.assert_is_healthy();
+    });
+}
+
+#[test]
 fn an_aborted_move_keeps_a_target_that_pods_may_have_used() {
     run_scenario("Delete", async |world| {
         let app = App::start(world).await;
@@ -197,6 +275,17 @@ fn an_aborted_move_keeps_a_target_that_pods_may_have_used() {
         world.settle().await;
         let target = world.cluster.get::<LocalVolume>("", "target");
         assert!(target.is_some_and(|target| target.awaits_claim()), "{}", app.describe());
+    });
+}
+
+#[test]
+fn no_pod_gets_the_target_of_a_move_while_an_abort_could_erase_it() {
+    run_scenario("Delete", async |world| {
+        let mut app = App::start(world).await;
+        let target = app.start_move().unwrap();
+        let is_mountable = || app.mountable().is_some_and(|data| data.record.id == target);
+        world.cluster.wait_until("a pod can use the target", is_mountable).await;
+        assert_eq!(app.mountable().unwrap().record.generation, 2, "{}", app.describe());
     });
 }
 
@@ -240,14 +329,66 @@ fn a_claim_gets_no_empty_volume_beside_its_data() {
     run_scenario("Delete", async |world| {
         let snapshot = world.cluster.snapshot();
         let mut app = App::start(world).await;
+        world.cluster.patch(Claim::RESOURCE, SHOP, CLAIM, &json!({"metadata": {"labels": {BACKUP_LABEL: "true"}}}));
+        world.settle().await;
         app.restore_store(&snapshot);
         world.settle().await;
+        assert!(world.cluster.list::<LocalVolume>()[0].spec.scheduled_backups, "the recovered volume is not backed up");
         world.create_claim(SHOP);
         world.settle().await;
         assert_eq!((world.bound_volume(SHOP), app.warnings().len()), (None, 1));
         app.bind(&app.newest()[0]).await;
         app.assert_is_healthy();
     });
+}
+
+#[test]
+fn a_claim_gets_no_empty_volume_if_its_data_turns_up_during_provisioning() {
+    run_scenario("Delete", async |world| {
+        let snapshot = world.cluster.snapshot();
+        let mut app = App::start(world).await;
+        let data = app.newest().remove(0);
+        world.set_stopped_node("a");
+        app.restore_store(&snapshot);
+        world.create_claim(SHOP);
+        world.settle().await;
+        assert_eq!(world.names::<LocalVolume>().len(), 1, "{}", app.describe());
+
+        // The node reports its orphans before it has created the new volume.
+        let status = json!({"orphans": [Orphan::of(&data.record)], "supportsRecovery": true});
+        world.cluster.patch(StorageNode::RESOURCE, "", "a", &json!({"status": status}));
+        world.settle().await;
+        world.set_stopped_node("");
+        world.settle().await;
+        assert_eq!((world.bound_volume(SHOP), app.warnings().len()), (None, 1), "{}", app.describe());
+        app.bind(&data).await;
+        app.assert_is_healthy();
+        assert_eq!(world.names::<LocalVolume>(), [data.record.id]);
+    });
+}
+
+#[test]
+fn a_volume_that_was_retained_stays_retained() {
+    // The restored deletion either runs at once, or only after the node has reported its record.
+    for is_deleted_at_once in [true, false] {
+        run_scenario("Delete", async |world| {
+            let app = App::start(world).await;
+            let snapshot = world.cluster.snapshot();
+            let retain = json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
+            world.cluster.patch(PersistentVolume::RESOURCE, "", &world.names::<PersistentVolume>()[0], &retain);
+            world.settle().await;
+
+            world.set_stopped_node(if is_deleted_at_once { "a" } else { "" });
+            app.restore_store(&snapshot);
+            world.settle().await;
+            world.delete_claim();
+            world.settle().await;
+            world.set_stopped_node("");
+            world.settle().await;
+            let is_kept = world.disks.lock().data.values().any(|data| !data.is_in_trash);
+            assert!(is_kept && world.names::<LocalVolume>().len() == 1, "{}", app.describe());
+        });
+    }
 }
 
 #[test]
@@ -259,13 +400,7 @@ fn a_deletion_that_was_undone_does_not_run_again() {
         world.run_for_a_while().await;
         let snapshot = world.cluster.snapshot();
         world.settle().await;
-        let deleted = world.disks.lock().data[&id].clone();
-        assert!(deleted.is_in_trash);
-        // The claim names no node, so that no volume is provisioned for it in the meantime.
-        let mut claim = super::world::claim(SHOP, CLAIM);
-        claim["metadata"]["annotations"] = json!({});
-        world.cluster.create(Claim::RESOURCE, claim);
-        app.bind(&deleted).await;
+        app.undelete(&id).await;
         app.assert_is_healthy();
 
         app.restore_store(&snapshot);
@@ -311,29 +446,54 @@ fn a_volume_follows_its_disk_to_another_node() {
 
 #[test]
 fn random_operations_and_restores_lose_no_write() {
-    run_random_operations(0..8);
+    (0..8).for_each(run_random_operations);
 }
 
 #[test]
-#[ignore = "takes minutes"]
+#[ignore = "takes more than an hour of processor time"]
 fn soak_random_operations_and_restores() {
-    run_random_operations(8..500);
+    const SEEDS: u64 = 10_000;
+    let threads = std::thread::available_parallelism().unwrap().get();
+    std::thread::scope(|scope| {
+        for first in 0..threads as u64 {
+            scope.spawn(move || (first..SEEDS).step_by(threads).for_each(run_random_operations));
+        }
+    });
 }
 
-fn run_random_operations(seeds: Range<u64>) {
+/// The states and operations of one seed, which are printed if it fails. A seed does not fix the order in which tasks
+/// run, so a failure may be hard to repeat.
+struct History(Vec<String>);
+
+impl Drop for History {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            println!("{}", self.0.join("\n"));
+        }
+    }
+}
+
+fn run_random_operations(seed: u64) {
     const OPERATIONS: usize = 30;
-    simulate(seeds, async |cluster| {
+    simulate(seed..seed + 1, async |cluster| {
         let world = World::start(cluster, "Delete").await;
         let mut snapshots = vec![cluster.snapshot()];
         let mut app = App::start(&world).await;
+        let mut history = History(vec![format!("the history of seed {seed}:")]);
         for _ in 0..OPERATIONS {
-            match cluster.random(16) {
+            let operation = cluster.random(22);
+            history.0.push(format!("{}\nthen comes operation {operation}", app.describe()));
+            match operation {
                 0..=3 => drop(app.start_move()),
                 4 | 5 => abort_replacements(&world),
                 6..=9 => snapshots.push(cluster.snapshot()),
                 10 | 11 => app.restore_store(&snapshots[cluster.random(snapshots.len())]),
                 12 | 13 => world.set_stopped_node(["", "", "a", "b"][cluster.random(4)]),
                 14 => app.delete_definition().await,
+                15 | 16 => app.start_restore(["a", "b"][cluster.random(2)]),
+                17 => expand(&world),
+                18 => delete_node(&world, ["a", "b"][cluster.random(2)]).await,
+                19 => snapshots.extend(delete_and_undelete(&mut app).await),
                 _ => recover(&mut app).await,
             }
             world.run_for_a_while().await;
@@ -342,7 +502,7 @@ fn run_random_operations(seeds: Range<u64>) {
                 world.create_claim(SHOP);
             }
             app.write();
-            assert!(!app.newest().is_empty(), "a write is gone: {}", app.describe());
+            assert!(!app.acceptable().is_empty(), "a write is gone: {}", app.describe());
         }
         recover(&mut app).await;
     });
@@ -356,18 +516,47 @@ fn abort_replacements(world: &World) {
     }
 }
 
-/// Suspends the faults, and acts as the administrator. If the claim's volume lacks the last write, a warning must name
-/// a volume that has that write. Once the remedies from the warnings have been applied, no warning may be left.
+fn expand(world: &World) {
+    let Some(claim) = world.cluster.get::<Claim>(SHOP, CLAIM) else { return };
+    let requests = json!({"storage": (claim.requested_bytes() + (1 << 30)).to_string()});
+    world.cluster.patch(Claim::RESOURCE, SHOP, CLAIM, &json!({"spec": {"resources": {"requests": requests}}}));
+}
+
+/// Deletes a Node, which its kubelet registers again after a while.
+async fn delete_node(world: &World, name: &str) {
+    world.cluster.delete(Node::RESOURCE, "", name);
+    // The simulation has no garbage collector.
+    world.cluster.delete(StorageNode::RESOURCE, "", name);
+    world.run_for_a_while().await;
+    create_node(&world.cluster, name);
+}
+
+/// Deletes a claim that is in order, and brings it back. Returns a snapshot of the store from during the deletion.
+async fn delete_and_undelete(app: &mut App<'_>) -> Option<Snapshot> {
+    let world = app.world;
+    recover(app).await;
+    let id = world.bound_volume(SHOP)?;
+    world.delete_claim();
+    world.run_for_a_while().await;
+    let snapshot = world.cluster.snapshot();
+    world.settle().await;
+    app.undelete(&id).await;
+    Some(snapshot)
+}
+
+/// Suspends the faults, and acts as the administrator. If the claim's volume is not acceptable, a warning must name
+/// a volume that is. Once the remedies from the warnings have been applied, no warning may be left.
 async fn recover(app: &mut App<'_>) {
     let world = app.world;
     world.set_stopped_node("");
     world.settle().await;
-    // Being bound to the newest data is not enough. The claim may still be blocked until a volume with older data is
+    app.write();
+    // Being bound to acceptable data is not enough. The claim may still be blocked until a volume with older data is
     // released, so the bound volume must also have no warning.
-    let is_on_newest = app.bound_volume().is_some_and(|bound| {
-        bound.disagreement().is_none() && app.newest().iter().any(|data| data.record.id == bound.name())
+    let is_in_order = app.bound_volume().is_some_and(|bound| {
+        bound.disagreement().is_none() && app.acceptable().iter().any(|data| data.record.id == bound.name())
     });
-    if !is_on_newest {
+    if !is_in_order {
         let warnings = app.warnings().join("\n");
         let on_disks = world.disks.lock().data.clone();
         let mut named: Vec<&String> =
@@ -381,8 +570,8 @@ async fn recover(app: &mut App<'_>) {
             named.sort();
             named.dedup();
         }
-        let newest = app.newest();
-        let candidates: Vec<&Data> = newest.iter().filter(|data| named.contains(&&data.record.id)).collect();
+        let acceptable = app.acceptable();
+        let candidates: Vec<&Data> = acceptable.iter().filter(|data| named.contains(&&data.record.id)).collect();
         assert!(!candidates.is_empty(), "no warning names the data:\n{warnings}\n{}", app.describe());
         // Prefer a volume that has not been replaced.
         let not_replaced = candidates.iter().copied().find(|data| data.record.replaced_by.is_none());

@@ -162,7 +162,12 @@ fn retained_data_stays_usable_if_the_claim_is_deleted_during_or_after_a_move() {
             let volume = world.cluster.list::<PersistentVolume>().remove(0);
             let kept = volume.local_volume_name().unwrap();
             assert!(!is_sealed(world, kept));
-            assert_eq!(world.data_of(SHOP), [kept]);
+            // The target of the move stays as a recovered volume if it was complete when the claim was deleted.
+            let is_recovered =
+                |name: &str| world.cluster.get::<LocalVolume>("", name).is_some_and(|it| it.spec.recovered);
+            let mut data = world.data_of(SHOP);
+            data.retain(|name| name == kept || !is_recovered(name));
+            assert_eq!(data, [kept]);
         });
     }
 }

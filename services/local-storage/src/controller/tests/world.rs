@@ -51,11 +51,15 @@ pub fn create_basic_objects(cluster: &Cluster, reclaim_policy: &str) {
         cluster.create(Namespace::RESOURCE, json!({"metadata": {"name": name}}));
     }
     for name in ["a", "b"] {
-        let status = json!({"conditions": [{"type": "Ready", "status": "True"}]});
-        cluster.create(Node::RESOURCE, json!({"metadata": {"name": name}, "status": status}));
+        create_node(cluster, name);
     }
     let class = json!({"metadata": {"name": CLASS}, "provisioner": DRIVER, "reclaimPolicy": reclaim_policy});
     cluster.create(StorageClass::RESOURCE, class);
+}
+
+pub fn create_node(cluster: &Cluster, name: &str) {
+    let status = json!({"conditions": [{"type": "Ready", "status": "True"}]});
+    cluster.create(Node::RESOURCE, json!({"metadata": {"name": name}, "status": status}));
 }
 
 /// Builds a claim for which the scheduler has chosen the node `a`.
@@ -209,7 +213,8 @@ pub fn bind_or_release(cluster: &Cluster, volume: &PersistentVolume) {
 fn run_kubelet(cluster: &Cluster) {
     for claim in cluster.list::<Claim>() {
         if claim.status.allocated_resource_statuses.storage == "NodeResizePending" {
-            let volume = cluster.get::<PersistentVolume>("", &claim.spec.volume_name).unwrap();
+            // A claim has no PersistentVolume for a moment while its volume is replaced.
+            let Some(volume) = cluster.get::<PersistentVolume>("", &claim.spec.volume_name) else { continue };
             let status =
                 json!({"capacity": volume.spec.capacity, "allocatedResourceStatuses": null, "conditions": null});
             cluster.patch(Claim::RESOURCE, claim.namespace(), claim.name(), &json!({"status": status}));
