@@ -208,6 +208,8 @@ pub const SCENARIOS: &[Scenario] = &[
         needs_cluster: false,
         ..namespace_only("disaster_recovery", "five emulated machines are too slow", cluster::disaster_recovery::run)
     },
+    Scenario { needs_cluster: false, ..everywhere("data_safety", pods::data_safety::short) },
+    Scenario { needs_cluster: false, ..everywhere("data_safety_long", pods::data_safety::long) },
     namespace_only("devices", "its device plugin is a process of this host", devices::device_plugins::run),
     Scenario {
         needs_cluster: false,
@@ -332,6 +334,7 @@ pub const ONLY_BY_NAME: &[&str] = &[
     "all_tasks",
     "autoscaling_long",
     "bgp_long",
+    "data_safety_long",
     "sleep_long",
     "ipv6_first",
     "hostile_tenant_long",

@@ -60,7 +60,7 @@ const SECOND: &[&str] = &[
     "up_from_release",
 ];
 const THIRD: &[&str] = &["ui"];
-const FOURTH: &[&str] = &["network_policy"];
+const FOURTH: &[&str] = &["network_policy", "data_safety"];
 
 /// These have timeouts of a few seconds, or load the host on purpose.
 const ALONE: &[&str] = &["apply", "bgp", "repair", "load_balancer", "pair", "virtual_ip", "hostile_tenant"];
@@ -75,6 +75,7 @@ const LONG_ALONE: &[&str] = &["autoscaling_long", "bgp_long", "hostile_tenant_lo
 /// shows something new.
 const ALSO_IN_QEMU: &[&str] = &[
     "access",
+    "data_safety_long",
     "grace",
     "hardening",
     "inspect",

@@ -37,8 +37,9 @@ pub struct SeaweedFs {
     port: u16,
     /// It makes these in /tmp, whatever it is told.
     sockets: Vec<String>,
-    relay: TcpListener,
-    /// The relay, as the nodes see it.
+    /// One for each cluster.
+    relays: Vec<TcpListener>,
+    /// The first cluster's relay, as its nodes see it.
     endpoint: SocketAddr,
     /// The bytes that the relay will still pass to the server.
     allowance: Arc<AtomicI64>,
@@ -111,11 +112,22 @@ impl SeaweedFs {
         let (listener, shared_allowance, shared_journal) =
             (relay.try_clone()?, Arc::clone(&allowance), Arc::clone(&journal));
         let process = command.spawn().context("weed")?;
-        let server = SeaweedFs { process, port, sockets, relay, endpoint, allowance, journal };
+        let server = SeaweedFs { process, port, sockets, relays: vec![relay], endpoint, allowance, journal };
         std::thread::spawn(move || accept(&listener, port, &shared_allowance, &shared_journal));
         let made = context.within(START_LIMIT, "a bucket", || server.request("PUT", "").map(drop));
         made.with_context(|| fs::read_to_string(&log).unwrap_or_default())?;
         Ok(server)
+    }
+
+    /// Lets a further cluster, which may still be off, reach the bucket. Returns the `s3.endpoint` for its nodes.
+    pub fn share_with(&mut self, context: &Context) -> Result<String> {
+        let (relay, host) = listen(context)?;
+        let endpoint = SocketAddr::from((host, relay.local_addr()?.port()));
+        let (listener, port, allowance) = (relay.try_clone()?, self.port, Arc::clone(&self.allowance));
+        self.relays.push(relay);
+        let journal = Arc::clone(&self.journal);
+        std::thread::spawn(move || accept(&listener, port, &allowance, &journal));
+        Ok(format!("http://{endpoint}"))
     }
 
     /// Returns the section `cluster.storage.backups`.
@@ -174,8 +186,10 @@ impl SeaweedFs {
 impl Drop for SeaweedFs {
     fn drop(&mut self) {
         self.release();
-        // Ends the thread that waits in accept(2).
-        let _ = socket::shutdown(self.relay.as_raw_fd(), socket::Shutdown::Both);
+        for relay in &self.relays {
+            // Ends the thread that waits in accept(2).
+            let _ = socket::shutdown(relay.as_raw_fd(), socket::Shutdown::Both);
+        }
         let _ = self.process.kill();
         let _ = self.process.wait();
         for socket in &self.sockets {

@@ -104,7 +104,7 @@ pub fn explain(context: &Context) {
         "get nodes,pods,pvc,pv,storageclasses,csistoragecapacities -A -o wide",
         "get volumesnapshots,volumesnapshotcontents",
         "get storagenodes,localvolumes,localsnapshots -o custom-columns=NAME:.metadata.name,SPEC:.spec,STATUS:.status",
-        "get events",
+        "get events -A",
         "logs -l app=storage --prefix --tail=15 --ignore-errors",
     ] {
         show(words, context.kubectl(&format!("{words} --request-timeout=10s")));

@@ -12,6 +12,7 @@ mod dns;
 mod exposure;
 mod grpc;
 mod http;
+mod journal;
 mod load;
 mod node;
 mod relay;
@@ -36,6 +37,7 @@ const USAGE: &str = "usage: test-web serve [--port N] [--text TEXT]   answer GET
        test-web caught                           wait for a signal and leave its name as the termination message
        test-web shout                            write lines forever, a megabyte a second
        test-web hoard PATH MIB                   write a file of that size, and wait
+       test-web journal PATH ORIGIN              append numbered records forever, and print each once it is synced
        test-web crowd                            start threads up to the limit, print their number, and wait
        test-web devices                          print environment and device nodes as far as they may be used, and wait
        test-web env [NAME]                       print one or all environment variables
@@ -58,7 +60,8 @@ privileged, in the node's process and network namespaces:
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = args.iter().map(String::as_str).collect();
-    let patient = matches!(words.as_slice(), [] | ["serve" | "grpc" | "relay" | "listen" | "sleep" | "devices", ..]);
+    let patient =
+        matches!(words.as_slice(), [] | ["serve" | "grpc" | "relay" | "listen" | "sleep" | "devices" | "journal", ..]);
     let ready = if patient { exit_on_sigterm() } else { Ok(()) };
     match ready.and_then(|()| run(&words)) {
         Ok(code) => code,
@@ -182,6 +185,7 @@ fn inspect(words: &[&str]) -> Result<(), String> {
             Ok(())
         }
         ["write", path, text] => std::fs::write(path, text).map_err(|e| format!("{path}: {e}")),
+        ["journal", path, origin] => journal::run(path, origin),
         ["overwrite", path, size] => {
             let size: usize = size.parse().map_err(|e| format!("{size}: {e}"))?;
             overwrite(path, size).map_err(|e| format!("{path}: {e}"))

@@ -2,6 +2,7 @@
 
 pub mod certificates;
 pub mod cri_twin;
+pub mod data_safety;
 mod generation;
 pub mod grace;
 pub mod host_paths;
