@@ -40,6 +40,11 @@ pub fn successors_of(local_volume: &str) -> String {
     format!("successors/{local_volume}")
 }
 
+/// Finds the PersistentVolumes whose source is `local_volume`.
+pub fn backed_by(local_volume: &str) -> String {
+    format!("handle/{local_volume}")
+}
+
 /// Finds the claims and LocalVolumes that wait for a backup of `local_volume`, which serves a claim in `namespace`.
 pub fn restores_from(namespace: &str, local_volume: &str) -> String {
     format!("backups/{namespace}/{local_volume}")

@@ -51,11 +51,7 @@ pub fn reconcile(plan: &mut Plan<'_>, new: &LocalVolume, old_name: &str) {
         return recreate_persistent_volume(plan, new, old.as_deref(), successor);
     }
     let Some(old) = old else { return abort(plan, new, None) };
-    let volume = plan.get::<PersistentVolume>("", old.spec.persistent_volume_name.as_deref().unwrap_or_default());
-    let Some(volume) = volume else { return abort(plan, new, Some(&old)) };
-    if !volume.is_backed_by(old_name) || volume.is_unclaimed() {
-        return abort(plan, new, Some(&old));
-    }
+    let Some(volume) = claimed_volume(plan, &old, new) else { return abort(plan, new, Some(&old)) };
     // A volume replaces itself if its disk is now on another node. Only the PersistentVolume has to change.
     if old_name == new.name() {
         if new.is_available() {
@@ -89,7 +85,7 @@ pub fn reconcile(plan: &mut Plan<'_>, new: &LocalVolume, old_name: &str) {
         return;
     }
     let has_data = new.status.created.is_some() && new.status.problem.is_none() && new.has_current_status();
-    if !has_data || !hand_over(plan, &old, new) {
+    if !has_data || !(awaits_other_claim(&old, &volume) || hand_over(plan, &old, new)) {
         return;
     }
     // Generation 1 marks the new volume on its disk as belonging to the claim. That generation must be set before any
@@ -101,6 +97,26 @@ pub fn reconcile(plan: &mut Plan<'_>, new: &LocalVolume, old_name: &str) {
     if !has_planned_patch {
         plan.writes.push(Write::SaveSuccessor(Successor::new(&volume, new)));
     }
+}
+
+/// Returns the PersistentVolume through which a claim has the old volume.
+fn claimed_volume(plan: &mut Plan<'_>, old: &LocalVolume, new: &LocalVolume) -> Option<Arc<PersistentVolume>> {
+    let is_claimed = |volume: &Arc<PersistentVolume>| volume.is_backed_by(old.name()) && !volume.is_unclaimed();
+    let recorded = plan.get::<PersistentVolume>("", old.spec.persistent_volume_name.as_deref().unwrap_or_default());
+    if let Some(volume) = recorded.filter(is_claimed) {
+        return Some(volume);
+    }
+    // A recovered volume names the PersistentVolume of its latest claim, but a rollback of the store may have brought
+    // back that of an earlier claim. This claim may get other data, but must not take the later claim's with a move.
+    if !old.spec.recovered || (new.spec.source.is_none() && !new.spec.recovered) {
+        return None;
+    }
+    plan.by_index::<PersistentVolume>("", &indexes::backed_by(old.name())).into_iter().find(is_claimed)
+}
+
+/// Returns true if the old volume waits for another claim than that of `volume`. It then keeps waiting.
+fn awaits_other_claim(old: &LocalVolume, volume: &PersistentVolume) -> bool {
+    old.awaits_claim() && volume.spec.claim_ref.as_ref().is_some_and(|claim| claim.uid != old.spec.claim_ref.uid)
 }
 
 /// Returns the generation of the old volume for which the replacement was requested. A request from an earlier release
@@ -265,7 +281,7 @@ fn recreate_persistent_volume(plan: &mut Plan<'_>, new: &LocalVolume, old: Optio
     if is_replaced && let Some(old) = old {
         if is_move(old, new) || old.is_lost() {
             plan.delete(old);
-        } else {
+        } else if !awaits_other_claim(old, &volume) {
             plan.patch(old, json!({"spec": {"released": true}}));
         }
     }

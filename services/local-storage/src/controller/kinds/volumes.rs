@@ -271,6 +271,10 @@ impl PersistentVolume {
 }
 
 impl Cached for PersistentVolume {
+    fn index_keys(&self) -> Vec<String> {
+        self.local_volume_name().map(indexes::backed_by).into_iter().collect()
+    }
+
     fn trim(&mut self) {
         let affinity = std::mem::take(&mut self.spec.node_affinity);
         if let Some(term) = affinity.required.node_selector_terms.first()

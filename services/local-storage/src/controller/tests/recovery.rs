@@ -368,6 +368,24 @@ fn a_claim_gets_no_empty_volume_if_its_data_turns_up_during_provisioning() {
 }
 
 #[test]
+fn a_claim_can_leave_a_recovered_volume_that_a_later_claim_has_had() {
+    run_scenario("Delete", async |world| {
+        let mut app = App::start(world).await;
+        let snapshot = world.cluster.snapshot();
+        delete_and_undelete(&mut app).await;
+        app.restore_store(&snapshot);
+        world.settle().await;
+        // The new LocalVolume names the PersistentVolume of the later claim, which the store does not have.
+        app.delete_definition().await;
+        world.settle().await;
+        app.start_restore("b");
+        world.settle().await;
+        assert_eq!(world.bound_volume(SHOP).as_deref(), Some("restored-1"), "{}", app.describe());
+        assert!(app.warnings().concat().contains("but no claim uses it"), "{}", app.describe());
+    });
+}
+
+#[test]
 fn a_volume_that_was_retained_stays_retained() {
     // The restored deletion either runs at once, or only after the node has reported its record.
     for is_deleted_at_once in [true, false] {
