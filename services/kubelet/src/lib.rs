@@ -12,6 +12,7 @@ mod admission;
 mod allocation;
 mod allowance;
 mod backoff;
+mod ballast;
 mod blocking;
 mod certificates;
 mod cgroups;
@@ -232,6 +233,7 @@ fn build(
         host_ips: node_ips.iter().map(ToString::to_string).collect(),
         client,
         cri: runtime::Cri::new(api, is_ipv6_first),
+        ballast: ballast::StopBallast::new(&flags.root_dir),
         network_ready,
         machine,
         cgroups,

@@ -17,6 +17,7 @@ use crate::admission;
 use crate::admission::NodeError;
 use crate::allocation::ResourceManagers;
 use crate::allocation::claims::DraManager;
+use crate::ballast::StopBallast;
 use crate::cgroups::Cgroups;
 use crate::config::KubeletConfiguration;
 use crate::downward_api::DownwardContext;
@@ -58,6 +59,7 @@ pub struct Shared {
     pub allocation: ResourceManagers,
     pub claims: Arc<DraManager>,
     pub cri: Cri,
+    pub ballast: StopBallast,
     pub objects: ObjectCache,
     pub csi: Arc<CsiManager>,
     pub exclusive_volumes: Arc<ExclusiveVolumes>,

@@ -2,13 +2,12 @@
 //!
 //! Puts may not use the last 64 MiB of the disk, so that reads, deletes and compactions still work when it is full.
 //! Other processes can fill the disk to the last byte, and opening the database takes space. So the store holds a
-//! ballast file, which it deletes when it has to start on a full disk.
+//! ballast file, which it empties when it has to start on a full disk.
 
-use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use nix::fcntl::{FallocateFlags, fallocate};
+use daemon::fs::Ballast;
 use parking_lot::Mutex;
 
 /// Space that puts may not use. Deletes, compactions and lease expiry need some when the disk is full.
@@ -98,26 +97,27 @@ fn available(dir: &Path) -> u64 {
     }
 }
 
-/// Deletes the ballast file if the disk is full.
+fn ballast(dir: &Path) -> Ballast {
+    Ballast::new(dir.join(BALLAST), BALLAST_BYTES)
+}
+
+/// Empties the ballast file if the disk is full.
 pub fn release_ballast(dir: &Path) {
-    let path = dir.join(BALLAST);
-    if path.exists() && available(dir) < u64::from(BALLAST_BYTES) {
-        match std::fs::remove_file(&path) {
-            Ok(()) => tracing::warn!(path = %path.display(), "the file system is full: deleted the ballast file"),
-            Err(error) => tracing::warn!(%error, path = %path.display(), "cannot delete the ballast file"),
+    if dir.exists() && available(dir) < u64::from(BALLAST_BYTES) {
+        match ballast(dir).release(BALLAST_BYTES) {
+            Ok(0) => {}
+            Ok(bytes) => tracing::warn!(bytes, "the file system is full: emptied the ballast file"),
+            Err(error) => tracing::warn!(%error, "cannot empty the ballast file"),
         }
     }
 }
 
-/// Allocates the ballast file, without writing to it, if there is room.
+/// Allocates the ballast file if there is room.
 pub fn hold_ballast(dir: &Path) {
-    if available(dir) < RESERVE + u64::from(BALLAST_BYTES) {
-        return;
-    }
-    let path = dir.join(BALLAST);
-    let allocate = |file: File| Ok(fallocate(&file, FallocateFlags::empty(), 0, BALLAST_BYTES.into())?);
-    if let Err(error) = File::options().create(true).append(true).open(&path).and_then(allocate) {
-        tracing::warn!(%error, path = %path.display(), "cannot allocate the ballast file");
+    if available(dir) >= RESERVE + u64::from(BALLAST_BYTES)
+        && let Err(error) = ballast(dir).hold()
+    {
+        tracing::warn!(%error, "cannot allocate the ballast file");
     }
 }
 

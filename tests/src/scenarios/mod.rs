@@ -210,6 +210,10 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario { needs_cluster: false, ..everywhere("data_safety", pods::data_safety::short) },
     Scenario { needs_cluster: false, ..everywhere("data_safety_long", pods::data_safety::long) },
+    Scenario {
+        needs_cluster: false,
+        ..namespace_only("full_disk_eviction", "the image's XFS has quotas", disks::full_disk_eviction::run)
+    },
     namespace_only("devices", "its device plugin is a process of this host", devices::device_plugins::run),
     Scenario {
         needs_cluster: false,

@@ -79,6 +79,7 @@ impl Manager {
         if self.image_fs_path.is_none() {
             self.image_fs_path = self.shared.cri.image_fs_path().await.ok().flatten().map(PathBuf::from);
         }
+        self.shared.ballast.hold().await;
         self.enforce_storage_limits().await;
         let (observations, met) = self.evaluate().await;
         if Instant::now() >= self.images_due {

@@ -86,6 +86,20 @@ impl PodSync {
     /// # Errors
     /// Cancelled if the grace period was shortened. Other errors should be retried.
     pub async fn stop(&mut self, pod: &Arc<Pod>, grace: i64) -> Result<(), SyncError> {
+        // On a full disk, the runtime's calls either hang or fail. The ballast helps in both cases.
+        let ballast = self.shared.ballast.clone();
+        let grace_period = Duration::from_secs(grace.clamp(MINIMUM_GRACE, i32::MAX.into()).unsigned_abs());
+        let outcome = tokio::select! {
+            outcome = self.stop_containers_and_sandbox(pod, grace) => outcome,
+            never = ballast.release_after(grace_period) => match never {},
+        };
+        if outcome.as_ref().is_err_and(|error| !matches!(error, SyncError::Cancelled(_))) {
+            ballast.release_if_full().await;
+        }
+        outcome
+    }
+
+    async fn stop_containers_and_sandbox(&mut self, pod: &Arc<Pod>, grace: i64) -> Result<(), SyncError> {
         let observed = self.stop_containers(pod, grace).await?;
         for sandbox in &observed.sandboxes {
             self.shared.seats.run(&pod.metadata.namespace, self.shared.cri.stop_sandbox(&sandbox.id)).await?;

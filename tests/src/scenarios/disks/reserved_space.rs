@@ -78,14 +78,14 @@ fn steps(lab: &Lab<'_>) -> Result<()> {
 }
 
 /// Returns a pod with an `emptyDir` at /data.
-fn neighbour(name: &str) -> Value {
+pub(super) fn neighbour(name: &str) -> Value {
     let mut pod = pod(name, "");
     pod["spec"]["volumes"] = json!([{"name": "data", "emptyDir": {}}]);
     pod
 }
 
 /// The kubelet does not evict critical pods.
-fn critical(mut pod: Value) -> Value {
+pub(super) fn critical(mut pod: Value) -> Value {
     pod["spec"]["priorityClassName"] = "system-node-critical".into();
     pod
 }

@@ -1,6 +1,7 @@
-//! File system helpers: replacing a file atomically, and waiting for a file to change.
+//! File system helpers: replacing a file atomically, waiting for a file to change, and holding disk space.
 
 mod atomic;
+mod ballast;
 mod watch;
 
 use std::io;
@@ -8,6 +9,7 @@ use std::os::fd::OwnedFd;
 use std::path::Path;
 
 pub use atomic::{WriteOptions, sync_parent, write_atomic};
+pub use ballast::Ballast;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 pub use watch::{Events, Watcher, wait_until_exists};

@@ -85,18 +85,19 @@ pub fn steps(seed: u64, rounds: usize, has_disks: bool) -> Vec<Step> {
     steps
 }
 
-/// The sequences take turns, so that any five consecutive seeds have them all.
+/// The sequences take turns, so that any six consecutive seeds have them all.
 fn dangerous_sequence(seed: u64, random: &mut Random) -> Vec<Step> {
     let claim = claim(random);
-    match seed % 5 {
+    match seed % 6 {
         0 => vec![Step::AbortHeldMove(claim), RESTORE_NEWEST],
         1 => vec![Step::StoreSnapshot, replacement(claim, random), replacement(claim, random), RESTORE_NEWEST],
         2 => vec![Step::PruneDuringRestore(claim), Step::ChangeKey, Step::Restore { claim, to: machine(random) }],
         3 => vec![Step::Drill(claim)],
-        _ => {
+        4 => {
             let interruption = Interruption { after_lines: 1 + random.below(3), event: Event::StoreSnapshot };
             vec![Step::Move(claim, Some(interruption)), RESTORE_NEWEST]
         }
+        _ => vec![Step::FullDisk(claim)],
     }
 }
 
@@ -151,7 +152,7 @@ mod tests {
             let all = (0..50).flat_map(|seed| steps(seed, super::super::LONG_ROUNDS, has_disks));
             all.map(|step| std::mem::discriminant(&step)).collect::<HashSet<_>>().len()
         };
-        assert_eq!((kinds(false), kinds(true)), (17, 18));
+        assert_eq!((kinds(false), kinds(true)), (18, 18));
     }
 
     #[test]
