@@ -1,6 +1,6 @@
 //! A machine with volumes, snapshots and Machines is upgraded from an earlier commit and rolled back. Corten's own
-//! resources lose nothing either way, and the upgrade brings their CustomResourceDefinitions up to date.
-//! Follows `--from`.
+//! resources lose nothing either way, and the upgrade brings their CustomResourceDefinitions up to date. Each system
+//! restores a backup that the other has made. Follows `--from`.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -12,6 +12,8 @@ use serde_json::{Value, json};
 use super::earlier::{on_earlier_system, trusted_image};
 use super::{api_servers, passes};
 use crate::context::Context;
+use crate::support::seaweedfs::SeaweedFs;
+use crate::support::volumes;
 
 /// A commit whose controllers installed these definitions from YAML files.
 const DEFAULT_COMMIT: &str = "c30163bb";
@@ -53,10 +55,18 @@ spec:
 ";
 
 pub fn run(context: &Context) -> Result<()> {
-    on_earlier_system(context, DEFAULT_COMMIT, 1, |machine, _| there_and_back(machine))
+    let Some(weed) = SeaweedFs::program()? else { return Ok(()) };
+    on_earlier_system(context, DEFAULT_COMMIT, 1, |machine, earlier| {
+        let s3 = SeaweedFs::start(machine, &weed)?;
+        machine.patch_configs(&json!({"cluster": {"storage": {"backups": s3.settings("@yearly", 2)}}}))?;
+        let mut earlier_tools = Context { cluster: machine.cluster.clone(), artifacts: machine.artifacts.clone() };
+        earlier_tools.artifacts.use_cortenctl(earlier.cortenctl.clone());
+        there_and_back(machine, &earlier_tools)
+    })
 }
 
-fn there_and_back(machine: &Context) -> Result<()> {
+/// `earlier_tools` is the same machine, managed by the earlier `cortenctl`.
+fn there_and_back(machine: &Context, earlier_tools: &Context) -> Result<()> {
     up::boot(&machine.cluster, &machine.artifacts, Instant::now())?;
     machine.prepare()?;
     let image = trusted_image(machine)?;
@@ -64,6 +74,7 @@ fn there_and_back(machine: &Context) -> Result<()> {
     create_volume(machine, "earlier", Value::Null)?;
     machine.eventually("snapshots to be served", || machine.apply(SNAPSHOT).map(drop))?;
     machine.kubectl("wait --for=jsonpath={.status.readyToUse}=true volumesnapshot/earlier --timeout=300s")?;
+    volumes::cortenctl(earlier_tools, "backup default/earlier")?;
     // This makes the field one that only the later release knows.
     let field = "/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties/backupRequest";
     machine
@@ -89,12 +100,16 @@ fn there_and_back(machine: &Context) -> Result<()> {
     let snapshot = json!({"apiGroup": "snapshot.storage.k8s.io", "kind": "VolumeSnapshot", "name": "earlier"});
     create_volume(machine, "current", snapshot)?;
     has_file(machine, "current", "earlier")?;
+    backup_has_files(machine, &["earlier"])?;
+    machine.kubectl("exec earlier -- /test-web write /data/later later")?;
+    volumes::cortenctl(machine, "backup default/earlier")?;
     let of_current = stored_objects(machine)?;
 
     println!("  rolling back");
     passes(machine, &["rollback"], "a")?;
     is_intact(machine, &of_current, &["earlier", "current"])?;
     ensure!(stores_new_field(machine)?, "the rollback has removed the new field from the definition");
+    backup_has_files(earlier_tools, &["earlier", "later"])?;
     // The earlier controller can also finish the life of a volume that the later one has made.
     machine.kubectl("delete pod/current persistentvolumeclaim/current --timeout=300s")?;
     machine.eventually("the later release's volume to be erased", || {
@@ -139,6 +154,14 @@ fn create_volume(machine: &Context, name: &str, data_source: Value) -> Result<()
             "dataSource": data_source,
         },
     });
+    machine.eventually("the default StorageClass", || machine.kubectl("get storageclass/local").map(drop))?;
+    machine.apply(&claim.to_string())?;
+    start_pod(machine, name)?;
+    machine.kubectl(&format!("exec {name} -- /test-web write /data/{name} {name}")).map(drop)
+}
+
+/// Starts a pod on the claim of the same name.
+fn start_pod(machine: &Context, name: &str) -> Result<()> {
     let container = json!({
         "name": "main",
         "image": "corten.local/test-web:v1",
@@ -156,12 +179,21 @@ fn create_volume(machine: &Context, name: &str, data_source: Value) -> Result<()
             "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": name}}],
         },
     });
-    machine.eventually("the default StorageClass", || machine.kubectl("get storageclass/local").map(drop))?;
-    machine.apply(&claim.to_string())?;
     machine.eventually("the default service account", || machine.apply(&pod.to_string()).map(drop))?;
-    machine.kubectl(&format!("wait --for=condition=Ready pod/{name} --timeout=300s"))?;
-    machine.kubectl(&format!("exec {name} -- /test-web write /data/{name} {name}"))?;
-    Ok(())
+    machine.kubectl(&format!("wait --for=condition=Ready pod/{name} --timeout=300s")).map(drop)
+}
+
+/// Restores the newest backup of the claim `earlier` into another claim, reads it, and deletes that claim again.
+fn backup_has_files(machine: &Context, files: &[&str]) -> Result<()> {
+    volumes::cortenctl(machine, "restore default/earlier --as restored")?;
+    start_pod(machine, "restored")?;
+    files.iter().try_for_each(|file| has_file(machine, "restored", file))?;
+    machine.kubectl("delete pod/restored persistentvolumeclaim/restored --timeout=300s")?;
+    volumes::wait(machine, "the end of the restored volume", || {
+        let left = machine.kubectl("get localvolumes,persistentvolumes -o jsonpath={.items[*].spec.claimRef.name}")?;
+        ensure!(!left.contains("restored"), "the volumes of {left} are left");
+        Ok(())
+    })
 }
 
 fn has_file(machine: &Context, pod: &str, file: &str) -> Result<()> {
@@ -191,7 +223,8 @@ fn stored_objects(machine: &Context) -> Result<BTreeMap<String, Value>> {
         // The later controller adds these fields to the volumes that it finds.
         if let Some(spec) = lasting["spec"].as_object_mut() {
             let added = ["bindRequested", "claimTemplate", "clusterUid", "generation", "recovered", "released"];
-            spec.retain(|field, _| !added.contains(&field.as_str()));
+            // The scenario itself removes `backupRequest` from the definition.
+            spec.retain(|field, _| !added.contains(&field.as_str()) && field != "backupRequest");
         }
         // The other fields of a status follow the state of the machine, which reboots.
         for field in ["created", "format", "bytes", "capacity", "snapshotHandle", "provisioning", "inventory"] {
