@@ -50,7 +50,7 @@ impl<T: Object> Sink for Recorder<'_, T> {
         }
     }
 
-    async fn end(&mut self) {
+    async fn end(&mut self, _version: &str) {
         apply(self.table, Event::Synced(self.kind));
     }
 

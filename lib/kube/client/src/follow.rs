@@ -206,7 +206,7 @@ impl<T: PartialObject, M: Send> Sink for Follower<T, M> {
         }
     }
 
-    async fn end(&mut self) {
+    async fn end(&mut self, _version: &str) {
         for record in std::mem::take(&mut self.unlisted).0 {
             self.send(Delta::Deleted(record.identity())).await;
         }

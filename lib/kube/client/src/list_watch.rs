@@ -82,13 +82,16 @@ pub trait Sink: Send {
     /// Called before the first page of every list.
     fn begin(&mut self);
     fn page(&mut self, items: Vec<Self::Object>) -> impl Future<Output = ()> + Send;
-    /// Called after the last page. Objects that were not listed have been deleted.
-    fn end(&mut self) -> impl Future<Output = ()> + Send;
+    /// Called after the last page. Objects that were not listed have been deleted. `version` is the list's
+    /// resource version.
+    fn end(&mut self, version: &str) -> impl Future<Output = ()> + Send;
     /// Called when the server does not serve the resource.
     fn absent(&mut self) -> impl Future<Output = ()> + Send;
     /// Called for ADDED and MODIFIED events.
     fn applied(&mut self, object: Self::Object) -> impl Future<Output = ()> + Send;
     fn deleted(&mut self, object: Self::Object) -> impl Future<Output = ()> + Send;
+    /// Called after each event, including bookmarks, with the resource version that the watch has reached.
+    fn advanced(&mut self, _version: &str) {}
     /// Tells whether the loop should stop.
     fn is_closed(&self) -> bool;
 }
@@ -212,7 +215,7 @@ async fn watch_list<S: Sink>(
             // The first bookmark marks the end of the initial events.
             Ok(Some(Ok(WatchEvent { kind: WatchKind::Bookmark, object }))) => {
                 let version = S::version(&object).to_owned();
-                sink.end().await;
+                sink.end(&version).await;
                 return Ok(Some((version, events)));
             }
             Ok(Some(Err(error))) => return fail_or_fall_back(error),
@@ -241,7 +244,7 @@ async fn list<S: Sink>(
         let page = client.list_as(resource, selection.namespace.as_deref(), &params, &decode).await?;
         sink.page(page.items).await;
         if page.continue_token.is_empty() {
-            sink.end().await;
+            sink.end(&page.resource_version).await;
             return Ok(page.resource_version);
         }
         params.continue_token = page.continue_token;
@@ -261,6 +264,7 @@ async fn watch<S: Sink>(mut events: impl Events<S::Object>, sink: &mut S, versio
             WatchKind::Deleted => sink.deleted(object).await,
             WatchKind::Bookmark => {}
         }
+        sink.advanced(version);
         if sink.is_closed() {
             break;
         }

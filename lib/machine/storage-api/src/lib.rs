@@ -23,7 +23,7 @@ pub use ownership::{Orphan, Ownership};
 pub use record::{RECORD_FILE, Record, TRASH, directory};
 pub use settings::{Backups, Bucket, Retention, Settings};
 pub use spec::{ClaimRef, Source, Spec};
-pub use status::{BackupStatus, Disk, NodeStatus, Problem, Reason, Status};
+pub use status::{BackupStatus, Disk, NodeStatus, Problem, Reason, Status, is_restore_between};
 
 /// The name of the CSI driver, and the provisioner of its classes.
 pub const DRIVER: &str = "local.corten.dev";

@@ -110,15 +110,39 @@ pub struct NodeStatus {
     pub orphans: Vec<Orphan>,
     /// True if the node reports orphans and follows spec.recovered, which earlier releases do not.
     pub supports_recovery: bool,
+    /// A revision of the store at which every volume on the disks had an object. The node renews it after a restore of
+    /// the store, and new claims wait for that.
+    #[serde(deserialize_with = "saturating_u64")]
+    pub compared_revision: u64,
 }
 
 impl NodeStatus {
     /// The length to which the schema limits `orphans`.
     pub const MAX_ORPHANS: usize = 50;
 
+    /// Returns true if the store, which is now at `revision`, has been restored since the node compared its disks with
+    /// it. The node may then have volumes that the store does not know.
+    pub fn predates_restore(&self, revision: u64) -> bool {
+        self.supports_recovery && is_restore_between(self.compared_revision, revision)
+    }
+
+    /// Returns true if the node should renew `compared_revision`. It does so early enough that ordinary writes to the
+    /// store never add up to what looks like a restore.
+    pub fn needs_comparison(&self, revision: u64) -> bool {
+        revision.saturating_sub(self.compared_revision) > RESTORE_GAP / 2
+    }
+
     pub fn disk(&self, name: &str) -> Option<&Disk> {
         self.disks.iter().find(|disk| disk.name == name)
     }
+}
+
+/// A restore of the store raises its revision by at least a billion. Half as much is taken for a restore.
+const RESTORE_GAP: u64 = 500_000_000;
+
+/// Returns true if two revisions of the store are so far apart that it must have been restored in between.
+pub fn is_restore_between(earlier: u64, later: u64) -> bool {
+    later.saturating_sub(earlier) > RESTORE_GAP
 }
 
 /// The capacity of one disk.
@@ -155,4 +179,24 @@ pub(crate) fn saturating_u64<'de, D: Deserializer<'de>>(deserializer: D) -> Resu
 fn saturating_i64<'de, D: Deserializer<'de>>(deserializer: D) -> Result<i64, D::Error> {
     let number = Number::deserialize(deserializer)?;
     Ok(number.as_i64().unwrap_or_else(|| number.as_f64().unwrap_or_default() as i64))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_renews_its_comparison_before_it_looks_outdated() {
+        for (case, supports_recovery, revision, needs_comparison, predates_restore) in [
+            ("an older cache", true, 0, false, false),
+            ("ordinary writes", true, 1_000_000, false, false),
+            ("very many writes", true, 300_000_000, true, false),
+            ("a restore", true, 1_000_000_100, true, true),
+            ("an earlier release never compares", false, 1_000_000_100, true, false),
+        ] {
+            let status = NodeStatus { supports_recovery, compared_revision: 100, ..NodeStatus::default() };
+            let found = (status.needs_comparison(revision), status.predates_restore(revision));
+            assert_eq!(found, (needs_comparison, predates_restore), "{case}");
+        }
+    }
 }

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use controller::{Action, All, Change, Controller, Error, Informer};
-use futures_util::stream;
+use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use serde_json::json;
 use storage_api::{Disk, LocalData, NodeStatus, Orphan, Reason, Status};
@@ -35,18 +35,15 @@ pub(super) async fn run(agent: &Agent) {
         reporter.must_be_exact.store(true, Ordering::Relaxed);
         Some((All, changes))
     });
-    // Also reconcile once the informers have synced. An empty list causes no event, although it means that all data on
-    // the disks is orphaned.
-    let first_lists = stream::once(async {
-        tokio::join!(agent.volumes.synced(), agent.snapshots.synced());
-        All
-    });
+    // Also reconcile after each list. An empty one causes no event, although it means that all data on the disks is
+    // orphaned. After a restore of the store, new claims wait for this pass even if nothing has changed.
+    let lists = stream::select(agent.volumes.lists(), agent.snapshots.lists()).map(|()| All);
     Controller::singleton("local-storage-disks")
         .backoff(BACKOFF)
         .watches_optional(&agent.storage_node, |_| [All])
         .watches_optional(&agent.volumes, if_added_or_removed)
         .watches_optional(&agent.snapshots, if_added_or_removed)
-        .reconcile_on(first_lists)
+        .reconcile_on(lists)
         .reconcile_on(driver_changes)
         .run(|All| reporter.reconcile())
         .await;
@@ -76,6 +73,14 @@ fn orphans_of<T: LocalData>(agent: &Agent, informer: &Informer<T>) -> Vec<Orphan
     records.iter().map(Orphan::of).collect()
 }
 
+/// Returns the value for [`NodeStatus::compared_revision`]: the revision of the cache if a renewal is due and all
+/// volumes have their objects, and otherwise the published value.
+fn compared_revision(agent: &Agent, published: &NodeStatus) -> u64 {
+    // The revision is read first, so that the cache is at least as new as it.
+    let revision = agent.volumes.revision().filter(|revision| published.needs_comparison(*revision));
+    revision.filter(|_| orphans_of(agent, &agent.volumes).is_empty()).unwrap_or(published.compared_revision)
+}
+
 impl Reporter<'_> {
     async fn reconcile(&self) -> Result<Action, Error> {
         let agent = self.agent;
@@ -89,18 +94,19 @@ impl Reporter<'_> {
             self.enqueue_matching(|_| true);
         }
         let storage_node = agent.storage_node.get("", &agent.node);
-        let NodeStatus { disks: published, orphans: published_orphans, supports_recovery } =
-            storage_node.map(|object| object.status.clone()).unwrap_or_default();
+        let status = storage_node.map(|object| object.status.clone()).unwrap_or_default();
+        let published = &status.disks;
         let has_more_space = published.iter().zip(&disks).any(|(old, new)| new.available_bytes > old.available_bytes);
         if must_be_exact && has_more_space {
             // The driver has freed space, so retry the objects that did not fit.
             self.enqueue_matching(|status| status.has_problem(Reason::NoRoom));
         }
-        let is_outdated = if must_be_exact { published != disks } else { plan::has_drifted(&published, &disks) };
-        let have_orphans_changed = published_orphans != orphans(agent);
+        let is_outdated = if must_be_exact { *published != disks } else { plan::has_drifted(published, &disks) };
+        let has_comparison_changed =
+            status.orphans != orphans(agent) || status.compared_revision != compared_revision(agent, &status);
         // This release always sets `supports_recovery`. A status without that flag is therefore rewritten even if the
         // disks and the orphans are unchanged.
-        if (is_outdated || have_orphans_changed || !supports_recovery)
+        if (is_outdated || has_comparison_changed || !status.supports_recovery)
             && let Err(error) = publish(agent, disks).await
         {
             self.must_be_exact.store(true, Ordering::Relaxed);
@@ -119,6 +125,7 @@ impl Reporter<'_> {
 /// Writes the status of the StorageNode. Does nothing until the control plane has created that object.
 pub(super) async fn publish(agent: &Agent, disks: Vec<Disk>) -> Result<(), client::Error> {
     let Some(storage_node) = agent.storage_node.get("", &agent.node) else { return Ok(()) };
-    let status = NodeStatus { disks, orphans: orphans(agent), supports_recovery: true };
+    let compared_revision = compared_revision(agent, &storage_node.status);
+    let status = NodeStatus { disks, orphans: orphans(agent), supports_recovery: true, compared_revision };
     agent.write_status(storage_node.as_ref(), json!(status)).await
 }

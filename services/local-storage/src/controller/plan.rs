@@ -302,6 +302,12 @@ impl Plan<'_> {
         }
         true
     }
+
+    /// Returns true if claims have waited `timeout` for a node's report since the store reached `revision` by a
+    /// restore. Otherwise asks for another decision at the end of that time.
+    pub fn has_awaited_node(&mut self, node: &str, revision: u64, timeout: Duration) -> bool {
+        self.has_elapsed(timeout, Some(self.caches.node_awaited_since(node, revision, self.now)))
+    }
 }
 
 fn finalizers_except<'a>(object: &'a impl Object, names: &[&str]) -> Vec<&'a str> {

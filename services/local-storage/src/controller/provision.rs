@@ -87,6 +87,9 @@ fn provision_local_volume(plan: &mut Plan<'_>, claim: &Claim, class: &StorageCla
         set_selected_node(plan, claim, Some(&spec.node_name));
         return Ok(());
     }
+    if !is_restore_of_backup(&spec) {
+        recovery::check_nodes_have_reported(plan)?;
+    }
     // Each namespace may have only a limited number of volumes and snapshots on a node.
     if placement::check_budget(plan, selected, claim.namespace(), claim.identity()) {
         let metadata = json!({"name": local_volume_name(claim, selected), "finalizers": [FINALIZER]});
@@ -100,10 +103,14 @@ fn provision_local_volume(plan: &mut Plan<'_>, claim: &Claim, class: &StorageCla
 fn check_hides_no_data(plan: &mut Plan<'_>, claim: &Claim, spec: &Spec) -> Result<(), ProvisionError> {
     // Only a restore from a backup skips this check, since the user has explicitly chosen other data. A clone does not
     // skip it, because reapplying an old manifest also brings back the claim's data source.
-    if matches!(spec.source, Some(Source::Backup(_))) {
+    if is_restore_of_backup(spec) {
         return Ok(());
     }
     recovery::check_no_data_is_waiting(plan, claim)
+}
+
+fn is_restore_of_backup(spec: &Spec) -> bool {
+    matches!(spec.source, Some(Source::Backup(_)))
 }
 
 /// Returns the name of a claim's LocalVolume. It includes a hash of the node's name, so that a LocalVolume on a dead

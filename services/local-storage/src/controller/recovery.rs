@@ -6,19 +6,27 @@
 //! record, unless the update would take the volume away from a claim. An administrator resolves such a conflict with
 //! `cortenctl volumes bind`. All functions are pure: they record writes in a [`Plan`].
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use api_types::custom_resource::definition_name;
 use api_types::{Meta as _, Object as _};
+use controller::Informer;
 use controller::crd::CustomResourceDefinition;
 use serde_json::json;
 use storage_api::{
     FINALIZER, Kind, Layout, LocalData, LocalSnapshot, LocalVolume, Orphan, Ownership, Spec, StorageNode,
 };
 
-use super::kinds::{Cached, Claim, PersistentVolume, StorageClass};
+use super::kinds::{Cached, Claim, Node, PersistentVolume, StorageClass};
 use super::plan::Plan;
 use super::request::ProvisionError;
 use super::{indexes, persistent_volumes};
 use crate::driver::MAX_RECORDS;
+
+/// How long new claims wait for a node after a restore of the store. The limit keeps a single broken or compromised
+/// node from blocking all claims.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Creates the objects of the volumes and snapshots that a node has found on its disks.
 pub fn recover_orphans(plan: &mut Plan<'_>, storage_node: &StorageNode) {
@@ -186,6 +194,28 @@ pub fn check_no_data_is_waiting(plan: &mut Plan<'_>, claim: &Claim) -> Result<()
         Some(message) => Err(ProvisionError::Invalid(format!("metadata.name: {message}"))),
         None => Ok(()),
     }
+}
+
+/// Keeps a new claim from getting an empty volume while a Ready node has yet to report the volumes that a restored
+/// store lacks. One of them may hold the data of an earlier claim of the same name.
+pub fn check_nodes_have_reported(plan: &mut Plan<'_>) -> Result<(), ProvisionError> {
+    // The cache of the StorageNodes may still show the store as it was before the restore.
+    let revision = plan.untracked::<Claim>().iter().find_map(Informer::revision).unwrap_or_default();
+    let is_outdated = |storage_node: &Arc<StorageNode>| storage_node.status.predates_restore(revision);
+    let mut awaited = Vec::new();
+    for storage_node in plan.untracked::<StorageNode>().iter().flat_map(Informer::iter).filter(is_outdated) {
+        let name = storage_node.name();
+        // Reading the StorageNode through the plan causes another reconciliation when the node reports.
+        if plan.get::<Node>("", name).is_some_and(|node| node.ready_status() == Some("True"))
+            && plan.get::<StorageNode>("", name).as_ref().is_some_and(is_outdated)
+            && !plan.has_awaited_node(name, revision, REPORT_TIMEOUT)
+        {
+            awaited.push(name.to_owned());
+        }
+    }
+    let Some(node) = awaited.iter().min() else { return Ok(()) };
+    let message = format!("the store has been restored, and the node {node} has yet to report its volumes");
+    Err(ProvisionError::Waiting(message))
 }
 
 /// Describes one of the LocalVolumes that have an index key, or returns `None` if there are none.

@@ -52,6 +52,7 @@ impl Trial<'_> {
         step("later changes", self.change_everything())?;
         step("a restore of the store", self.restore_store(&snapshot))?;
         step("the remedies", self.follow_remedies())?;
+        step("a claim that is faster than its node's report", self.recreate_before_report())?;
         step("a deleted claim", self.undelete())?;
         step("a deleted definition", self.delete_definition())
     }
@@ -122,6 +123,38 @@ impl Trial<'_> {
         }
         self.expect(&["restored", "moved", "deleted", "late"], "late")?;
         self.wait_until_healthy()
+    }
+
+    /// The claim comes back before the worker can report its data, and its pod goes to the other node.
+    fn recreate_before_report(&self) -> Result<()> {
+        let snapshot = self.context.cluster.folder.join("later.snapshot").display().to_string();
+        self.context.cortenctl(&["store", "snapshot", &snapshot])?;
+        self.lab.apply(&[claim("fast", json!({}))])?;
+        self.write(&["fast"], Some(self.worker), "fast")?;
+        let volume = volumes::local_volume(self.context, "fast")?;
+        self.context.cortenctl_on(self.worker, &["services", "stop", "local-storage"])?;
+        let revisions = || -> Result<Vec<u64>> {
+            let text = self.context.kubectl("get storagenodes -o jsonpath={.items[*].status.comparedRevision}")?;
+            Ok(text.split(' ').map(str::parse).collect::<Result<_, _>>()?)
+        };
+        let before = revisions()?;
+        self.context.cortenctl(&["store", "restore", &snapshot])?;
+        let mut pod = pod("fast", "fast");
+        pod["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": self.first.name});
+        self.lab.until("the API server", || self.lab.apply(&[claim("fast", json!({})), pod.clone()]))?;
+        self.lab.event("Provisioning", "fast", &format!("{} has yet to report its volumes", self.worker.name))?;
+        self.context.cortenctl_on(self.worker, &["services", "start", "local-storage"])?;
+        self.lab.event("ProvisioningFailed", "fast", "holds data of default/fast")?;
+        self.context.kubectl("delete pod fast --timeout=60s")?;
+        let volume = apimachinery::meta::name(&volume);
+        volumes::cortenctl(self.context, &format!("bind default/fast --volume {volume}"))?;
+        self.expect(&["fast"], "fast")?;
+        // Otherwise the timeout would hide a node that never reports.
+        self.lab.until("the reports of both nodes", || {
+            let after = revisions()?;
+            ensure!(before.iter().zip(&after).all(|(old, new)| new > old), "they were {before:?}, and are {after:?}");
+            Ok(())
+        })
     }
 
     fn undelete(&self) -> Result<()> {

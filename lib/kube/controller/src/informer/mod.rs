@@ -13,6 +13,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use api_types::Meta;
+use futures_util::{Stream, stream};
 use parking_lot::RwLock;
 use serde_json::Value;
 use tokio::sync::watch;
@@ -34,13 +35,13 @@ pub type IndexFunc<T = Value> = fn(&T) -> Vec<String>;
 /// several objects return them in arbitrary order.
 pub struct Informer<T = Value> {
     cache: Arc<RwLock<Cache<T>>>,
-    synced: watch::Receiver<bool>,
+    revision: watch::Receiver<Option<u64>>,
     task: Arc<AbortOnDropHandle<()>>,
 }
 
 impl<T> Clone for Informer<T> {
     fn clone(&self) -> Self {
-        Informer { cache: Arc::clone(&self.cache), synced: self.synced.clone(), task: Arc::clone(&self.task) }
+        Informer { cache: Arc::clone(&self.cache), revision: self.revision.clone(), task: Arc::clone(&self.task) }
     }
 }
 
@@ -53,13 +54,26 @@ impl<T> fmt::Debug for Informer<T> {
 impl<T: Meta> Informer<T> {
     /// Waits until the cache holds the initial list. Keeps waiting while the API server does not serve the resource.
     pub async fn synced(&self) {
-        let mut synced = self.synced.clone();
-        let _ = synced.wait_for(|is_synced| *is_synced).await;
+        let mut revision = self.revision.clone();
+        let _ = revision.wait_for(Option::is_some).await;
     }
 
     /// Returns true if the cache holds the initial list.
     pub fn is_synced(&self) -> bool {
-        *self.synced.borrow()
+        self.revision().is_some()
+    }
+
+    /// Returns the store's revision that the cache has at least reached, like client-go's `LastSyncResourceVersion`.
+    /// It is `None` before the initial list, and 0 if the server's resource versions are not numbers.
+    pub fn revision(&self) -> Option<u64> {
+        *self.revision.borrow()
+    }
+
+    /// Returns a stream that yields after the initial list and after each relist, even if no object has changed.
+    pub fn lists(&self) -> impl Stream<Item = ()> + use<T> {
+        stream::unfold(self.revision.clone(), |mut revision| async move {
+            revision.changed().await.ok().map(|()| ((), revision))
+        })
     }
 
     /// Looks up an object. `namespace` is empty for cluster-scoped resources.

@@ -72,7 +72,8 @@ pub(super) struct Reflector<T> {
     pub cache: Arc<RwLock<Cache<T>>>,
     /// Collects the items of the list in progress, and replaces `cache` when the list is complete.
     pub listed: Cache<T>,
-    pub synced: watch::Sender<bool>,
+    /// The revision that `cache` has reached, or `None` before the first list. Only a list notifies the receivers.
+    pub revision: watch::Sender<Option<u64>>,
 }
 
 impl<T: Meta> Reflector<T> {
@@ -125,10 +126,17 @@ impl<T: Meta> Sink for Reflector<T> {
         }
     }
 
-    async fn end(&mut self) {
+    async fn end(&mut self, version: &str) {
         let empty = self.listed.emptied();
         self.cache.write().replace(std::mem::replace(&mut self.listed, empty));
-        self.synced.send_replace(true);
+        self.revision.send_replace(Some(version.parse().unwrap_or_default()));
+    }
+
+    fn advanced(&mut self, version: &str) {
+        self.revision.send_if_modified(|revision| {
+            *revision = Some(version.parse().unwrap_or_default());
+            false
+        });
     }
 
     /// Called if the API server does not serve the resource. The cache then stays unsynced.

@@ -83,9 +83,8 @@ impl<T: Meta> InformerBuilder<T> {
         // A list is collected in this second, empty cache until it is complete.
         let listed = cache.emptied();
         let cache = Arc::new(RwLock::new(cache));
-        let (synced_sender, synced) = watch::channel(false);
-        let mut reflector =
-            Reflector { resource, codec, trim, cache: Arc::clone(&cache), listed, synced: synced_sender };
+        let (sender, revision) = watch::channel(None);
+        let mut reflector = Reflector { resource, codec, trim, cache: Arc::clone(&cache), listed, revision: sender };
         let name = format!("informer: {}", resource.plural);
         let task = tokio::spawn(task::lasting(&name, async move {
             // A compact cache stores objects as JSON text, and periodically frees the recently decoded copies.
@@ -100,7 +99,7 @@ impl<T: Meta> InformerBuilder<T> {
                 never = expiring => match never {},
             }
         }));
-        Informer { cache, synced, task: Arc::new(AbortOnDropHandle::new(task)) }
+        Informer { cache, revision, task: Arc::new(AbortOnDropHandle::new(task)) }
     }
 }
 

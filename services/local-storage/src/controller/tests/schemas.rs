@@ -84,6 +84,7 @@ fn the_derived_definitions_are_valid_and_only_add_to_those_of_the_previous_relea
             "ownership",
             "orphans",
             "supportsRecovery",
+            "comparedRevision",
             "observedGeneration.format",
             "claimRef.properties.namespace.maxLength",
             "claimRef.properties.name.maxLength",

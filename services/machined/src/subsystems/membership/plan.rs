@@ -14,6 +14,7 @@ use super::peers::{self, View};
 use super::quorum;
 
 /// The amount that a restore adds to the revision, so that it exceeds any revision that clients have seen.
+/// `storage_api::is_restore_between` recognizes a restore by this jump too.
 pub(crate) const REVISION_BUMP: i64 = 1_000_000_000;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -18,10 +18,11 @@ pub fn restore_store(trial: &mut Trial<'_>, age: usize, is_worker_off: bool) -> 
     }
     trial.context.cortenctl(&["store", "restore", &file])?;
     trial.is_store_restored = true;
-    if is_worker_off {
-        power_on(trial, Machine::Worker)?;
+    if !is_worker_off {
+        return Ok(());
     }
-    // Until a node has reported its volumes, a new claim can get an empty one. docs/volume-recovery.md says so.
+    power_on(trial, Machine::Worker)?;
+    // New claims do not wait for a node that is not Ready, so docs/volume-recovery.md tells the administrator to wait.
     volumes::wait(trial.context, "the nodes' reports of their volumes", || {
         let warnings = trial.site.warnings()?;
         ensure!(!warnings.contains("has no LocalVolume") && !warnings.contains("cannot compare"), "{warnings}");
