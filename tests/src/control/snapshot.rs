@@ -142,7 +142,7 @@ fn clean(value: &mut Value, random: &[(String, String)]) {
                 clean(&mut field, random);
                 (key, field)
             });
-            *fields = all.collect();
+            *fields = all.filter(|(key, field)| !is_emptied_annotations(key, field)).collect();
         }
         Value::Array(items) => {
             items.iter_mut().for_each(|item| clean(item, random));
@@ -151,6 +151,13 @@ fn clean(value: &mut Value, random: &[(String, String)]) {
         Value::String(text) => clean_text(text, random),
         _ => {}
     }
+}
+
+/// Upstream omits the trigger time of endpoints from some writes, depending on timing. An object that had no other
+/// annotation must therefore equal one without annotations.
+fn is_emptied_annotations(key: &str, field: &Value) -> bool {
+    matches!(key, "annotations" | "f:annotations")
+        && field.as_object().is_some_and(|it| it.keys().all(|key| key == "."))
 }
 
 fn clean_text(text: &mut String, random: &[(String, String)]) {
@@ -224,6 +231,21 @@ mod tests {
                 "status": {"phase": phase}})
         };
         vec![pod(suffixes[0], phases[0]), pod(suffixes[1], phases[1])]
+    }
+
+    #[test]
+    fn ignores_whether_a_volatile_annotation_is_present() {
+        let endpoints = |annotation: Option<&str>| {
+            let mut metadata = json!({"name": "web", "managedFields": [{"fieldsV1": {"f:metadata": {}}}]});
+            if let Some(name) = annotation {
+                metadata["annotations"] = json!({name: "now"});
+                metadata["managedFields"][0]["fieldsV1"]["f:metadata"]["f:annotations"] =
+                    json!({".": {}, format!("f:{name}"): {}});
+            }
+            normalize(vec![json!({"kind": "Endpoints", "metadata": metadata})], Detail::History)
+        };
+        assert_eq!(endpoints(Some("endpoints.kubernetes.io/last-change-trigger-time")), endpoints(None));
+        assert_ne!(endpoints(Some("example.com/other")), endpoints(None));
     }
 
     #[test]
