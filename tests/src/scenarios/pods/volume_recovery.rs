@@ -97,6 +97,16 @@ impl Trial<'_> {
         for change in ["late was created", "moved was replaced", "restored was replaced", "deleted was deleted"] {
             ensure!(preview.contains(change), "the preview lacks {change:?}: {preview}");
         }
+        self.wait_for_warnings()?;
+        // No pod gets the replaced volume, or an empty one.
+        self.lab.apply(&[late_claim(), pod("late", "late"), pod("restored", "restored")])?;
+        self.lab.event("ProvisioningFailed", "late", "holds data of default/late")?;
+        self.lab.event("FailedMount", "restored", "no longer belongs to this claim")?;
+        self.expect(&["aborted"], "late")
+    }
+
+    /// Waits for warnings that name all remedies. On a slow machine, a single health check can time out.
+    fn wait_for_warnings(&self) -> Result<String> {
         self.lab.until("the warnings", || {
             let warnings = self.warnings();
             for command in
@@ -105,18 +115,13 @@ impl Trial<'_> {
                 ensure!(warnings.contains(command), "no warning names `{command}`: {warnings}");
             }
             ensure!(!warnings.contains("default/aborted") && !warnings.contains("has no LocalVolume"), "{warnings}");
-            Ok(())
-        })?;
-        // No pod gets the replaced volume, or an empty one.
-        self.lab.apply(&[late_claim(), pod("late", "late"), pod("restored", "restored")])?;
-        self.lab.event("ProvisioningFailed", "late", "holds data of default/late")?;
-        self.lab.event("FailedMount", "restored", "no longer belongs to this claim")?;
-        self.expect(&["aborted"], "late")
+            Ok(warnings)
+        })
     }
 
     /// Runs the commands that `health` names, as they are.
     fn follow_remedies(&self) -> Result<()> {
-        let warnings = self.warnings();
+        let warnings = self.wait_for_warnings()?;
         let commands = warnings.split('`').filter_map(|text| text.strip_prefix("cortenctl volumes "));
         for command in commands.filter(|command| command.contains("--volume")) {
             volumes::cortenctl(self.context, command)?;
