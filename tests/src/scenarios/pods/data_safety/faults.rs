@@ -96,7 +96,9 @@ pub fn fill_disk(trial: &mut Trial<'_>, claim: Claim) -> Result<()> {
     trial.kubectl("exec neighbour -- /test-web node fill /data 600")?;
     // A failed append shows at the next convergence, since the pod's log cannot grow now.
     trial.kubectl(&overwrite)?;
-    trial.kubectl(&format!("delete pod neighbour --timeout={limit}s"))?;
+    // Without a quota, a control plane's store refuses the deletion until the kubelet has evicted the neighbour.
+    let delete = format!("delete pod neighbour --timeout={limit}s");
+    volumes::wait(trial.context, "the deletion of the neighbour", || trial.kubectl(&delete).map(drop))?;
     // The pods' logs may have torn lines now, so the pods are replaced once they have reported any failure.
     trial.stop(&CLAIMS)?;
     volumes::wait(trial.context, "the end of the disk pressure", || {
