@@ -120,6 +120,8 @@ export async function inspect(page, name) {
 export async function run(steps) {
   mkdirSync(site.screenshots, { recursive: true });
   const shared = {};
+  // An error in an event handler belongs to no step. By default, it would end the script without naming a cause.
+  process.on("uncaughtException", (error) => faults.push(`the script has thrown ${error.stack}`));
   const noFaults = () => assert.ok(!faults.length, faults[0]);
   for (const [name, step] of Object.entries({ ...steps, "no fault was seen": noFaults })) {
     const start = Date.now();

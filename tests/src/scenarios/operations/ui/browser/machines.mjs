@@ -104,8 +104,12 @@ export async function drainAndReboot({ page }) {
 export async function upgrade({ page }) {
   let progress;
   await page.route("**/UpgradeStatus*", async (route) => {
-    const real = await (await route.fetch()).json();
-    await route.fulfill({ body: `${JSON.stringify({ ...real, ...progress })}\n` });
+    // A machine that has just rebooted may not answer yet. The page then asks again.
+    const real = await route
+      .fetch()
+      .then((response) => response.json())
+      .catch(() => undefined);
+    await (real ? route.fulfill({ body: `${JSON.stringify({ ...real, ...progress })}\n` }) : route.abort());
   });
   progress = { state: "UPGRADE_STATE_TRIAL", message: "waiting for the kubelet" };
   await see(row(page, "On trial"), progress.message);

@@ -95,6 +95,8 @@ export async function endings() {
   await see(page, "You have signed out.");
   late.end("}");
   assert.notEqual(await answered, 201, "a request has outlasted its session");
+  // A later step powers the server off, and a reset of this connection would then end the script.
+  late.on("error", () => {}).destroy();
   await refusedEverywhere(page, session);
   await page.context().close();
 
