@@ -114,7 +114,13 @@ fn first_commands(cluster: &Cluster, printed: &str) -> Result<()> {
     }
     // Nodes in namespaces may warn about their host, such as its full disk.
     if cluster.driver == DriverName::Qemu {
-        let problems: Vec<&Value> = checks.iter().filter(|check| check["status"] != "OK").collect();
+        // An emulated disk is as slow as the host's, on which other tests write too.
+        let is_slow_disk = |check: &Value| {
+            let reason = check["reason"].as_str().unwrap_or_default();
+            ["the data disk is slow", "the disk is too slow for the store"].iter().any(|slow| reason.starts_with(slow))
+        };
+        let problems: Vec<&Value> =
+            checks.iter().filter(|check| check["status"] != "OK" && !is_slow_disk(check)).collect();
         ensure!(problems.is_empty(), "health is not clean: {problems:?}");
     }
     Ok(())
