@@ -108,15 +108,32 @@ impl Cluster {
 
     /// Waits until `condition` is true. It is checked after each change of an object, and once a second.
     ///
+    /// After an hour of simulated time, the leader stops changing until the condition is true. Each new leader starts
+    /// its grace periods again, so an unlucky series of changes can delay even a correct controller without a bound.
+    ///
     /// # Panics
-    /// After an hour of simulated time. The message has `description` and all objects.
+    /// After a second hour. The message has `description` and all objects.
     pub async fn wait_until(&self, description: &str, mut condition: impl FnMut() -> bool) {
+        if self.becomes_true(&mut condition).await {
+            return;
+        }
+        let faults = self.server.injector.lock().faults;
+        self.set_faults(Faults { leader_changes: 0, ..faults });
+        assert!(self.becomes_true(&mut condition).await, "timed out waiting until {description}:\n{}", self.dump());
+        self.set_faults(faults);
+    }
+
+    /// Returns false if `condition` does not become true within [`TIMEOUT`].
+    async fn becomes_true(&self, condition: &mut impl FnMut() -> bool) -> bool {
         let deadline = Instant::now() + TIMEOUT;
         let mut changes = self.server.changes.subscribe();
         while !condition() {
-            assert!(Instant::now() < deadline, "timed out waiting until {description}:\n{}", self.dump());
+            if Instant::now() >= deadline {
+                return false;
+            }
             let _ = timeout(Duration::from_secs(1), changes.changed()).await;
         }
+        true
     }
 
     /// Suspends the faults, and waits until no object other than Leases and Events has changed for `quiet`. `quiet`
