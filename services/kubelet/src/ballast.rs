@@ -19,7 +19,7 @@ const BALLAST_BYTES: u32 = 32 << 20;
 const PART_BYTES: u32 = 4 << 20;
 /// The free space that a disk needs before the file grows again. The rest is more than the store needs for writes.
 const ROOM_TO_HOLD: u64 = 128 << 20;
-/// The time between two releases, in which containerd retries.
+/// The time between two releases. containerd retries on a timer of its own, and no event tells that a retry has failed.
 const RELEASE_INTERVAL: Duration = Duration::from_secs(3);
 
 /// The ballast file in the kubelet's root directory, which shares its file system with containerd's.

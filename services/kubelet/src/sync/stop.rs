@@ -15,6 +15,7 @@ use super::PodSync;
 use super::error::SyncError;
 use super::start::is_anything_running;
 use crate::actions;
+use crate::ballast::StopBallast;
 use crate::blocking::on_own_thread;
 use crate::log_links;
 use crate::observed::{ContainerState, RuntimePod};
@@ -73,7 +74,8 @@ impl PodSync {
         let ips = self.sandbox_ips(pod).await;
         let order = TerminationOrder::new(std::iter::empty());
         let stopper = ContainerStopper { shared: Arc::clone(&self.shared), pod: Arc::clone(pod), ips, order };
-        self.cancel.or_cancelled(stopper.stop(id, name, grace, hook_due)).await?
+        let stop = async { self.cancel.or_cancelled(stopper.stop(id, name, grace, hook_due)).await? };
+        with_ballast(&self.shared.ballast, grace, stop).await
     }
 
     async fn sandbox_ips(&self, pod: &Pod) -> Vec<String> {
@@ -86,17 +88,8 @@ impl PodSync {
     /// # Errors
     /// Cancelled if the grace period was shortened. Other errors should be retried.
     pub async fn stop(&mut self, pod: &Arc<Pod>, grace: i64) -> Result<(), SyncError> {
-        // On a full disk, the runtime's calls either hang or fail. The ballast helps in both cases.
         let ballast = self.shared.ballast.clone();
-        let grace_period = Duration::from_secs(grace.clamp(MINIMUM_GRACE, i32::MAX.into()).unsigned_abs());
-        let outcome = tokio::select! {
-            outcome = self.stop_containers_and_sandbox(pod, grace) => outcome,
-            never = ballast.release_after(grace_period) => match never {},
-        };
-        if outcome.as_ref().is_err_and(|error| !matches!(error, SyncError::Cancelled(_))) {
-            ballast.release_if_full().await;
-        }
-        outcome
+        with_ballast(&ballast, grace, self.stop_containers_and_sandbox(pod, grace)).await
     }
 
     async fn stop_containers_and_sandbox(&mut self, pod: &Arc<Pod>, grace: i64) -> Result<(), SyncError> {
@@ -116,7 +109,8 @@ impl PodSync {
 
     /// Stops a pod's containers for a node shutdown, and reports that they are not ready.
     pub async fn halt(&mut self, pod: &Arc<Pod>, grace: i64) -> Result<(), SyncError> {
-        self.stop_containers(pod, grace).await?;
+        let ballast = self.shared.ballast.clone();
+        with_ballast(&ballast, grace, self.stop_containers(pod, grace)).await?;
         self.probes.stop_all();
         let after = self.shared.cri.observe(&pod.metadata.uid).await?;
         self.read_messages(&after);
@@ -224,6 +218,23 @@ impl PodSync {
         let status = self.published.clone().unwrap_or_default();
         self.shared.status_manager.finish(pod, status);
     }
+}
+
+/// Runs `stop`, and makes room for it on a full disk, where the runtime's calls either hang or fail.
+async fn with_ballast<T>(
+    ballast: &StopBallast,
+    grace: i64,
+    stop: impl Future<Output = Result<T, SyncError>>,
+) -> Result<T, SyncError> {
+    let grace_period = Duration::from_secs(grace.clamp(MINIMUM_GRACE, i32::MAX.into()).unsigned_abs());
+    let outcome = tokio::select! {
+        outcome = stop => outcome,
+        never = ballast.release_after(grace_period) => match never {},
+    };
+    if outcome.as_ref().is_err_and(|error| !matches!(error, SyncError::Cancelled(_))) {
+        ballast.release_if_full().await;
+    }
+    outcome
 }
 
 /// Removes a pod's log directory and the symlinks that point into it. Blocks.
