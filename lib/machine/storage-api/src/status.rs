@@ -141,7 +141,7 @@ impl NodeStatus {
 const RESTORE_GAP: u64 = 500_000_000;
 
 /// Returns true if two revisions of the store are so far apart that it must have been restored in between.
-pub fn is_restore_between(earlier: u64, later: u64) -> bool {
+pub const fn is_restore_between(earlier: u64, later: u64) -> bool {
     later.saturating_sub(earlier) > RESTORE_GAP
 }
 

@@ -9,6 +9,7 @@ use std::hash::{BuildHasher as _, RandomState};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
 use std::time::Duration;
 
+/// The pause between two records. It paces the load, and keeps the file and the pod's log small.
 const INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs until the process is ended. `origin` begins the writer's name.

@@ -16,6 +16,8 @@ use super::quorum;
 /// The amount that a restore adds to the revision, so that it exceeds any revision that clients have seen.
 /// `storage_api::is_restore_between` recognizes a restore by this jump too.
 pub(crate) const REVISION_BUMP: i64 = 1_000_000_000;
+// Local storage recognizes a restore by this jump too.
+const _: () = assert!(storage_api::is_restore_between(0, REVISION_BUMP.unsigned_abs()));
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum MembershipError {
