@@ -180,6 +180,14 @@ impl LocalVolume {
         if self.metadata.is_terminating() {
             return None;
         }
+        // The claim has another volume by now, or none, so the remedies below would change the wrong data.
+        if let Some(problem) = self.status.problem.as_ref().filter(|_| self.is_lost() && self.spec.released) {
+            let remedy = format!("otherwise run `kubectl delete localvolume {name} --wait=false`");
+            return Some(format!(
+                "the volume {name}, which {claim} no longer uses, is lost: {}; {remedy}",
+                problem.message
+            ));
+        }
         let bind = |claim: &ClaimRef, volume: &str| format!("`cortenctl volumes bind {claim} --volume {volume}`");
         let set_aside =
             format!("`kubectl patch localvolume {name} --type=merge -p '{{\"spec\":{{\"released\":true}}}}'`");
@@ -263,6 +271,7 @@ mod tests {
             (json!({"generation": 1}), on_disk("data", None), None),
             (json!({"recovered": true}), json!({}), Some("volumes bind shop/data --volume old")),
             (json!({"recovered": true, "released": true}), json!({}), None),
+            (json!({"released": true}), lost.clone(), Some("kubectl delete localvolume old")),
             (json!({}), lost, Some("volumes restore shop/data")),
             (json!({}), damaged, Some("repair /old/record.json")),
         ] {

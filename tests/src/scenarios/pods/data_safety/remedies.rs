@@ -25,7 +25,7 @@ pub fn parse(warnings: &str) -> Vec<Remedy> {
             ["cortenctl", "volumes", _, claim, "--volume", volume] => {
                 remedies.push(remedy(&words, volume, Some(claim)));
             }
-            ["kubectl", "patch", "localvolume", volume, ..] => remedies.push(remedy(&words, volume, None)),
+            ["kubectl", "patch" | "delete", "localvolume", volume, ..] => remedies.push(remedy(&words, volume, None)),
             // This offers another volume for the preceding command.
             ["--volume", volume] => {
                 let Some(mut other) = remedies.last().cloned() else { continue };
