@@ -101,6 +101,10 @@ impl Reporter<'_> {
             // The driver has freed space, so retry the objects that did not fit.
             self.enqueue_matching(|status| status.has_problem(Reason::NoRoom));
         }
+        if must_be_exact {
+            // The trash may have erased a volume whose status still offers to undelete it.
+            self.enqueue_matching(|status| status.has_problem(Reason::Lost));
+        }
         let is_outdated = if must_be_exact { *published != disks } else { plan::has_drifted(published, &disks) };
         let has_comparison_changed =
             status.orphans != orphans(agent) || status.compared_revision != compared_revision(agent, &status);

@@ -66,7 +66,13 @@ pub fn updated_record(spec: &Spec, record: &Record) -> Record {
     if record.sealed && !sealed && generation == record.generation && generation > 0 {
         generation = generation.saturating_add(1);
     }
-    Record { claim_ref, sealed, generation, replaced_by, released, retained, scheduled_backups, ..record.clone() }
+    let mut updated =
+        Record { claim_ref, sealed, generation, replaced_by, released, retained, scheduled_backups, ..record.clone() };
+    // Otherwise `health` would report the failure for ever, because no later backup clears it.
+    if !scheduled_backups && pending_request(spec, record).is_none() {
+        updated.backup.failure = None;
+    }
+    updated
 }
 
 /// Decides about a LocalVolume whose data is in the trash.
@@ -87,7 +93,8 @@ pub fn step_for_deleted_volume(spec: &Spec, status: &Status, deleted: &Deleted) 
     let reason = if has_existed(spec, status) { Reason::Lost } else { Reason::Failed };
     let time = Timestamp::try_from(deleted.time).unwrap_or_default().strftime("%FT%TZ");
     let command = format!("cortenctl volumes undelete {} --volume {}", spec.claim_ref, record.id);
-    Step::Report(Problem { reason, message: format!("it was deleted at {time}, and `{command}` brings it back") })
+    let message = format!("it was deleted at {time}, and `{command}` brings it back until it leaves the trash");
+    Step::Report(Problem { reason, message })
 }
 
 /// Decides about data that once existed and that the driver does not have now. Such data is never created again,
@@ -212,6 +219,20 @@ mod tests {
                 &Record { generation: record.0, sealed: record.1, ..Record::default() },
             );
             assert_eq!((updated.generation, updated.sealed), expected, "{spec:?} {record:?}");
+        }
+    }
+
+    #[test]
+    fn a_failed_backup_is_forgotten_once_no_backup_is_wanted() {
+        let record = from_value(json!({"backup": {"failure": "403", "request": "a"}})).unwrap();
+        for (spec, is_kept) in [
+            (json!({"scheduledBackups": true}), true),
+            (json!({"backupRequest": "b"}), true),
+            (json!({"backupRequest": "a"}), false),
+            (json!({}), false),
+        ] {
+            let updated = updated_record(&from_value(spec.clone()).unwrap(), &record);
+            assert_eq!(updated.backup.failure.is_some(), is_kept, "{spec}");
         }
     }
 
