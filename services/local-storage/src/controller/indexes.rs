@@ -24,12 +24,6 @@ pub fn awaiting_claim(namespace: &str, claim: &str) -> String {
     format!("awaiting/{namespace}/{claim}")
 }
 
-/// Finds the unbound, recovered LocalVolumes that have served the claim with this UID and have not been replaced. They
-/// are *rivals* of the claim's bound volume, because they may hold newer data.
-pub fn rivals_for(claim_uid: &str) -> String {
-    format!("rivals/{claim_uid}")
-}
-
 /// Finds the LocalVolumes or LocalSnapshots that are still being copied from this source.
 pub fn unfinished_copies_of(kind: Kind, source: &str) -> String {
     format!("copies/{}/{source}", kind.plural())
@@ -119,9 +113,6 @@ pub fn keys_of_local_volume(local: &LocalVolume) -> Vec<String> {
     let mut keys = keys_of_local_data(local);
     if local.awaits_claim() {
         keys.push(awaiting_claim(&local.spec.claim_ref.namespace, &local.spec.claim_ref.name));
-        if local.spec.generation > 0 && local.spec.replaced_by.is_none() {
-            keys.push(rivals_for(&local.spec.claim_ref.uid));
-        }
     }
     keys
 }

@@ -56,8 +56,9 @@ fn reconcile_provisioned_volume(plan: &mut Plan<'_>, local: &LocalVolume) {
     let is_being_replaced = is_being_replaced(plan, local);
     if spec.recovered || local.newer_ownership().is_some() {
         // The volume is marked as recovered, or the disk has a newer record of the volume's owner than the spec.
-        // Until the cluster and the disk agree, the volume keeps its backup schedule.
-        changes["scheduledBackups"] = spec.scheduled_backups.into();
+        // Until the cluster and the disk agree, the volume keeps its backup schedule. Backups of a volume that has been
+        // replaced or set aside would pass for the newest data of its claim.
+        changes["scheduledBackups"] = json!(spec.scheduled_backups && !spec.released && spec.replaced_by.is_none());
         let has_planned_patch = plan.patch(local, json!({"spec": changes}));
         if !has_planned_patch && !is_being_replaced {
             recovery::reconcile_volume(plan, local, claim.as_deref(), is_claimed);
@@ -68,14 +69,19 @@ fn reconcile_provisioned_volume(plan: &mut Plan<'_>, local: &LocalVolume) {
         // for good once it has been replaced, and while its claim has a rival (another volume that may hold newer
         // data).
         let is_replaced = spec.replaced_by.is_some() && volume.is_none();
-        if !is_being_replaced && bound_claim.is_some_and(|claim| recovery::has_rival(plan, claim)) {
+        if is_replaced || (!is_being_replaced && bound_claim.is_some_and(|it| recovery::has_rival(plan, it, local))) {
+            // A replaced volume normally has its seal already, but earlier releases remove it after a rollback.
             changes["sealed"] = true.into();
-        } else if spec.sealed && !is_being_replaced && !is_replaced {
+        } else if spec.sealed && !is_being_replaced {
             // None of the three cases applies, so the seal is left over, for example from an aborted replacement.
             // Raising the generation keeps an old copy of the replacement request from taking effect again.
             changes["sealed"] = false.into();
             changes["replacedBy"] = Value::Null;
             changes["generation"] = spec.generation.saturating_add(1).into();
+        } else if spec.generation == 0 && !spec.sealed && is_claimed && local.status.ownership.is_some() {
+            // The volume is from an earlier release, and its node has now been upgraded. Only with a generation does
+            // the node refuse the orders in a snapshot of the store that the earlier release has taken.
+            changes["generation"] = 1.into();
         }
         plan.patch(local, json!({"spec": changes}));
     }

@@ -13,6 +13,7 @@ use api_types::custom_resource::definition_name;
 use api_types::{Meta as _, Object as _};
 use controller::Informer;
 use controller::crd::CustomResourceDefinition;
+use jiff::Timestamp;
 use serde_json::json;
 use storage_api::{
     FINALIZER, Kind, Layout, LocalData, LocalSnapshot, LocalVolume, Orphan, Ownership, Spec, StorageNode,
@@ -179,21 +180,39 @@ fn bind(plan: &mut Plan<'_>, local: &LocalVolume, claim: &Claim) {
     persistent_volumes::create(plan, claim, volume);
 }
 
-/// Returns true, and warns the claim, if the claim has a *rival*: an unbound recovered volume that has served the same
-/// claim (by UID) and is not marked as replaced. A rival appears if the claim's volume was replaced while its node was
-/// down. The rival may have newer data than the bound volume, so pods have to wait.
-pub fn has_rival(plan: &mut Plan<'_>, claim: &Claim) -> bool {
-    let Some(message) = describe_waiting_data(plan, &indexes::rivals_for(claim.uid())) else { return false };
-    plan.warn(claim.identity(), "VolumeOutdated", message);
-    true
+/// Returns true, and warns the claim, if the claim has a *rival*: an unbound recovered volume that may have newer data
+/// than the `bound` one, so that pods have to wait.
+pub fn has_rival(plan: &mut Plan<'_>, claim: &Claim, bound: &LocalVolume) -> bool {
+    for cached in waiting_volumes(plan, claim) {
+        // Reading the volume through the plan causes another reconciliation when its node reports its age.
+        if let Some(rival) = plan.get::<LocalVolume>("", cached.name()).filter(|waiting| is_rival(waiting, bound)) {
+            plan.warn(claim.identity(), "VolumeOutdated", rival.disagreement().unwrap_or_default());
+            return true;
+        }
+    }
+    false
+}
+
+/// Decides about a volume that waits for a claim with the name of `bound`'s.
+///
+/// It has served that very claim if the claim's volume was replaced while its node was down. It has served a later
+/// claim if the claim was deleted and created again, and its volume was retained. The volume of an earlier claim, which
+/// a node brings back after a long repair, must not stop the application.
+fn is_rival(waiting: &LocalVolume, bound: &LocalVolume) -> bool {
+    let created = |volume: &LocalVolume| volume.status.created.as_ref()?.parse::<Timestamp>().ok();
+    let is_older = created(waiting).zip(created(bound)).is_some_and(|(waiting, bound)| waiting < bound);
+    let may_be_newer = waiting.spec.claim_ref.uid == bound.spec.claim_ref.uid || !is_older;
+    may_be_newer && waiting.spec.generation > 0 && waiting.spec.replaced_by.is_none()
 }
 
 /// Keeps a claim from getting an empty volume while a recovered volume holds the data of a claim of the same name.
 pub fn check_no_data_is_waiting(plan: &mut Plan<'_>, claim: &Claim) -> Result<(), ProvisionError> {
-    match describe_waiting_data(plan, &indexes::awaiting_claim(claim.namespace(), claim.name())) {
-        Some(message) => Err(ProvisionError::Invalid(format!("metadata.name: {message}"))),
-        None => Ok(()),
+    let waiting = waiting_volumes(plan, claim);
+    if waiting.is_empty() {
+        return Ok(());
     }
+    let message = waiting.iter().find_map(|volume| volume.disagreement()).unwrap_or_default();
+    Err(ProvisionError::Invalid(format!("metadata.name: {message}")))
 }
 
 /// Keeps a new claim from getting an empty volume while a Ready node has yet to report the volumes that a restored
@@ -218,13 +237,13 @@ pub fn check_nodes_have_reported(plan: &mut Plan<'_>) -> Result<(), ProvisionErr
     Err(ProvisionError::Waiting(message))
 }
 
-/// Describes one of the LocalVolumes that have an index key, or returns `None` if there are none.
-fn describe_waiting_data(plan: &mut Plan<'_>, key: &str) -> Option<String> {
+/// Lists the recovered LocalVolumes that wait for a claim of this name.
+fn waiting_volumes(plan: &mut Plan<'_>, claim: &Claim) -> Vec<Arc<LocalVolume>> {
+    let key = indexes::awaiting_claim(claim.namespace(), claim.name());
     // `count_by_index` makes the controller reconcile again when the index changes. `by_index` would do so too, but it
     // would discard the whole plan if any LocalVolume could not be deserialized.
-    if plan.count_by_index::<LocalVolume>(key) == 0 {
-        return None;
+    if plan.count_by_index::<LocalVolume>(&key) == 0 {
+        return Vec::new();
     }
-    let mut waiting = plan.untracked::<LocalVolume>().iter().flat_map(|informer| informer.by_index(key));
-    Some(waiting.find_map(|volume| volume.disagreement()).unwrap_or_default())
+    plan.untracked::<LocalVolume>().iter().flat_map(|informer| informer.by_index(&key)).collect()
 }

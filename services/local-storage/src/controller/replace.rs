@@ -225,6 +225,8 @@ pub struct Successor {
     local_volume_version: String,
     node: String,
     bytes: u64,
+    /// True if the volume's disk says that it is retained. The present PersistentVolume may be from before that.
+    is_retained: bool,
 }
 
 impl Successor {
@@ -236,6 +238,7 @@ impl Successor {
             local_volume_version: new.resource_version().to_owned(),
             node: new.spec.node_name.clone(),
             bytes: new.spec.bytes,
+            is_retained: new.spec.recovered && new.spec.retained,
         }
     }
 
@@ -250,6 +253,9 @@ impl Successor {
             successor["metadata"][field] = volume["metadata"][field].clone();
         }
         successor["spec"]["capacity"]["storage"] = format_bytes(self.bytes).into();
+        if self.is_retained {
+            successor["spec"]["persistentVolumeReclaimPolicy"] = "Retain".into();
+        }
         set_local_source(&mut successor, &self.local_volume.name, &self.node);
         let annotations = json!({SUCCESSOR: successor.to_string()});
         Some(json!({"metadata": {"resourceVersion": self.local_volume_version, "annotations": annotations}}))

@@ -33,6 +33,8 @@ pub struct Disks {
     pub data: BTreeMap<String, Data>,
     /// The content of each backup, keyed by its ID.
     backups: BTreeMap<String, u64>,
+    /// The number of volumes and snapshots that have been created. It serves as the nodes' clock.
+    creations: i64,
     /// The name of a node that has no free space, or empty if all nodes have space.
     pub full_node: &'static str,
     /// The name of a node whose agent does not run, or empty if all run.
@@ -112,7 +114,7 @@ impl Disks {
             record.backup.last = Some(backup);
             record.backup.request = Some(request.clone());
         }
-        status.created = Some("2026-01-02T00:00:00Z".to_owned());
+        status.created = Some(record.created.clone());
         status.format = Some(record.layout.format);
         status.bytes = record.bytes;
         status.backup = record.backup.clone();
@@ -158,12 +160,14 @@ impl Disks {
             Some(Source::Backup(backup)) => self.backups.get(&backup.to_string()).copied().unwrap_or_default(),
             _ => 0,
         };
+        self.creations += 1;
         let mut record = Record {
             id: local.name().to_owned(),
             kind: T::KIND,
             claim_ref: spec.claim_ref.clone(),
             layout: spec.layout.clone(),
             bytes: spec.bytes,
+            created: jiff::Timestamp::from_second(self.creations).unwrap().to_string(),
             ..Record::default()
         };
         record.backup.last = BACKUP.parse().ok();

@@ -99,6 +99,38 @@ impl App<'_> {
         self.world.cluster.restore(snapshot);
     }
 
+    /// Removes the generations from all objects and disks, as if an earlier release had written them.
+    fn forget_generations(&self) {
+        let spec = json!({"generation": 0, "replacedBy": null, "replacesGeneration": null});
+        for name in self.world.names::<LocalVolume>() {
+            let patch = json!({"spec": spec, "status": {"ownership": null}});
+            self.world.cluster.patch(LocalVolume::RESOURCE, "", &name, &patch);
+        }
+        for data in self.world.disks.lock().data.values_mut() {
+            (data.record.generation, data.record.replaced_by) = (0, None);
+        }
+    }
+
+    /// Gives the claim's PersistentVolume the reclaim policy Retain.
+    async fn retain(&self) {
+        let name = self.world.cluster.get::<Claim>(SHOP, CLAIM).unwrap().spec.volume_name;
+        let retain = json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
+        self.world.cluster.patch(PersistentVolume::RESOURCE, "", &name, &retain);
+        self.world.settle().await;
+    }
+
+    /// Deletes the claim, and starts over with an empty volume. The old volume is retained.
+    async fn start_over(&mut self) {
+        self.retain().await;
+        self.world.delete_claim();
+        self.world.settle().await;
+        let id = self.world.create_bound_claim(SHOP).await;
+        self.world.settle().await;
+        self.restores.clear();
+        self.latest += 1;
+        self.world.disks.lock().data.get_mut(&id).unwrap().content = self.latest;
+    }
+
     /// Starts to move the volume to the other node, under the conditions of `cortenctl volumes move`.
     fn start_move(&mut self) -> Option<String> {
         let old = self.bound_volume().filter(|old| !old.is_lost() && old.newer_ownership().is_none())?;
@@ -160,7 +192,7 @@ impl App<'_> {
     /// Brings a volume back from the trash, as `cortenctl volumes undelete` does for a claim that is gone.
     async fn undelete(&self, id: &str) {
         let deleted = self.world.disks.lock().data[id].clone();
-        assert!(deleted.is_in_trash, "{}", self.describe());
+        assert!(deleted.is_in_trash || deleted.record.retained, "{}", self.describe());
         // The claim names no node, so that no volume is provisioned for it in the meantime.
         let mut claim = super::world::claim(SHOP, CLAIM);
         claim["metadata"]["annotations"] = json!({});
@@ -231,6 +263,96 @@ fn an_aborted_move_does_not_run_again() {
         world.settle().await;
         app.assert_is_healthy();
         assert_eq!(world.names::<LocalVolume>().len(), 1, "{}", app.describe());
+    });
+}
+
+#[test]
+fn a_move_that_an_earlier_release_has_aborted_does_not_run_again() {
+    run_scenario("Delete", async |world| {
+        let mut app = App::start(world).await;
+        world.set_stopped_node("b");
+        let target = app.start_move().unwrap();
+        world.settle().await;
+        app.forget_generations();
+        let snapshot = world.cluster.snapshot();
+        world.cluster.delete(LocalVolume::RESOURCE, "", &target);
+        world.settle().await;
+        assert!(app.write());
+        app.forget_generations();
+        world.settle().await;
+
+        app.restore_store(&snapshot);
+        world.set_stopped_node("");
+        world.settle().await;
+        app.assert_is_healthy();
+    });
+}
+
+#[test]
+fn a_replaced_volume_is_sealed_again_after_a_rollback() {
+    run_scenario("Delete", async |world| {
+        let mut app = App::start(world).await;
+        let snapshot = world.cluster.snapshot();
+        let old = world.bound_volume(SHOP).unwrap();
+        app.start_restore("b");
+        world.settle().await;
+        assert!(app.write());
+        // An earlier release removes the seal.
+        world.disks.lock().data.get_mut(&old).unwrap().record.sealed = false;
+        world.cluster.patch(LocalVolume::RESOURCE, "", &old, &json!({"spec": {"sealed": false}}));
+        world.settle().await;
+        assert!(world.disks.lock().data[&old].record.sealed, "{}", app.describe());
+        app.restore_store(&snapshot);
+        world.settle().await;
+        assert!(app.mountable().is_none(), "{}", app.describe());
+    });
+}
+
+#[test]
+fn no_pod_gets_the_retained_volume_of_an_earlier_claim() {
+    run_scenario("Retain", async |world| {
+        let mut app = App::start(world).await;
+        let snapshot = world.cluster.snapshot();
+        app.start_over().await;
+        app.restore_store(&snapshot);
+        world.settle().await;
+        assert!(app.mountable().is_none(), "{}", app.describe());
+        app.bind(&app.newest()[0]).await;
+        app.assert_is_healthy();
+    });
+}
+
+#[test]
+fn the_volume_of_an_earlier_claim_does_not_stop_the_application() {
+    run_scenario("Delete", async |world| {
+        let mut app = App::start(world).await;
+        let earlier = app.newest().remove(0);
+        app.start_over().await;
+        // The node returns after the control plane has given up erasing the volume.
+        world.cluster.delete(PersistentVolume::RESOURCE, "", &format!("pvc-{}", earlier.record.claim_ref.uid));
+        world.cluster.patch(LocalVolume::RESOURCE, "", &earlier.record.id, &json!({"metadata": {"finalizers": []}}));
+        world.cluster.delete(LocalVolume::RESOURCE, "", &earlier.record.id);
+        world.disks.lock().data.insert(earlier.record.id.clone(), earlier);
+        world.settle().await;
+        assert!(app.write() && app.warnings().len() == 1, "{}", app.describe());
+    });
+}
+
+#[test]
+fn a_retained_volume_stays_retained_when_it_is_bound_again() {
+    run_scenario("Delete", async |world| {
+        let mut app = App::start(world).await;
+        let snapshot = world.cluster.snapshot();
+        app.retain().await;
+        app.start_move().unwrap();
+        world.settle().await;
+        assert!(app.write());
+        app.restore_store(&snapshot);
+        world.settle().await;
+        app.bind(&app.newest()[0]).await;
+        world.delete_claim();
+        world.settle().await;
+        assert_eq!(app.newest().len(), 1, "{}", app.describe());
     });
 }
 
@@ -343,6 +465,22 @@ fn a_claim_gets_no_empty_volume_beside_its_data() {
 }
 
 #[test]
+fn a_recovered_volume_is_not_backed_up_once_it_is_set_aside() {
+    run_scenario("Delete", async |world| {
+        let snapshot = world.cluster.snapshot();
+        let app = App::start(world).await;
+        let id = app.newest().remove(0).record.id;
+        world.cluster.patch(Claim::RESOURCE, SHOP, CLAIM, &json!({"metadata": {"labels": {BACKUP_LABEL: "true"}}}));
+        world.settle().await;
+        app.restore_store(&snapshot);
+        world.settle().await;
+        world.cluster.patch(LocalVolume::RESOURCE, "", &id, &json!({"spec": {"released": true}}));
+        world.settle().await;
+        assert!(!world.disks.lock().data[&id].record.scheduled_backups, "{}", app.describe());
+    });
+}
+
+#[test]
 fn a_claim_gets_no_empty_volume_if_its_data_turns_up_during_provisioning() {
     run_scenario("Delete", async |world| {
         let snapshot = world.cluster.snapshot();
@@ -392,9 +530,7 @@ fn a_volume_that_was_retained_stays_retained() {
         run_scenario("Delete", async |world| {
             let app = App::start(world).await;
             let snapshot = world.cluster.snapshot();
-            let retain = json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
-            world.cluster.patch(PersistentVolume::RESOURCE, "", &world.names::<PersistentVolume>()[0], &retain);
-            world.settle().await;
+            app.retain().await;
 
             world.set_stopped_node(if is_deleted_at_once { "a" } else { "" });
             app.restore_store(&snapshot);
@@ -499,7 +635,7 @@ fn run_random_operations(seed: u64) {
         let mut app = App::start(&world).await;
         let mut history = History(vec![format!("the history of seed {seed}:")]);
         for _ in 0..OPERATIONS {
-            let operation = cluster.random(22);
+            let operation = cluster.random(23);
             history.0.push(format!("{}\nthen comes operation {operation}", app.describe()));
             match operation {
                 0..=3 => drop(app.start_move()),
@@ -512,6 +648,10 @@ fn run_random_operations(seed: u64) {
                 17 => expand(&world),
                 18 => delete_node(&world, ["a", "b"][cluster.random(2)]).await,
                 19 => snapshots.extend(delete_and_undelete(&mut app).await),
+                20 => {
+                    recover(&mut app).await;
+                    app.start_over().await;
+                }
                 _ => recover(&mut app).await,
             }
             world.run_for_a_while().await;
