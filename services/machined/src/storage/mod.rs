@@ -24,7 +24,7 @@ pub(crate) use objects::Claim;
 pub(crate) use operations::Operation;
 pub(crate) use origin::Cluster;
 pub(crate) use plan::Restore;
-pub(crate) use report::{disagreements, list};
+pub(crate) use report::{disagreements, list, volumes_without_node};
 
 /// Opens the bucket that the configuration names.
 pub(crate) fn repository(config: &Config) -> Result<Repository, Error> {

@@ -1,5 +1,7 @@
 //! Builds the rows that `cortenctl volumes` shows, one for each LocalVolume of the cluster.
 
+use std::collections::BTreeSet;
+
 use apimachinery::meta;
 use client::resource::{NODES, PERSISTENTVOLUMES};
 use client::{Client, ListParams};
@@ -50,7 +52,7 @@ pub(super) fn compare(objects: &[Value], on_disks: &[Volume]) -> Vec<String> {
     let mut found = Vec::new();
     for object in objects {
         match client::nulls::from_value::<LocalVolume>(object) {
-            Ok(volume) => found.extend(volume.disagreement()),
+            Ok(volume) => found.extend(volume.disagreement().or_else(|| describe_missing_disk(&volume, on_disks))),
             Err(error) => found.push(format!(
                 "LocalVolume {} cannot be read, and no volume is erased until you correct it: {error}",
                 meta::name(object)
@@ -70,6 +72,44 @@ pub(super) fn compare(objects: &[Value], on_disks: &[Volume]) -> Vec<String> {
         }
     }
     found
+}
+
+/// Describes a claim's volume that its node cannot reach, because its disk is not mounted or no longer configured.
+fn describe_missing_disk(volume: &LocalVolume, on_disks: &[Volume]) -> Option<String> {
+    let problem = volume.status.problem.as_ref()?;
+    let is_missing = volume.status.created.is_some() && on_disks.iter().all(|found| found.name != volume.metadata.name);
+    (is_missing && is_in_service(volume)).then(|| describe_unreachable(volume, &problem.message))
+}
+
+/// Describes the volumes whose Node is gone. No machine's own comparison covers them.
+pub(crate) async fn volumes_without_node(api: &Client) -> Result<Vec<String>, Error> {
+    let volumes = list_volumes(api).await?;
+    if volumes.is_empty() {
+        return Ok(Vec::new());
+    }
+    Ok(compare_with_nodes(&volumes, &api.list(NODES, None, &ListParams::default()).await?.items))
+}
+
+/// The pure part of [`volumes_without_node`].
+pub(super) fn compare_with_nodes(volumes: &[LocalVolume], nodes: &[Value]) -> Vec<String> {
+    let nodes: BTreeSet<&str> = nodes.iter().map(meta::name).collect();
+    let describe = |volume: &LocalVolume| {
+        let cause = format!("its node {} has left the cluster", volume.spec.node_name);
+        volume.disagreement().unwrap_or_else(|| describe_unreachable(volume, &cause))
+    };
+    let is_stranded = |volume: &&LocalVolume| is_in_service(volume) && !nodes.contains(volume.spec.node_name.as_str());
+    volumes.iter().filter(is_stranded).map(describe).collect()
+}
+
+/// Returns false for a volume that has been deleted, retained without a claim, or set aside.
+fn is_in_service(volume: &LocalVolume) -> bool {
+    !volume.metadata.is_terminating() && !volume.spec.released
+}
+
+fn describe_unreachable(volume: &LocalVolume, cause: &str) -> String {
+    let claim = &volume.spec.claim_ref;
+    let remedy = format!("bring it back, run `cortenctl volumes restore {claim} --to NODE`, or delete the claim");
+    format!("the volume of {claim} is unreachable: {cause}; {remedy}")
 }
 
 /// Fills in the fields of a row that are the same for a LocalVolume and for a volume's record on the disk.

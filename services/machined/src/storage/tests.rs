@@ -390,6 +390,23 @@ fn health_names_data_without_an_object_and_objects_that_cannot_be_read() {
     assert!(bad.contains("bad cannot be read") && other.contains("volumes bind shop/data --volume other"), "{found:?}");
 }
 
+#[test]
+fn health_names_a_volume_whose_node_or_disk_is_gone() {
+    let nodes = [json!({"metadata": {"name": "n1"}})];
+    let mut set_aside = volume("set-aside", "gone");
+    set_aside.spec.released = true;
+    let found = report::compare_with_nodes(&[volume("here", "n1"), volume("stranded", "gone"), set_aside], &nodes);
+    let [stranded] = &found[..] else { panic!("{found:?}") };
+    assert!(stranded.contains("node gone has left") && stranded.contains("volumes restore shop/data"), "{stranded}");
+
+    let mut failing = volume("old", "n1");
+    failing.status.created = Some("2026-01-02T03:04:05Z".to_owned());
+    failing.status.problem = problem(Reason::Failed);
+    assert!(report::compare(&[json!(failing)], &[]).concat().contains("shop/data is unreachable: trouble"));
+    // The volume is on its disk, so the problem is a failed expansion.
+    assert_eq!(report::compare(&[json!(failing)], &[on_disk("old", "n1")]), [""; 0]);
+}
+
 #[tokio::test]
 async fn records_are_read_from_every_disk_despite_a_damaged_one() {
     let root = tempfile::tempdir().unwrap();

@@ -1,15 +1,17 @@
 //! The health check `volumes`, which reports on the backups of this machine's local volumes, and on where its disks
-//! disagree with the cluster's objects. Every finding is only a warning, because neither an unreachable bucket nor an
-//! earlier restore of the store must roll back an upgrade.
+//! disagree with the cluster's objects. A control plane also reports the volumes whose Node is gone. Every finding is
+//! only a warning, because neither an unreachable bucket nor an earlier restore of the store must roll back an upgrade.
 
 use std::time::Duration;
 
 use client::Client;
 use machine_api::v1::{Volume, VolumesResponse};
+use machine_config::Role;
 
 use super::kubernetes::KUBELET_KUBECONFIG;
 use super::{Status, Verdict, worst};
 use crate::config::Running;
+use crate::identity::tokens::KUBECONFIG;
 use crate::machine::Machine;
 use crate::storage::{self, records};
 
@@ -26,14 +28,23 @@ pub(super) async fn check(machine: &Machine, running: &Running) -> Option<Verdic
         let api = Client::from_kubeconfig(&machine.paths.at(KUBELET_KUBECONFIG))?;
         storage::disagreements(&api, &running.node.hostname, &found.volumes).await
     };
-    let outcome = tokio::time::timeout(API_TIMEOUT, compare).await;
+    let (outcome, without_node) =
+        tokio::join!(tokio::time::timeout(API_TIMEOUT, compare), volumes_without_node(machine, running));
     match outcome.unwrap_or(Err(storage::Error::Timeout("the API server"))) {
         Ok(disagreements) => found.failures.extend(disagreements),
         // A machine without volumes ignores the error, since the check `node` reports an unreachable API server.
         Err(_) if found.volumes.is_empty() => {}
         Err(error) => found.failures.push(format!("cannot compare the volumes with the cluster's objects: {error}")),
     }
+    found.failures.extend(without_node.unwrap_or_default());
     evaluate(found)
+}
+
+/// Returns `None` on a worker, and if the API server does not answer, which the check `kube-apiserver` reports.
+async fn volumes_without_node(machine: &Machine, running: &Running) -> Option<Vec<String>> {
+    let Role::ControlPlane(_) = &running.config.role else { return None };
+    let api = Client::from_kubeconfig(&machine.paths.at(KUBECONFIG)).ok()?;
+    tokio::time::timeout(API_TIMEOUT, storage::volumes_without_node(&api)).await.ok()?.ok()
 }
 
 /// Returns `None` if there is nothing to report. `failures` are the problems other than failed backups.

@@ -8,6 +8,7 @@ use qemu::kubectl::with_deadline;
 
 use super::database::{self, CLAIM, POD};
 use crate::context::Context;
+use crate::scenarios::operations::health;
 use crate::support::volumes;
 
 pub fn cut_power(context: &Context, worker: &Node) -> Result<()> {
@@ -39,13 +40,16 @@ pub fn reset(context: &Context, worker: &Node) -> Result<()> {
     wait_for_way_out(context, &["VolumeLost", "VolumeUnreachable"])
 }
 
-pub fn restore(context: &Context, backed_up: u64) -> Result<()> {
+pub fn restore(context: &Context, worker: &Node, backed_up: u64) -> Result<()> {
+    // With the Node goes the last machine that could report the volume, so the control plane has to.
+    context.kubectl(&format!("delete node {}", worker.name))?;
+    health::expect(context, "volumes", "Warning", &format!("`cortenctl volumes restore default/{CLAIM}"))?;
     let node = &context.node().name;
     volumes::cortenctl(context, &format!("restore default/{CLAIM} --to {node}"))?;
     database::verify(context, POD, backed_up)?;
     let found = context.kubectl(&format!("get pod {POD} -o jsonpath={{.spec.nodeName}}"))?;
     ensure!(found == *node, "{POD} runs on {found}");
-    Ok(())
+    health::expect(context, "volumes", "OK", "volumes have a backup")
 }
 
 fn wait_for_way_out(context: &Context, reasons: &[&str]) -> Result<()> {

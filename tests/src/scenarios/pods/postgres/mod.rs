@@ -60,7 +60,7 @@ fn steps(context: &Context, weed: &Path) -> Result<()> {
     step("a power cut", loss::cut_power(context, worker))?;
     drop(load);
     step("a reset", loss::reset(context, worker))?;
-    step("restored on the other node", loss::restore(context, backed_up))
+    step("restored on the other node", loss::restore(context, worker, backed_up))
 }
 
 fn boot(context: &Context, s3: &SeaweedFs, start: Instant) -> Result<()> {
