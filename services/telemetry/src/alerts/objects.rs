@@ -161,12 +161,13 @@ fn labeled_claim(claim: PersistentVolumeClaim) -> Option<LabeledClaim> {
     Some(LabeledClaim { namespace: metadata.namespace, name: metadata.name, value })
 }
 
-/// Extracts the alert rules' input. Returns `None` for a volume that is still being created, or is being deleted.
+/// Extracts the alert rules' input. Returns `None` for a volume that is still being created, is being deleted, or has
+/// no claim. An alert names the claim, which may be in order with another volume.
 fn volume(object: LocalVolume) -> Option<Volume> {
     let is_lost = object.is_lost();
     let LocalVolume { metadata, spec, status } = object;
     // The control plane sets `spec.erase` to make the node erase the data of a deleted volume.
-    if spec.erase || metadata.is_terminating() {
+    if spec.erase || spec.released || metadata.is_terminating() {
         return None;
     }
     let created = status.created?;
@@ -239,6 +240,7 @@ mod tests {
         for (spec, status, expected) in [
             (&scheduled, json!({}), None),
             (&Spec { erase: true, ..Spec::default() }, json!({"created": CREATED}), None),
+            (&Spec { released: true, ..Spec::default() }, json!({"created": CREATED, "problem": lost}), None),
             (&Spec::default(), json!({"created": CREATED, "problem": lost}), Some((true, None))),
             (&scheduled, json!({"created": CREATED}), Some((false, Some(CREATED)))),
             (&scheduled, json!({"created": CREATED, "backup": backup}), Some((false, Some("2026-02-02T00:00:00Z")))),

@@ -76,7 +76,7 @@ pub fn lost_volumes(facts: &Facts) -> Findings {
     let nodes = facts.observed.nodes.as_ref()?;
     each_volume(facts, |volume| {
         if volume.is_lost {
-            return Some("is lost: the machine was reset, or its disk replaced".to_owned());
+            return Some("is not there: it was moved or deleted, or its disk was reset".to_owned());
         }
         let node_exists = nodes.iter().any(|node| node.metadata.name == volume.node);
         (!node_exists).then(|| "is lost: that node has left the cluster".to_owned())

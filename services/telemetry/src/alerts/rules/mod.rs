@@ -206,8 +206,8 @@ pub static CLUSTER_RULES: &[Rule] = &[
         Critical,
         0,
         cluster::lost_volumes,
-        "Run `cortenctl volumes restore {namespace}/{persistentvolumeclaim}`, or delete the claim. See \
-         docs/volume-backups.md.",
+        "Run `cortenctl health`, whose line `volumes` names the remedy for {namespace}/{persistentvolumeclaim}. The \
+         data may be newer than its backup, so look there before you restore. See docs/volume-recovery.md.",
     ),
     rule("VolumeBackupFailing", Warning, 30, cluster::failing_backups, BACK_UP_VOLUME),
     rule("VolumeBackupOverdue", Warning, 60, cluster::overdue_backups, BACK_UP_VOLUME),
