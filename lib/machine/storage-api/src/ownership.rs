@@ -217,7 +217,8 @@ impl LocalVolume {
         } else if let Some(Ownership { claim_ref: owner, .. }) = newer
             && owner.uid != claim.uid
         {
-            let remedy = format!("delete {claim} and run {}, or run {}", bind(owner, name), bind(claim, name));
+            let remedy =
+                format!("delete {claim} with its pods and run {}, or run {}", bind(owner, name), bind(claim, name));
             Some(format!("{claim} has the volume {name}, which has since been given to the claim {owner}; {remedy}"))
         } else if self.awaits_claim() {
             let remedy = format!("to use it, run {}; to set it aside, run {set_aside}", bind(claim, name));

@@ -11,7 +11,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Number;
 
-use crate::{BackupId, Format, Orphan, Ownership};
+use crate::{BackupId, Format, Orphan, Ownership, Source};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
@@ -96,6 +96,17 @@ pub struct BackupStatus {
     /// The error of the latest attempt, if that failed. The node retries.
     #[schemars(length(max = 1000))]
     pub failure: Option<String>,
+}
+
+impl BackupStatus {
+    /// Returns the newest backup of the volume's data. Until a moved or restored volume has a backup of its own, that
+    /// is the backup in its `source`.
+    pub fn last_or_source<'a>(&'a self, source: Option<&'a Source>) -> Option<&'a BackupId> {
+        match source {
+            Some(Source::Backup(backup)) if self.last.is_none() => Some(backup),
+            _ => self.last.as_ref(),
+        }
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -91,6 +91,7 @@ pub(crate) async fn remove_worker(name: String, global: &Global) -> anyhow::Resu
     let is_known =
         client.machines(MachinesRequest {}).await?.get_ref().machines.iter().any(|machine| machine.name == name);
     let detail = if is_known { " and delete its Node" } else { ", although no machine is known by that name" };
+    super::volumes::warn_of_removal(&mut client, &name).await;
     crate::confirm::ask_in_cluster(global, &format!("revoke the certificates of {name}{detail}"))?;
     client.leave(LeaveRequest { hostname: name.clone(), ..LeaveRequest::default() }).await?;
     println!("{name}: removed");

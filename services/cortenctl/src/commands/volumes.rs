@@ -223,6 +223,9 @@ fn row(volume: Volume) -> Vec<String> {
 }
 
 async fn restore(args: Restore, mut client: Client, global: &Global) -> anyhow::Result<()> {
+    if args.as_claim.is_none() {
+        eprint!("{}", printable(&newer_data_warning(&args.claim, &volumes_if_known(&mut client).await)));
+    }
     let VolumeClaim { namespace, name } = args.claim;
     let backup = match args.backup {
         Some(backup) => {
@@ -243,6 +246,36 @@ async fn restore(args: Restore, mut client: Client, global: &Global) -> anyhow::
         replaces: String::new(),
     };
     print_progress(&claim, client.volume_restore(request).await?.into_inner()).await
+}
+
+/// Lists the cluster's volumes for a warning. A failure is only printed, so that the command can go on.
+async fn volumes_if_known(client: &mut Client) -> Vec<Volume> {
+    let lookup = tokio::time::timeout(OPTIONAL_LOOKUP_TIMEOUT, client.volumes(VolumesRequest {})).await;
+    match lookup.unwrap_or_else(|_| Err(tonic::Status::deadline_exceeded("no answer"))) {
+        Ok(response) => response.into_inner().volumes,
+        // A machine that is too old for this call has no volumes.
+        Err(status) if status.code() == Code::Unimplemented => Vec::new(),
+        Err(status) => {
+            eprintln!("cortenctl: cannot list the volumes: {}", one_line(&status.into()));
+            Vec::new()
+        }
+    }
+}
+
+/// Returns a line for each volume of `claim` that a restore of the store has left on a disk or in the trash. Its data
+/// is likely to be newer than any backup.
+fn newer_data_warning(claim: &VolumeClaim, volumes: &[Volume]) -> String {
+    let has_data = |volume: &&Volume| volume.claim.as_ref() == Some(claim) && volume.problem.contains(" --volume ");
+    volumes.iter().filter(has_data).map(|it| format!("cortenctl: there may be newer data: {}\n", it.problem)).collect()
+}
+
+/// Prints the volumes that claims lose if `node` leaves the cluster.
+pub(super) async fn warn_of_removal(client: &mut Client, node: &str) {
+    let volumes = volumes_if_known(client).await;
+    let lines: String = volumes.iter().filter(|volume| volume.node == node && volume.bound).map(summary).collect();
+    if !lines.is_empty() {
+        eprint!("{}", printable(&format!("These claims have their volumes on {node}:\n{lines}")));
+    }
 }
 
 /// Prints the progress messages of an operation until it ends.
@@ -273,19 +306,21 @@ pub(super) async fn warn_of_erasure(machines: Machines) -> Machines {
 /// Returns the warning about the volumes that a reset of `node` erases, or an empty string if there are none. A reset
 /// erases only the system's data partition, so volumes on other disks are not listed.
 fn erasure_warning(node: &str, volumes: &[Volume]) -> String {
-    let line = |volume: &Volume| {
-        let backup = match volume.last_backup_time.as_str() {
-            "" => "no backup".to_owned(),
-            time => format!("last backup {}", labels::with_age(time)),
-        };
-        format!("  {}: {}, {backup}\n", format_claim(volume.claim.as_ref()), format_size(volume.size_bytes))
-    };
     let lines: String =
-        volumes.iter().filter(|volume| volume.disk == DATA && volume.deletion_time.is_empty()).map(line).collect();
+        volumes.iter().filter(|volume| volume.disk == DATA && volume.deletion_time.is_empty()).map(summary).collect();
     if lines.is_empty() {
         return String::new();
     }
     format!("A reset of {node} erases the volumes of these claims:\n{lines}")
+}
+
+/// Returns a line with a volume's claim, size and last backup.
+fn summary(volume: &Volume) -> String {
+    let backup = match volume.last_backup_time.as_str() {
+        "" => "no backup".to_owned(),
+        time => format!("last backup {}", labels::with_age(time)),
+    };
+    format!("  {}: {}, {backup}\n", format_claim(volume.claim.as_ref()), format_size(volume.size_bytes))
 }
 
 #[cfg(test)]
@@ -312,6 +347,16 @@ mod tests {
         let size = format_size(1 << 30);
         assert!(text.contains(&format!("shop/a: {size}, no backup\n  shop/b: {size}, last backup 2020-")), "{text}");
         assert!(!text.contains("shop/c") && erasure_warning("n1", &volumes[2..]).is_empty(), "{text}");
+    }
+
+    #[test]
+    fn a_restore_warns_of_data_that_a_command_would_bring_back() {
+        let bind = "run `cortenctl volumes bind shop/a --volume new`";
+        for (name, problem, is_named) in [("a", bind, true), ("b", bind, false), ("a", "its disk was reset", false)] {
+            let volumes = [Volume { problem: problem.to_owned(), ..volume(name, DATA, "") }];
+            let warning = newer_data_warning(&parse_claim("shop/a").unwrap(), &volumes);
+            assert_eq!(warning.contains(problem), is_named, "{name}: {problem}");
+        }
     }
 
     #[test]

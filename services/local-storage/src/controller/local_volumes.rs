@@ -139,7 +139,8 @@ fn describe_first_copy(copies: &[Arc<impl LocalData>]) -> Option<String> {
 fn warn_if_unusable(plan: &mut Plan<'_>, local: &LocalVolume, claim: &Claim) {
     // If a recovered volume has been replaced, or the spec is older than the record on the disk, the warning describes
     // that disagreement. A recovered volume that is merely lost gets the advice at the end of this function instead.
-    let is_replaced = local.spec.recovered && local.spec.replaced_by.is_some();
+    let was_moved = local.is_lost() && local.status.ownership.as_ref().is_some_and(|it| it.replaced_by.is_some());
+    let is_replaced = was_moved || (local.spec.recovered && local.spec.replaced_by.is_some());
     if (is_replaced || local.newer_ownership().is_some())
         && let Some(disagreement) = local.disagreement()
     {
@@ -172,17 +173,14 @@ fn warn_if_unusable(plan: &mut Plan<'_>, local: &LocalVolume, claim: &Claim) {
 fn recovery_advice(local: &LocalVolume) -> String {
     let claim = format!("{}/{}", local.spec.claim_ref.namespace, local.spec.claim_ref.name);
     let start_over = "delete the claim and its pod to start with an empty volume";
-    match &local.status.backup.last {
+    let advice = match local.status.backup.last_or_source(local.spec.source.as_ref()) {
         Some(backup) => format!(
-            "To go on from the backup of {}, run: cortenctl volumes restore {claim} --to NODE. Or {start_over}",
+            "go on from the backup of {} with cortenctl volumes restore {claim} --to NODE, or {start_over}",
             backup.time
         ),
         // A volume that is a plain directory cannot be backed up, so there are no older backups to point to.
-        None if local.spec.layout.format == Format::Directory => {
-            format!("If the volume does not become available again, {start_over}")
-        }
-        None => {
-            format!("This volume has no backup; cortenctl volumes backups {claim} lists older ones. Or {start_over}")
-        }
-    }
+        None if local.spec.layout.format == Format::Directory => start_over.to_owned(),
+        None => format!("look for an earlier volume's backup with cortenctl volumes backups {claim}, or {start_over}"),
+    };
+    format!("If the volume does not come back, {advice}")
 }

@@ -146,7 +146,7 @@ impl<T, E: Into<io::Error>> At<T> for Result<T, E> {
 /// Describes the missing volume or snapshot in the message of [`Error::NotFound`].
 fn missing(kind: Kind, id: &str) -> String {
     match kind {
-        Kind::Volume => format!("volume {id}; if it was lost, `cortenctl volumes restore` brings back a backup"),
+        Kind::Volume => format!("volume {id}; `cortenctl health` names the remedy"),
         Kind::Snapshot => format!("snapshot {id}"),
     }
 }

@@ -26,7 +26,7 @@ pub(crate) enum Error {
     Directory,
     #[error("the volume is lost, or its node {0} is not Ready: see cortenctl volumes restore")]
     Unreachable(String),
-    #[error("the volume's node {0} is not Ready: name another with --to")]
+    #[error("the volume's node {0} is not Ready or has left: name another with --to")]
     NeedsNode(String),
     #[error("--to: the Node {0} does not exist or is not Ready")]
     NodeNotReady(String),
@@ -62,7 +62,7 @@ pub(crate) enum Error {
     NoSuchVolume,
     #[error("there are several such volumes; choose one with --volume, or its machine with -n: {0}")]
     SeveralVolumes(String),
-    #[error("the volume is bound to the claim {0}; delete that claim first")]
+    #[error("the volume is bound to the claim {0}; delete that claim and its pods first")]
     BoundToAnother(String),
     #[error("LocalVolume {0} is being deleted; run the command again once it is gone")]
     VolumeBeingDeleted(String),

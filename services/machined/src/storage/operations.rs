@@ -145,7 +145,9 @@ impl Operation {
             })
             .await?;
             let from = str_at(pod, &["spec", "nodeName"]);
-            (self.report_progress)(format!("deleted pod {name} on {from}, so that its controller makes a new one"));
+            (self.report_progress)(format!(
+                "deleted pod {name} on {from}; its controller, if it has one, makes a new one"
+            ));
         }
         Ok(())
     }

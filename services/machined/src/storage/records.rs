@@ -84,6 +84,6 @@ fn row(mut record: Record, disk: &str) -> Volume {
         disk: disk.to_owned(),
         format: record.layout.format.to_string(),
         size_bytes: record.bytes,
-        ..report::partial_row(&record.claim_ref, &record.backup)
+        ..report::partial_row(&record.claim_ref, record.source.as_ref(), &record.backup)
     }
 }

@@ -7,7 +7,7 @@ use client::resource::{NODES, PERSISTENTVOLUMES};
 use client::{Client, ListParams};
 use machine_api::v1::{Volume, VolumeClaim};
 use serde_json::Value;
-use storage_api::{BackupStatus, ClaimRef, LocalVolume};
+use storage_api::{BackupStatus, ClaimRef, LocalVolume, Source};
 
 use super::Error;
 use super::objects::{LOCAL_VOLUMES, handle, is_ready, list_volumes};
@@ -28,7 +28,7 @@ pub(crate) async fn list(api: &Client) -> Result<Vec<Volume>, Error> {
         state: state(volume, &volumes, &nodes, &persistent_volumes).to_owned(),
         bound: phase(volume, &persistent_volumes) == Some("Bound"),
         problem: problem(volume).unwrap_or_default(),
-        ..partial_row(&volume.spec.claim_ref, &volume.status.backup)
+        ..partial_row(&volume.spec.claim_ref, volume.spec.source.as_ref(), &volume.status.backup)
     };
     Ok(volumes.iter().map(row).collect())
 }
@@ -66,8 +66,9 @@ pub(super) fn compare(objects: &[Value], on_disks: &[Volume]) -> Vec<String> {
         }
         if objects.iter().all(|object| meta::name(object) != name) {
             found.push(format!(
-                "the volume {name} has no LocalVolume on this node; if its disk has moved here, run `cortenctl volumes \
-                 bind {namespace}/{claim} --volume {name}`"
+                "the volume {name} has no LocalVolume on this node, which is normal for some seconds after a restore \
+                 of the store; if its disk has moved here, run `cortenctl volumes bind {namespace}/{claim} --volume \
+                 {name}`"
             ));
         }
     }
@@ -113,19 +114,20 @@ fn describe_unreachable(volume: &LocalVolume, cause: &str) -> String {
 }
 
 /// Fills in the fields of a row that are the same for a LocalVolume and for a volume's record on the disk.
-pub(super) fn partial_row(claim: &ClaimRef, backup: &BackupStatus) -> Volume {
+pub(super) fn partial_row(claim: &ClaimRef, source: Option<&Source>, backup: &BackupStatus) -> Volume {
     Volume {
         claim: Some(VolumeClaim { namespace: claim.namespace.clone(), name: claim.name.clone() }),
-        last_backup_time: backup.last.as_ref().map(|id| id.time.to_string()).unwrap_or_default(),
+        last_backup_time: backup.last_or_source(source).map(|id| id.time.to_string()).unwrap_or_default(),
         backup_failure: backup.failure.clone().unwrap_or_default(),
         ..Volume::default()
     }
 }
 
-/// Returns the phase of the volume's PersistentVolume.
+/// Returns the phase of the volume's PersistentVolume. A retained volume that was bound again has two, and the bound
+/// one counts.
 fn phase<'a>(volume: &LocalVolume, persistent: &'a [Value]) -> Option<&'a str> {
-    let object = persistent.iter().find(|object| handle(object) == Some(volume.metadata.name.as_str()))?;
-    object["status"]["phase"].as_str()
+    let own = persistent.iter().filter(|object| handle(object) == Some(volume.metadata.name.as_str()));
+    own.filter_map(|object| object["status"]["phase"].as_str()).max_by_key(|phase| *phase == "Bound")
 }
 
 /// Sums up the state of a volume in a word or two, from its Node, its PersistentVolume and any replacement.

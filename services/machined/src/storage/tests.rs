@@ -341,6 +341,23 @@ fn each_volume_is_listed_with_its_state() {
     }
 }
 
+#[test]
+fn a_retained_volume_that_was_bound_again_is_not_listed_as_released() {
+    let ClaimState { volumes, nodes, persistent_volume, .. } = claim_state(|_| {});
+    let bound = persistent_volume.unwrap();
+    let released = json!({"spec": bound["spec"], "status": {"phase": "Released"}});
+    for persistent in [[released.clone(), bound.clone()], [bound, released]] {
+        assert_eq!(report::state(&volumes[0], &volumes, &nodes, &persistent), "bound");
+    }
+}
+
+#[test]
+fn a_moved_volume_has_the_backup_that_it_was_filled_from() {
+    let LocalVolume { spec, status, .. } = volume("new", "n2");
+    let row = report::partial_row(&spec.claim_ref, Some(&Source::Backup(backup())), &status.backup);
+    assert_eq!(row.last_backup_time, "2026-01-02T03:04:05Z");
+}
+
 /// Builds what a machine reports of a volume that has served the claim `shop/data`.
 fn on_disk(name: &str, node: &str) -> Volume {
     let claim = Some(VolumeClaim { namespace: "shop".to_owned(), name: "data".to_owned() });

@@ -59,7 +59,9 @@ fn describe(volume: &Volume, since: Timestamp) -> Option<String> {
         Some(successor) if has_new_generation => format!("was replaced since by {successor}, and no pod will get it"),
         _ if is_later(&volume.deletion_time) => "was deleted since, and will stay in the trash".to_owned(),
         // The restored spec has a lower generation than the record on the disk, so the node will not follow it.
-        _ if has_new_generation && !is_deleted => "was bound or kept since, and will refuse older orders".to_owned(),
+        _ if has_new_generation && !is_deleted => {
+            "was bound, retained or kept by an abort since, and will stay so".to_owned()
+        }
         _ => return None,
     };
     Some(format!("the volume {} of {} {change}", record.id, record.claim_ref))
@@ -87,7 +89,7 @@ mod tests {
                 after,
                 Some("replaced since by b"),
             ),
-            (json!({"created": before, "generationTime": after}), "", Some("will refuse older orders")),
+            (json!({"created": before, "generationTime": after}), "", Some("and will stay so")),
         ] {
             let volume =
                 Volume { record: record.to_string(), deletion_time: deletion_time.into(), ..Volume::default() };

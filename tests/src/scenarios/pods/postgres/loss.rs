@@ -29,11 +29,7 @@ pub fn cut_power(context: &Context, worker: &Node) -> Result<()> {
 
 pub fn reset(context: &Context, worker: &Node) -> Result<()> {
     context.kubectl(&format!("delete events --field-selector=involvedObject.name={CLAIM}"))?;
-    let mut reset = qemu::kubectl::cortenctl(&context.cluster, &context.artifacts.cortenctl());
-    reset.args(["-n", &worker.machine_endpoint(), "reset"]);
-    let unconfirmed = with_deadline(&reset, volumes::limit(context)).output()?;
-    let said = String::from_utf8_lossy(&[unconfirmed.stdout, unconfirmed.stderr].concat()).into_owned();
-    ensure!(!unconfirmed.status.success() && said.contains(CLAIM), "reset does not ask about {CLAIM}: {said}");
+    ensure_asks_about_claim(context, &["-n", &worker.machine_endpoint(), "reset"])?;
     context.cortenctl_on(worker, &["reset"])?;
     // In QEMU it would come back, since its configuration is on the kernel's command line.
     context.driver().power_off(&context.cluster, worker)?;
@@ -43,6 +39,7 @@ pub fn reset(context: &Context, worker: &Node) -> Result<()> {
 pub fn restore(context: &Context, worker: &Node, backed_up: u64) -> Result<()> {
     // With the Node goes the last machine that could report the volume, so the control plane has to.
     context.kubectl(&format!("delete node {}", worker.name))?;
+    ensure_asks_about_claim(context, &["remove-worker", &worker.name])?;
     health::expect(context, "volumes", "Warning", &format!("`cortenctl volumes restore default/{CLAIM}"))?;
     let node = &context.node().name;
     volumes::cortenctl(context, &format!("restore default/{CLAIM} --to {node}"))?;
@@ -50,6 +47,15 @@ pub fn restore(context: &Context, worker: &Node, backed_up: u64) -> Result<()> {
     let found = context.kubectl(&format!("get pod {POD} -o jsonpath={{.spec.nodeName}}"))?;
     ensure!(found == *node, "{POD} runs on {found}");
     health::expect(context, "volumes", "OK", "volumes have a backup")
+}
+
+/// Runs a command without confirming it, and expects that it has named the claim.
+fn ensure_asks_about_claim(context: &Context, args: &[&str]) -> Result<()> {
+    let mut command = qemu::kubectl::cortenctl(&context.cluster, &context.artifacts.cortenctl());
+    let unconfirmed = with_deadline(command.args(args), volumes::limit(context)).output()?;
+    let said = String::from_utf8_lossy(&[unconfirmed.stdout, unconfirmed.stderr].concat()).into_owned();
+    ensure!(!unconfirmed.status.success() && said.contains(CLAIM), "{args:?} does not ask about {CLAIM}: {said}");
+    Ok(())
 }
 
 fn wait_for_way_out(context: &Context, reasons: &[&str]) -> Result<()> {
