@@ -34,6 +34,8 @@ pub struct Status {
     pub backup: BackupStatus,
     /// True once the node has erased the data, as spec.erase requests.
     pub erased: bool,
+    /// True if the volume is sealed, but a pod still has it mounted.
+    pub still_mounted: bool,
     /// The owner that the record on the node's disk names. It outranks a spec with a lower generation.
     pub ownership: Option<Ownership>,
 }

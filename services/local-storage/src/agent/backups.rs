@@ -15,15 +15,12 @@ use parking_lot::Mutex;
 use storage_api::{BackupId, BackupStatus, Kind, LocalVolume, Record, Spec};
 use tokio::time::Instant;
 
-use super::{Agent, Key, plan, truncate_message};
+use super::{Agent, Key, SEALED_POLL_INTERVAL, plan, truncate_message};
 use crate::driver::Driver;
 use crate::resources::event_subject;
 
 /// The delays between failed attempts. They are long, because each attempt briefly freezes the volume's file system.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(15 * 60));
-/// How often to check whether the last pod of a sealed volume has gone. A volume is sealed against new pods before it
-/// is moved, and its final backup waits until the running pods have ended.
-const SEALED_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long pruning waits for the API server.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
 

@@ -34,6 +34,9 @@ use crate::driver::{self, Deleted, Driver};
 
 const WORKERS: usize = 16;
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(120));
+/// How often to check whether the last pod of a sealed volume has gone, which no event reports reliably. A volume is
+/// sealed against new pods before it is moved or replaced, and both wait until the earlier pods have ended.
+const SEALED_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The length to which the schema limits the messages in a status.
 const MAX_MESSAGE_CHARS: usize = 1000;
 /// One reconciliation takes at most a purge, a creation, an update of the record and an expansion.
@@ -176,14 +179,17 @@ impl Agent {
             status.format = Some(record.layout.format);
             status.bytes = record.bytes;
             status.backup = self.backups.observe(&self.driver, spec, &record);
+            status.still_mounted = record.sealed && self.is_mounted(&key.name).await;
             status.created = Some(record.created);
-        } else if let Some(deleted) = deleted(&self.driver, key) {
-            status.ownership = Some(deleted.record.ownership());
+        } else {
+            status.still_mounted = false;
+            status.ownership = deleted(&self.driver, key).map(|it| it.record.ownership()).or(status.ownership);
         }
         if status != *object.status() {
             self.write_status(object.as_ref(), json!(status)).await?;
         }
         match status.problem {
+            None if status.still_mounted => Ok(Action::Requeue(SEALED_POLL_INTERVAL)),
             None => Ok(Action::AwaitChange),
             // No retry brings lost data back.
             Some(Problem { reason: Reason::Lost, message }) => {
@@ -192,6 +198,12 @@ impl Agent {
             }
             Some(problem) => Err(Error::Object(problem.message)),
         }
+    }
+
+    async fn is_mounted(&self, id: &str) -> bool {
+        // If the mount table cannot be read, the last known state stays in force.
+        let _ = self.driver.refresh_usage(id).await;
+        self.driver.is_in_use(id)
     }
 
     /// Calls [`Agent::apply_spec`] while holding the object's [`CopySlot`]. Returns `None` if the slot is busy, or if

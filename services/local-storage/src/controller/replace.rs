@@ -5,8 +5,8 @@
 //!
 //! 1. The old volume is sealed, so that no further pod can use it.
 //! 2. For a move, the old volume's node takes a final backup, which becomes the source of the new volume.
-//! 3. Once the new volume has its data, the old volume's node records on its disk that the volume is replaced, and
-//!    the new volume's node records that its volume is the claim's.
+//! 3. Once the new volume has its data, the old volume's node records on its disk that the volume is replaced. When
+//!    no pod has the old volume mounted any more, the new volume's node records that its volume is the claim's.
 //! 4. The future PersistentVolume (the *successor*) is saved in an annotation of the new volume.
 //! 5. The PersistentVolume is deleted, and created again from that annotation under the same name. This is necessary
 //!    because neither a claim's volume name nor a PersistentVolume's source can change. The claim is Lost for a moment.
@@ -157,7 +157,14 @@ fn hand_over(plan: &mut Plan<'_>, old: &LocalVolume, new: &LocalVolume) -> bool 
     // A restore is often needed because the old node is dead. Since a restore does not erase the old volume, it need
     // not wait for a node that is not Ready.
     let node = plan.get::<Node>("", &old.spec.node_name);
-    if old.has_current_status() || node.is_none_or(|node| node.ready_status() != Some("True")) {
+    if node.is_none_or(|node| node.ready_status() != Some("True")) {
+        return true;
+    }
+    // A pod that has mounted the old volume would keep using it, even if its containers have yet to start.
+    if old.status.still_mounted {
+        return false;
+    }
+    if old.has_current_status() {
         return true;
     }
     // A node can be Ready while its local-storage service hangs. In that case the node has missed both of the last two

@@ -222,6 +222,9 @@ pub(super) fn stage(state: &ClaimState, name: &str) -> Result<Stage, Error> {
         None if !is_switching && !volume.spec.recovered && claim["status"]["phase"] == "Bound" => {
             Ok(Stage::Done(format!("the claim has LocalVolume {name} on {node}")))
         }
+        None if is_switching && state.bound().is_some_and(|old| old.status.still_mounted) => {
+            Ok(Stage::Waiting(plan::STILL_MOUNTED.to_owned()))
+        }
         None => Ok(Stage::Waiting("binding the volume; if this takes long, see the claim's events".to_owned())),
     }
 }

@@ -24,6 +24,9 @@ use super::{Error, new_claim};
 /// The outcome of a restore that has transferred nothing yet.
 pub(super) const WAITS_FOR_POD: &str = "the claim is filled from the backup when a pod uses it";
 
+/// The progress of a replacement that waits for a pod which has not started, and so was not refused beforehand.
+pub(super) const STILL_MOUNTED: &str = "a pod still has the present volume mounted; delete the claim's pods";
+
 /// The parameters of a restore. The node and the StorageClass are optional.
 #[derive(Debug)]
 pub(crate) struct Restore {
@@ -242,9 +245,12 @@ fn node_of(pod: &Value) -> &str {
     str_at(pod, &["spec", "nodeName"])
 }
 
+/// Returns true if the pod has mounted its volumes, which the kubelet does before it creates the sandbox.
 fn is_running(pod: &Value) -> bool {
     let init_containers = items(pod, &["status", "initContainerStatuses"]);
+    let has_sandbox = |it: &Value| it["type"] == "PodReadyToStartContainers" && it["status"] == "True";
     pod["status"]["phase"] == "Running"
+        || (pod["status"]["phase"] == "Pending" && items(pod, &["status", "conditions"]).iter().any(has_sandbox))
         || init_containers.iter().any(|container| container["state"]["running"].is_object())
 }
 
@@ -302,6 +308,9 @@ pub(super) fn replacement_stage(new: &LocalVolume, old: Option<&LocalVolume>) ->
             return Err(Error::NoRoom(format!("{node}: {}", problem.message)));
         }
         (Some(problem), ..) => Stage::Waiting(format!("{node}: {}", problem.message)),
+        (None, Some(_), _) if old.is_some_and(|old| old.status.still_mounted) => {
+            Stage::Waiting(STILL_MOUNTED.to_owned())
+        }
         (None, Some(_), _) => Stage::Waiting(format!("restoring on {node}")),
         // A new volume without a source is a move that still waits for the final backup of `old`.
         (None, None, Some(failure)) => Stage::Waiting(format!("the last backup is failing: {failure}")),

@@ -63,6 +63,12 @@ fn node_lost(state: &mut ClaimState) {
     state.pods.push(pod("down", "Running"));
 }
 
+/// Adds a pod that has mounted the volume, but whose containers cannot start.
+fn pending_with_sandbox(state: &mut ClaimState) {
+    state.pods.push(pod("n1", "Pending"));
+    state.pods[0]["status"]["conditions"] = json!([{"type": "PodReadyToStartContainers", "status": "True"}]);
+}
+
 fn unbound(state: &mut ClaimState) {
     claim(state)["spec"]["volumeName"] = Value::Null;
     state.persistent_volume = None;
@@ -103,6 +109,7 @@ fn a_restore_fits_the_state_of_the_claim() {
         (|_| {}, Some("down"), "NodeNotReady"),
         (|state| state.pods.push(pod("n1", "Running")), Some("n2"), "InUse"),
         (|state| state.pods.push(pod("n1", "Pending")), Some("n2"), "volume nodeName:n2"),
+        (pending_with_sandbox, Some("n2"), "InUse"),
         (
             |state| {
                 state.pods = vec![pod("n1", "Running")];

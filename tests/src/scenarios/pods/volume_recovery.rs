@@ -5,6 +5,7 @@
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
+use apimachinery::tree::str_at;
 use qemu::{Node, down, up};
 use serde_json::{Value, json};
 
@@ -53,6 +54,7 @@ impl Trial<'_> {
         step("a restore of the store", self.restore_store(&snapshot))?;
         step("the remedies", self.follow_remedies())?;
         step("a claim that is faster than its node's report", self.recreate_before_report())?;
+        step("a pod that holds a volume without running", self.restore_under_pending_pod())?;
         step("a deleted claim", self.undelete())?;
         step("a deleted definition", self.delete_definition())
     }
@@ -160,6 +162,38 @@ impl Trial<'_> {
             ensure!(before.iter().zip(&after).all(|(old, new)| new > old), "they were {before:?}, and are {after:?}");
             Ok(())
         })
+    }
+
+    /// The pod has mounted the claim, but lacks a Secret. It would start on the old volume once that appears.
+    fn restore_under_pending_pod(&self) -> Result<()> {
+        volumes::cortenctl(self.context, "backup default/aborted")?;
+        self.write(&["aborted"], None, "damaged")?;
+        let mut stuck = pod("aborted", "aborted");
+        stuck["spec"]["containers"][0]["envFrom"] = json!([{"secretRef": {"name": "missing"}}]);
+        self.lab.apply(&[stuck])?;
+        let waiting = "/status/containerStatuses/0/state/waiting/reason";
+        self.lab.wait_for("pod aborted", waiting, "CreateContainerConfigError")?;
+        let refusal = volumes::cortenctl(self.context, "restore default/aborted").err().context("it has restored")?;
+        ensure!(format!("{refusal:#}").contains("pod aborted is running with the claim"), "{refusal:#}");
+
+        // The node has to notice such a pod too, because it can mount the volume after the command has looked.
+        let volume = volumes::local_volume(self.context, "aborted")?;
+        let mut spec = json!({"source": {"backup": volume["status"]["backup"]["last"]}});
+        for field in ["nodeName", "claimRef", "bytes", "format", "disk"] {
+            spec[field] = volume["spec"][field].clone();
+        }
+        spec["replaces"] = volume["metadata"]["name"].clone();
+        let name = json!({"name": "by-hand"});
+        self.lab.apply(&[
+            json!({"apiVersion": volume["apiVersion"], "kind": "LocalVolume", "metadata": name, "spec": spec}),
+        ])?;
+        let old = format!("localvolume {}", apimachinery::meta::name(&volume));
+        self.lab.wait_for(&old, "/status/ownership/replacedBy", "by-hand")?;
+        ensure!(self.context.get(&old)?["status"]["stillMounted"] == true, "the node does not report the mount");
+        self.context.kubectl("delete pod aborted --timeout=60s")?;
+        let persistent_volume = format!("pv {}", str_at(&volume, &["spec", "persistentVolumeName"]));
+        self.lab.wait_for(&persistent_volume, "/spec/csi/volumeHandle", "by-hand")?;
+        self.expect(&["aborted"], "late")
     }
 
     fn undelete(&self) -> Result<()> {

@@ -39,6 +39,8 @@ pub struct Disks {
     pub full_node: &'static str,
     /// The name of a node whose agent does not run, or empty if all run.
     pub stopped_node: &'static str,
+    /// The ID of a volume that a pod has mounted.
+    pub mounted: Option<String>,
     /// True once the store has been restored, after which a claim may name data that is gone.
     pub is_store_restored: bool,
 }
@@ -103,8 +105,10 @@ impl Disks {
             return status;
         }
         let record = &mut data.record;
-        // The simulation has no pods that use a volume, and no schedule for backups.
-        let (is_in_use, period_start) = (false, None);
+        let is_in_use = self.mounted.as_ref() == Some(&record.id);
+        status.still_mounted = record.sealed && is_in_use;
+        // The simulation has no schedule for backups.
+        let period_start = None;
         if let Some(request) = plan::pending_request(local.spec(), record)
             && plan::is_backup_due(local.spec(), record, is_in_use, period_start)
         {

@@ -412,6 +412,23 @@ fn no_pod_gets_the_target_of_a_move_while_an_abort_could_erase_it() {
 }
 
 #[test]
+fn a_restore_waits_for_a_pod_that_has_the_old_volume_mounted() {
+    run_scenario("Delete", async |world| {
+        let mut app = App::start(world).await;
+        let old = world.bound_volume(SHOP);
+        world.disks.lock().mounted.clone_from(&old);
+        app.start_restore("a");
+        world.settle().await;
+        assert_eq!(world.bound_volume(SHOP), old);
+        world.disks.lock().mounted = None;
+        world.set_stopped_node("");
+        world.settle().await;
+        assert_ne!(world.bound_volume(SHOP), old);
+        app.assert_is_healthy();
+    });
+}
+
+#[test]
 fn a_moved_claim_is_pointed_to_its_new_volume() {
     run_scenario("Delete", async |world| {
         let mut app = App::start(world).await;

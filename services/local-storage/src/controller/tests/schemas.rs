@@ -82,6 +82,7 @@ fn the_derived_definitions_are_valid_and_only_add_to_those_of_the_previous_relea
             "replacesGeneration",
             "retained",
             "ownership",
+            "stillMounted",
             "orphans",
             "supportsRecovery",
             "comparedRevision",
