@@ -251,8 +251,8 @@ impl Agent {
                     self.driver.create(wanted).await.map_err(to_problem)?;
                 }
                 Step::Update => {
-                    let spec = spec.clone();
-                    let change = move |record: &Record| plan::updated_record(&spec, record);
+                    let (spec, status) = (spec.clone(), status.clone());
+                    let change = move |record: &Record| plan::updated_record(&spec, &status, record);
                     self.driver.update(kind, id, change).await.map_err(to_problem)?;
                 }
                 Step::Undelete => self.driver.undelete(id).await.map_err(to_problem)?,

@@ -2,7 +2,7 @@
 //! record of the data on the disk. All functions are pure.
 
 use jiff::Timestamp;
-use storage_api::{Disk, Kind, Problem, Reason, Record, Spec, Status};
+use storage_api::{BackupStatus, Disk, Kind, Problem, Reason, Record, Spec, Status};
 
 use crate::driver::Deleted;
 
@@ -39,7 +39,7 @@ pub fn next_step(spec: &Spec, status: &Status, record: Option<&Record>, disk: Op
         // been set as `spec.source`.
         None if spec.replaces.is_some() && spec.source.is_none() => Step::Nothing,
         None => Step::Create,
-        Some(record) if updated_record(spec, record) != *record => Step::Update,
+        Some(record) if updated_record(spec, status, record) != *record => Step::Update,
         Some(_) if is_outdated => Step::Nothing,
         Some(record) if record.bytes < spec.bytes && record.kind == Kind::Volume => Step::Expand,
         Some(_) => Step::Nothing,
@@ -52,7 +52,25 @@ pub fn has_existed(spec: &Spec, status: &Status) -> bool {
 }
 
 /// Returns the record with the owner and the settings of the spec, unless the spec is outdated.
-pub fn updated_record(spec: &Spec, record: &Record) -> Record {
+pub fn updated_record(spec: &Spec, status: &Status, record: &Record) -> Record {
+    let mut record = record.clone();
+    if is_request_replayed(spec, status, &record) {
+        record.backup.request.clone_from(&spec.backup_request);
+    }
+    with_spec(spec, &record)
+}
+
+/// Returns true if a restore of the store has brought back a backup request together with the report of its backup. A
+/// second backup could be of damaged data, and would push a good one out of the retention.
+fn is_request_replayed(spec: &Spec, status: &Status, record: &Record) -> bool {
+    let time = |backup: &BackupStatus| backup.last.as_ref().map(|last| last.time);
+    // The record is behind the status if it could not be saved. A move must then not use its older backup.
+    spec.backup_request.is_some()
+        && spec.backup_request == status.backup.request
+        && time(&record.backup) >= time(&status.backup)
+}
+
+fn with_spec(spec: &Spec, record: &Record) -> Record {
     if record.ownership().outranks(spec) {
         // The spec is outdated. If it names a former owner, seal the volume so that the pods of that owner cannot use
         // it.
@@ -214,7 +232,7 @@ mod tests {
             // The control plane of an earlier release knows no generations, and would never catch up.
             ((0, false), (0, true), (0, false)),
         ] {
-            let updated = updated_record(
+            let updated = with_spec(
                 &Spec { generation: spec.0, sealed: spec.1, ..Spec::default() },
                 &Record { generation: record.0, sealed: record.1, ..Record::default() },
             );
@@ -231,8 +249,23 @@ mod tests {
             (json!({"backupRequest": "a"}), false),
             (json!({}), false),
         ] {
-            let updated = updated_record(&from_value(spec.clone()).unwrap(), &record);
+            let updated = with_spec(&from_value(spec.clone()).unwrap(), &record);
             assert_eq!(updated.backup.failure.is_some(), is_kept, "{spec}");
+        }
+    }
+
+    #[test]
+    fn a_restored_request_that_was_fulfilled_causes_no_backup() {
+        let id = |time: &str| format!("n/s/c/v/20260101T{time}Z");
+        let backup = |request: &str, time: &str| json!({"backup": {"last": id(time), "request": request}});
+        let spec = from_value(json!({"backupRequest": "a"})).unwrap();
+        for (status, record, is_due) in [
+            (backup("a", "100000"), backup("b", "110000"), false),
+            (backup("b", "110000"), backup("b", "110000"), true),
+            (backup("a", "110000"), backup("b", "100000"), true),
+        ] {
+            let record = updated_record(&spec, &from_value(status.clone()).unwrap(), &from_value(record).unwrap());
+            assert_eq!(is_backup_due(&spec, &record, false, None), is_due, "{status}");
         }
     }
 

@@ -141,7 +141,7 @@ impl Disks {
                 status.problem = Some(Problem { reason: Reason::NoRoom, message: "full".to_owned() });
             }
             (Step::Create, _) => self.create(local),
-            (Step::Update, Some(data)) => data.record = plan::updated_record(spec, &data.record),
+            (Step::Update, Some(data)) => data.record = plan::updated_record(spec, status, &data.record),
             (Step::Expand, Some(data)) => data.record.bytes = spec.bytes,
             (Step::Undelete, Some(data)) => data.is_in_trash = false,
             (Step::Purge, _) => drop(self.data.remove(id)),
