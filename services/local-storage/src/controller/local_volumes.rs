@@ -72,6 +72,7 @@ fn reconcile_provisioned_volume(plan: &mut Plan<'_>, local: &LocalVolume) {
         if is_replaced || (!is_being_replaced && bound_claim.is_some_and(|it| recovery::has_rival(plan, it, local))) {
             // A replaced volume normally has its seal already, but earlier releases remove it after a rollback.
             changes["sealed"] = true.into();
+            changes["scheduledBackups"] = false.into();
         } else if spec.sealed && !is_being_replaced {
             // None of the three cases applies, so the seal is left over, for example from an aborted replacement.
             // Raising the generation keeps an old copy of the replacement request from taking effect again.

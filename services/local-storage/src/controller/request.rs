@@ -130,6 +130,9 @@ fn inherit_from_source<T: LocalData + Cached>(
     if format.volume_mode() != spec.layout.format.volume_mode() {
         return invalid(format!("spec.volumeMode: must be {}, as that of {kind} {name}", format.volume_mode()));
     }
+    if source.spec().sealed {
+        return Err(ProvisionError::Waiting(format!("{kind} {name} is being moved, restored or recovered")));
+    }
     spec.node_name.clone_from(&source.spec().node_name);
     spec.layout.format = format;
     Ok(source.status().bytes)

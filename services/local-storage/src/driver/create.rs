@@ -112,6 +112,10 @@ impl Driver {
             return Ok(draft);
         };
         let source = self.volume(kind, &id)?;
+        // A sealed volume may have older data than its claim, or the data of another claim.
+        if source.record.sealed {
+            return Err(Error::Sealed(id));
+        }
         let Record { layout, bytes, .. } = &source.record;
         let record = plan(wanted, Some((layout, *bytes)))?;
         // A reserved image gets its full size anyway. A sparse copy needs space only for the source's data.

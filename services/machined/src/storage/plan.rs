@@ -70,6 +70,13 @@ pub(super) fn volume_to_back_up(state: &ClaimState) -> Result<&LocalVolume, Erro
     if volume.newer_ownership().is_some() {
         return Err(Error::Outdated(volume.disagreement().unwrap_or_default()));
     }
+    // A backup of the bound volume would pass for the newest, although another volume may have newer data.
+    let is_rival = |other: &&LocalVolume| {
+        other.awaits_claim() && other.spec.claim_ref.to_string() == volume.spec.claim_ref.to_string()
+    };
+    if let Some(rival) = state.volumes.iter().find(is_rival).filter(|_| volume.spec.sealed) {
+        return Err(Error::Outdated(rival.disagreement().unwrap_or_default()));
+    }
     if volume.is_lost() || !state.is_ready(&volume.spec.node_name) {
         return Err(Error::Unreachable(volume.spec.node_name.clone()));
     }

@@ -69,6 +69,13 @@ fn pending_with_sandbox(state: &mut ClaimState) {
     state.pods[0]["status"]["conditions"] = json!([{"type": "PodReadyToStartContainers", "status": "True"}]);
 }
 
+/// Adds a recovered volume of the claim, because of which the bound one is sealed.
+fn sealed_by_rival(state: &mut ClaimState) {
+    state.volumes.push(volume("rival", "n2"));
+    state.volumes[0].spec.sealed = true;
+    state.volumes[1].spec.recovered = true;
+}
+
 fn unbound(state: &mut ClaimState) {
     claim(state)["spec"]["volumeName"] = Value::Null;
     state.persistent_volume = None;
@@ -196,6 +203,7 @@ fn a_move_needs_an_unused_image_volume_and_ready_nodes() {
         (|_| {}, "n9", "NodeNotReady"),
         (|state| state.claim = None, "n2", "NoClaim"),
         (unbound, "n2", "NotLocal"),
+        (sealed_by_rival, "n2", "Outdated"),
         (|state| state.pods.push(pod("n1", "Running")), "n2", "InUse"),
         (|state| state.volumes[0].status.format = Some(Format::Directory), "n2", "Directory"),
         (|state| state.volumes[0].status.problem = problem(Reason::Lost), "n1", "Unreachable"),

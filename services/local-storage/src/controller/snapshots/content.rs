@@ -89,6 +89,10 @@ fn create_local_snapshot(plan: &mut Plan<'_>, content: &VolumeSnapshotContent, n
         let message = "spec.source: the claim has a directory, which can have no snapshot; use a class of images";
         return report_error(plan, content, message);
     }
+    if volume.spec.sealed {
+        let message = "the claim is being moved, restored or recovered; take another snapshot afterwards";
+        return report_error(plan, content, message);
+    }
     let reference = &content.spec.volume_snapshot_ref;
     let subject = event_subject(VolumeSnapshot::RESOURCE, reference);
     // Each namespace may have only a limited number of volumes and snapshots on a node.

@@ -182,7 +182,7 @@ fn a_directory_volume_reserves_no_space_and_cannot_be_copied() {
 
 #[test]
 #[ignore = "needs root, xfsprogs and e2fsprogs"]
-fn a_sealed_volume_gets_no_new_mounts_even_after_a_restart() {
+fn a_sealed_volume_gets_no_new_mounts_or_copies_even_after_a_restart() {
     run(async |lab| {
         lab.create(volume("a", DATA, Format::Ext4, 16)).await;
         lab.start("a").await.unwrap();
@@ -196,6 +196,8 @@ fn a_sealed_volume_gets_no_new_mounts_even_after_a_restart() {
         assert_fails(second, Code::FailedPrecondition, "being moved or restored");
         lab.stop("a").await;
         assert_fails(lab.start("a").await, Code::FailedPrecondition, "being moved or restored");
+        let clone = Record { source: Some(Source::Volume("a".to_owned())), ..volume("b", DATA, Format::Ext4, 16) };
+        assert_fails(lab.driver.create(clone).await, Code::FailedPrecondition, "being moved or restored");
         let sealed = false;
         lab.driver.update(Kind::Volume, "a", move |record| Record { sealed, ..record.clone() }).await.unwrap();
         lab.start("a").await.unwrap();
