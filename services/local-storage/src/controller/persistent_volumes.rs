@@ -75,6 +75,9 @@ pub fn reconcile(plan: &mut Plan<'_>, volume: &PersistentVolume) {
     let had_claim = volume.spec.claim_ref.is_some();
     // A volume that an administrator has created by hand lacks this annotation, and its data is never deleted here.
     let is_provisioned = volume.metadata.annotation(PROVISIONED_BY).is_some();
+    if is_provisioned && local.as_ref().is_some_and(|local| is_superseded(plan, volume, local)) && plan.delete(volume) {
+        return;
+    }
     if volume.is_unclaimed() {
         if is_provisioned && volume.has_delete_policy() && (had_claim || volume.metadata.is_terminating()) {
             return delete_with_data(plan, volume, local.as_deref());
@@ -86,6 +89,17 @@ pub fn reconcile(plan: &mut Plan<'_>, volume: &PersistentVolume) {
     if volume.is_provisioned_on_nfs() {
         nfs::record_binding(plan, volume);
     }
+}
+
+/// Returns true for a released PersistentVolume whose data is now bound through another one. If an administrator made
+/// it available again, a second claim would share the data.
+fn is_superseded(plan: &mut Plan<'_>, volume: &PersistentVolume, local: &LocalVolume) -> bool {
+    let Some(recorded) = local.spec.persistent_volume_name.as_deref().filter(|name| *name != volume.name()) else {
+        return false;
+    };
+    let is_bound = |other: &PersistentVolume| other.status.phase == "Bound" && other.is_backed_by(local.name());
+    volume.status.phase == "Released"
+        && plan.get::<PersistentVolume>("", recorded).is_some_and(|other| is_bound(&other))
 }
 
 /// Takes the next step of the reclaim policy Delete.

@@ -581,6 +581,16 @@ fn a_deletion_that_was_undone_does_not_run_again() {
 }
 
 #[test]
+fn a_retained_volume_that_is_bound_again_has_only_one_persistent_volume() {
+    run_scenario("Retain", async |world| {
+        let mut app = App::start(world).await;
+        delete_and_undelete(&mut app).await;
+        app.assert_is_healthy();
+        assert_eq!(world.names::<PersistentVolume>().len(), 1);
+    });
+}
+
+#[test]
 fn deleting_the_definition_erases_nothing() {
     run_scenario("Retain", async |world| {
         let mut app = App::start(world).await;
