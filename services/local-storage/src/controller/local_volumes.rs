@@ -49,6 +49,15 @@ fn reconcile_provisioned_volume(plan: &mut Plan<'_>, local: &LocalVolume) {
             erase(plan, local);
             return;
         }
+        // A deletion that stayed pending would erase the data as soon as a restore sets the volume aside. Without its
+        // object, the node reports the volume, and it gets a new one.
+        let is_in_use = bound_claim.is_some_and(|claim| !claim.metadata.is_terminating());
+        if is_in_use && !spec.sealed && local.is_available() && local.status.ownership.is_some() {
+            let message = format!("is not deleted, because the claim {} has it", spec.claim_ref);
+            plan.inform(local.identity(), "VolumeInUse", message);
+            plan.remove_finalizers(local, &[FINALIZER]);
+            return;
+        }
         let message = format!("is erased only together with PersistentVolume {volume_name}");
         plan.warn(local.identity(), "VolumeInUse", message);
     }

@@ -591,6 +591,19 @@ fn a_retained_volume_that_is_bound_again_has_only_one_persistent_volume() {
 }
 
 #[test]
+fn deleting_the_object_of_a_bound_volume_has_no_later_effect() {
+    run_scenario("Delete", async |world| {
+        let mut app = App::start(world).await;
+        world.cluster.delete(LocalVolume::RESOURCE, "", &world.bound_volume(SHOP).unwrap());
+        world.settle().await;
+        app.assert_is_healthy();
+        app.start_restore("b");
+        world.settle().await;
+        assert_eq!(app.newest().len(), 1, "{}", app.describe());
+    });
+}
+
+#[test]
 fn deleting_the_definition_erases_nothing() {
     run_scenario("Retain", async |world| {
         let mut app = App::start(world).await;

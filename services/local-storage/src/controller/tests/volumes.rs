@@ -155,6 +155,7 @@ fn retained_data_stays_usable_if_the_claim_is_deleted_during_or_after_a_move() {
                 let is_moved = || world.bound_volume(SHOP).as_deref() == Some("new");
                 world.cluster.wait_until("the volume has moved", is_moved).await;
                 world.cluster.delete(LocalVolume::RESOURCE, "", "new");
+                world.settle().await;
             }
             world.run_for_a_while().await;
             world.delete_claim();

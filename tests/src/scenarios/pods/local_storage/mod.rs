@@ -154,8 +154,12 @@ fn first_day(lab: &Lab<'_>) -> Result<()> {
         ensure!(refused.contains("Forbidden"), "{request}: {refused}");
     }
     // Nor does deleting the object erase a volume that a claim has.
-    lab.0.kubectl("delete localvolumes --all --wait=false")?;
-    lab.event("VolumeInUse", local.trim().rsplit('/').next().unwrap_or_default(), "only together with")?;
+    lab.0.kubectl("delete localvolumes --all --timeout=60s")?;
+    lab.until("a new object", || {
+        let spec = &lab.0.get(local.trim())?["spec"];
+        ensure!(spec["recovered"] != true && spec["sealed"] != true, "{spec}");
+        Ok(())
+    })?;
     lab.expect("second", "/data/file", "kept")
 }
 
