@@ -185,7 +185,9 @@ fn bind(plan: &mut Plan<'_>, local: &LocalVolume, claim: &Claim) {
 pub fn has_rival(plan: &mut Plan<'_>, claim: &Claim, bound: &LocalVolume) -> bool {
     for cached in waiting_volumes(plan, claim) {
         // Reading the volume through the plan causes another reconciliation when its node reports its age.
-        if let Some(rival) = plan.get::<LocalVolume>("", cached.name()).filter(|waiting| is_rival(waiting, bound)) {
+        if let Some(rival) =
+            plan.get::<LocalVolume>("", cached.name()).filter(|waiting| is_rival(waiting, claim, bound))
+        {
             plan.warn(claim.identity(), "VolumeOutdated", rival.disagreement().unwrap_or_default());
             return true;
         }
@@ -193,15 +195,17 @@ pub fn has_rival(plan: &mut Plan<'_>, claim: &Claim, bound: &LocalVolume) -> boo
     false
 }
 
-/// Decides about a volume that waits for a claim with the name of `bound`'s.
+/// Decides about a volume that waits for a claim with the name of `claim`, which has the volume `bound`.
 ///
 /// It has served that very claim if the claim's volume was replaced while its node was down. It has served a later
 /// claim if the claim was deleted and created again, and its volume was retained. The volume of an earlier claim, which
 /// a node brings back after a long repair, must not stop the application.
-fn is_rival(waiting: &LocalVolume, bound: &LocalVolume) -> bool {
+fn is_rival(waiting: &LocalVolume, claim: &Claim, bound: &LocalVolume) -> bool {
     let created = |volume: &LocalVolume| volume.status.created.as_ref()?.parse::<Timestamp>().ok();
     let is_older = created(waiting).zip(created(bound)).is_some_and(|(waiting, bound)| waiting < bound);
-    let may_be_newer = waiting.spec.claim_ref.uid == bound.spec.claim_ref.uid || !is_older;
+    // An older volume whose object has been there all along waits because it was bound again after the snapshot.
+    let has_returned = is_older && waiting.metadata.creation_timestamp > claim.metadata.creation_timestamp;
+    let may_be_newer = waiting.spec.claim_ref.uid == claim.uid() || !has_returned;
     may_be_newer && waiting.spec.generation > 0 && waiting.spec.replaced_by.is_none()
 }
 

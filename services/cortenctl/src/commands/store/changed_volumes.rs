@@ -52,9 +52,10 @@ fn describe(volume: &Volume, since: Timestamp) -> Option<String> {
     let has_new_generation = is_later(&record.generation_time);
     let is_deleted = !volume.deletion_time.is_empty();
     let change = match &record.replaced_by {
-        // The volume is newer than the snapshot, but it is already deleted or has no claim, so it will not have to
-        // be bound after the restore.
-        _ if is_new && (is_deleted || record.released) => return None,
+        // The volume is newer than the snapshot, but it is already deleted or replaced, so it will not have to be
+        // bound after the restore.
+        successor if is_new && (is_deleted || (record.released && successor.is_some())) => return None,
+        _ if is_new && record.released => "was created and released since, and will stay without a claim".to_owned(),
         _ if is_new => "was created since, and will have to be bound to its claim".to_owned(),
         Some(successor) if has_new_generation => format!("was replaced since by {successor}, and no pod will get it"),
         _ if is_later(&volume.deletion_time) => "was deleted since, and will stay in the trash".to_owned(),
@@ -83,6 +84,7 @@ mod tests {
             (json!({"created": before}), before, None),
             (json!({"created": after}), after, None),
             (json!({"created": after}), "", Some("was created since")),
+            (json!({"created": after, "released": true}), "", Some("created and released since")),
             (json!({"created": before}), after, Some("was deleted since")),
             (
                 json!({"created": before, "generationTime": after, "replacedBy": "b"}),

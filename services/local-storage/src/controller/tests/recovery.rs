@@ -323,6 +323,22 @@ fn no_pod_gets_the_retained_volume_of_an_earlier_claim() {
 }
 
 #[test]
+fn no_pod_gets_a_volume_that_was_given_up_for_an_older_one() {
+    run_scenario("Retain", async |world| {
+        let mut app = App::start(world).await;
+        let original = app.newest().remove(0).record.id;
+        app.start_over().await;
+        let snapshot = world.cluster.snapshot();
+        world.delete_claim();
+        world.settle().await;
+        app.undelete(&original).await;
+        app.restore_store(&snapshot);
+        world.settle().await;
+        assert!(app.mountable().is_none(), "{}", app.describe());
+    });
+}
+
+#[test]
 fn the_volume_of_an_earlier_claim_does_not_stop_the_application() {
     run_scenario("Delete", async |world| {
         let mut app = App::start(world).await;
