@@ -37,8 +37,7 @@ pub fn reset(context: &Context, worker: &Node) -> Result<()> {
 }
 
 pub fn restore(context: &Context, worker: &Node, backed_up: u64) -> Result<()> {
-    // With the Node goes the last machine that could report the volume, so the control plane has to.
-    context.kubectl(&format!("delete node {}", worker.name))?;
+    // The reset has deleted the worker's Node, so only the control plane can still report the volume.
     ensure_asks_about_claim(context, &["remove-worker", &worker.name])?;
     health::expect(context, "volumes", "Warning", &format!("`cortenctl volumes restore default/{CLAIM}"))?;
     let node = &context.node().name;
