@@ -45,7 +45,12 @@ pub fn restore(context: &Context, worker: &Node, backed_up: u64) -> Result<()> {
     database::verify(context, POD, backed_up)?;
     let found = context.kubectl(&format!("get pod {POD} -o jsonpath={{.spec.nodeName}}"))?;
     ensure!(found == *node, "{POD} runs on {found}");
-    health::expect(context, "volumes", "OK", "volumes have a backup")
+    // The worker had a second claim, which stays unreachable.
+    volumes::wait(context, "a warning about the other claim alone", || {
+        let line = context.health_check(context.node(), "volumes");
+        ensure!(line.contains("default/notes is unreachable") && !line.contains(CLAIM), "{line}");
+        Ok(())
+    })
 }
 
 /// Runs a command without confirming it, and expects that it has named the claim.
