@@ -119,7 +119,9 @@ fn erase<T: LocalData>(plan: &mut Plan<'_>, local: &T) {
     // The data must stay while a volume or a snapshot is still being copied from it.
     let key = indexes::unfinished_copies_of(T::KIND, local.name());
     let volume_copies = plan.by_index::<LocalVolume>("", &key);
-    let snapshot_copies = plan.by_index::<LocalSnapshot>("", &key);
+    let mut snapshot_copies = plan.by_index::<LocalSnapshot>("", &key);
+    // The node refuses to copy a sealed volume, so a snapshot that has failed would never finish.
+    snapshot_copies.retain(|copy| !local.spec().sealed || copy.status.problem.is_none());
     if let Some(message) = describe_first_copy(&volume_copies).or_else(|| describe_first_copy(&snapshot_copies)) {
         plan.warn(local.identity(), "VolumeInUse", message);
         return;

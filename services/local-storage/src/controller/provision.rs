@@ -176,9 +176,16 @@ fn handle_problem(plan: &mut Plan<'_>, local: &LocalVolume, claim: &Claim, probl
     // shares a pod with a copy on this node.
     let is_tied_to_node = matches!(local.spec.source, Some(Source::Volume(_) | Source::Snapshot(_)))
         || colocation::required_node(plan, claim) == Ok(Some(local.spec.node_name.clone()));
-    // If the data was lost, deleting the LocalVolume causes a new one to be created. If the node lacks space, another
-    // node is chosen.
-    if problem.reason == Reason::Lost {
+    // A sealed volume cannot be copied, and the source claim is about to get another one.
+    let has_lost_source = match &local.spec.source {
+        Some(Source::Volume(id)) if local.status.created.is_none() => {
+            plan.get::<LocalVolume>("", id).is_none_or(|source| source.spec.sealed)
+        }
+        _ => false,
+    };
+    // If the data or its source was lost, deleting the LocalVolume causes a new one to be created. If the node lacks
+    // space, another node is chosen.
+    if problem.reason == Reason::Lost || has_lost_source {
         plan.delete(local);
     } else if problem.reason == Reason::NoRoom
         && !is_tied_to_node

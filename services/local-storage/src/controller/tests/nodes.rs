@@ -128,6 +128,10 @@ impl Disks {
     /// Carries out the next step that the real agent would take for `local`. Returns true if another step may follow.
     fn take_step<T: LocalData>(&mut self, local: &T, status: &mut Status) -> bool {
         let (id, spec) = (local.name(), local.spec());
+        let is_source_sealed = match &spec.source {
+            Some(Source::Volume(source)) => self.data.get(source).is_some_and(|data| data.record.sealed),
+            _ => false,
+        };
         let data = self.data.get_mut(id).filter(|data| data.node == spec.node_name);
         let step = match &data {
             Some(Data { record, is_in_trash: true, .. }) => {
@@ -139,6 +143,9 @@ impl Disks {
         match (step, data) {
             (Step::Create, _) if spec.node_name == self.full_node => {
                 status.problem = Some(Problem { reason: Reason::NoRoom, message: "full".to_owned() });
+            }
+            (Step::Create, _) if is_source_sealed => {
+                status.problem = Some(Problem { reason: Reason::Failed, message: "sealed".to_owned() });
             }
             (Step::Create, _) => self.create(local),
             (Step::Update, Some(data)) => data.record = plan::updated_record(spec, status, &data.record),

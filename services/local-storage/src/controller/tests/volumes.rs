@@ -12,7 +12,7 @@
 use api_types::Object as _;
 use node_services::budget;
 use serde_json::{Value, json};
-use storage_api::{FINALIZER, LocalVolume};
+use storage_api::{FINALIZER, LocalSnapshot, LocalVolume};
 
 use super::world::{BACKUP, CLAIM, CLASS, OTHER, QUIET, SHOP, World, run_scenario};
 use crate::controller::kinds::{Claim, Namespace, Node, PersistentVolume, StorageClass};
@@ -62,6 +62,24 @@ fn a_node_without_space_gives_the_claim_back_to_the_scheduler() {
         assert_eq!(world.cluster.get::<Claim>(SHOP, CLAIM).unwrap().selected_node(), None);
         assert_eq!(world.names::<LocalVolume>(), [""; 0]);
         assert!(world.has_event("ProvisioningFailed"));
+    });
+}
+
+#[test]
+fn copies_that_a_move_has_overtaken_do_not_hold_up_its_end() {
+    run_scenario("Delete", async |world| {
+        let old = world.create_bound_claim(SHOP).await;
+        world.disks.lock().full_node = "a";
+        let mut clone = super::world::claim(SHOP, "clone");
+        clone["spec"]["dataSource"] = json!({"kind": Claim::RESOURCE.kind, "name": CLAIM});
+        world.cluster.create(Claim::RESOURCE, clone);
+        let spec = json!({"nodeName": "a", "source": {"volume": old}});
+        world.cluster.create(LocalSnapshot::RESOURCE, json!({"metadata": {"name": "pending"}, "spec": spec}));
+        world.settle().await;
+        world.start_replacement(MOVE);
+        world.settle().await;
+        assert!(!world.names::<LocalVolume>().contains(&old));
+        assert_ne!(world.cluster.get::<Claim>(SHOP, "clone").unwrap().spec.volume_name, "");
     });
 }
 
