@@ -179,7 +179,10 @@ impl Agent {
             status.format = Some(record.layout.format);
             status.bytes = record.bytes;
             status.backup = self.backups.observe(&self.driver, spec, &record);
-            status.still_mounted = record.sealed && self.is_mounted(&key.name).await;
+            // If the mounts cannot be read, the last known state decides.
+            let was_staged = |_| self.driver.is_in_use(&key.name);
+            status.still_mounted =
+                record.sealed && self.driver.is_published(&key.name).await.unwrap_or_else(was_staged);
             status.created = Some(record.created);
         } else {
             status.still_mounted = false;
@@ -198,12 +201,6 @@ impl Agent {
             }
             Some(problem) => Err(Error::Object(problem.message)),
         }
-    }
-
-    async fn is_mounted(&self, id: &str) -> bool {
-        // If the mount table cannot be read, the last known state stays in force.
-        let _ = self.driver.refresh_usage(id).await;
-        self.driver.is_in_use(id)
     }
 
     /// Calls [`Agent::apply_spec`] while holding the object's [`CopySlot`]. Returns `None` if the slot is busy, or if

@@ -13,7 +13,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use linux::mount::{self, MsFlags};
+use linux::mount::{self, Mounted, MsFlags};
 use linux::{filesystem, loopdev};
 use nix::errno::Errno;
 use nix::sys::statvfs::{FsFlags, Statvfs, statvfs};
@@ -30,6 +30,8 @@ use super::{Driver, fault};
 /// The number of bytes by which an ext4 file system may be smaller than its image, because ext4 omits a last block
 /// group that is too small for its own tables.
 const EXT4_SLACK_BYTES: u64 = 16 << 20;
+/// The last component of the path at which the kubelet stages a file system.
+const STAGING_DIR: &str = "globalmount";
 
 /// The way in which a pod wants to use a volume.
 #[derive(Clone, Debug, Default)]
@@ -148,6 +150,13 @@ impl Driver {
             Ok(())
         })
         .await
+    }
+
+    /// Returns true if a pod has the volume mounted. A staging mount alone does not count: the kubelet keeps it for a
+    /// pod that waits for a sealed volume, but that pod cannot get at the data.
+    pub async fn is_published(self: &Arc<Self>, id: &str) -> Result<bool, Error> {
+        let is_staging = |mount: &Mounted| mount.target.ends_with(STAGING_DIR);
+        self.with_volume(id, move |_, volume| Ok(!volume.usage()?.mounts.iter().all(is_staging))).await
     }
 
     fn update_staged_flag(&self, volume: &Volume) {

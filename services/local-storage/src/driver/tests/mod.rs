@@ -194,6 +194,9 @@ fn a_sealed_volume_gets_no_new_mounts_or_copies_even_after_a_restart() {
         lab.start("a").await.unwrap();
         let second = lab.driver.publish("a", lab.staging("a"), lab.target("b"), Access::default()).await;
         assert_fails(second, Code::FailedPrecondition, "being moved or restored");
+        assert!(lab.driver.is_published("a").await.unwrap());
+        lab.driver.unpublish("a", lab.target("a")).await.unwrap();
+        assert!(lab.driver.is_in_use("a") && !lab.driver.is_published("a").await.unwrap());
         lab.stop("a").await;
         assert_fails(lab.start("a").await, Code::FailedPrecondition, "being moved or restored");
         let clone = Record { source: Some(Source::Volume("a".to_owned())), ..volume("b", DATA, Format::Ext4, 16) };
