@@ -16,7 +16,7 @@ use controller::crd::CustomResourceDefinition;
 use jiff::Timestamp;
 use serde_json::json;
 use storage_api::{
-    FINALIZER, Kind, Layout, LocalData, LocalSnapshot, LocalVolume, Orphan, Ownership, Spec, StorageNode,
+    FINALIZER, Kind, Layout, LocalData, LocalSnapshot, LocalVolume, Orphan, Ownership, Source, Spec, StorageNode,
 };
 
 use super::kinds::{Cached, Claim, Node, PersistentVolume, StorageClass};
@@ -204,8 +204,11 @@ fn is_rival(waiting: &LocalVolume, claim: &Claim, bound: &LocalVolume) -> bool {
     let created = |volume: &LocalVolume| volume.status.created.as_ref()?.parse::<Timestamp>().ok();
     let is_older = created(waiting).zip(created(bound)).is_some_and(|(waiting, bound)| waiting < bound);
     // An older volume whose object has been there all along waits because it was bound again after the snapshot.
-    let has_returned = is_older && waiting.metadata.creation_timestamp > claim.metadata.creation_timestamp;
-    let may_be_newer = waiting.spec.claim_ref.uid == claim.uid() || !has_returned;
+    let has_returned = waiting.metadata.creation_timestamp > claim.metadata.creation_timestamp;
+    // Whoever restores a backup into a new claim has chosen that over the volumes of earlier claims.
+    let is_restored = matches!(bound.spec.source, Some(Source::Backup(_)));
+    let is_superseded = is_older && (has_returned || is_restored);
+    let may_be_newer = waiting.spec.claim_ref.uid == claim.uid() || !is_superseded;
     may_be_newer && waiting.spec.generation > 0 && waiting.spec.replaced_by.is_none()
 }
 

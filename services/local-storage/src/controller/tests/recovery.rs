@@ -498,6 +498,21 @@ fn a_claim_gets_no_empty_volume_beside_its_data() {
 }
 
 #[test]
+fn a_backup_can_be_restored_beside_a_recovered_volume() {
+    run_scenario("Delete", async |world| {
+        let snapshot = world.cluster.snapshot();
+        let app = App::start(world).await;
+        app.restore_store(&snapshot);
+        world.settle().await;
+        let mut claim = super::world::claim(SHOP, CLAIM);
+        claim["metadata"]["annotations"][storage_api::RESTORE_ANNOTATION] = BACKUP.into();
+        world.cluster.create(Claim::RESOURCE, claim);
+        world.settle().await;
+        assert!(app.mountable().is_some() && app.warnings().len() == 1, "{}", app.describe());
+    });
+}
+
+#[test]
 fn a_recovered_volume_is_not_backed_up_once_it_is_set_aside() {
     run_scenario("Delete", async |world| {
         let snapshot = world.cluster.snapshot();
