@@ -19,6 +19,9 @@ use super::{backups, indexes, persistent_volumes, provision, recovery, replace};
 /// data.
 const ERASE_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 
+/// How long the deletion of a volume that a claim uses stays pending. Whoever deletes both means it, in either order.
+const UNDO_DELAY: Duration = Duration::from_secs(5);
+
 pub fn reconcile_volume(plan: &mut Plan<'_>, local: &LocalVolume) {
     if plan.add_finalizers(local, &[FINALIZER]) || recovery::cancel_deletion(plan, local) {
         return;
@@ -52,7 +55,8 @@ fn reconcile_provisioned_volume(plan: &mut Plan<'_>, local: &LocalVolume) {
         // A deletion that stayed pending would erase the data as soon as a restore sets the volume aside. Without its
         // object, the node reports the volume, and it gets a new one.
         let is_in_use = bound_claim.is_some_and(|claim| !claim.metadata.is_terminating());
-        if is_in_use && !spec.sealed && local.is_available() && local.status.ownership.is_some() {
+        let can_be_reported = !spec.sealed && local.is_available() && local.status.ownership.is_some();
+        if is_in_use && can_be_reported && plan.has_elapsed(UNDO_DELAY, local.metadata.deletion_timestamp) {
             let message = format!("is not deleted, because the claim {} has it", spec.claim_ref);
             plan.inform(local.identity(), "VolumeInUse", message);
             plan.remove_finalizers(local, &[FINALIZER]);
