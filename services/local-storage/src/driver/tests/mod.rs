@@ -240,7 +240,7 @@ fn a_missing_disk_or_record_is_not_taken_for_a_deletion() {
         // Nothing was written to the empty mount point. Once the disk is back, `a` works again and `b` does not exist.
         assert_eq!(shell(&lab.root, "ls -A var/mnt/old; mount --move away var/mnt/old"), "");
         lab.start("a").await.unwrap();
-        assert_fails(lab.start("b").await, Code::NotFound, "`cortenctl volumes restore`");
+        assert_fails(lab.start("b").await, Code::NotFound, "`cortenctl health`");
         assert_fails(
             lab.driver.create(volume("b", "no", Format::Ext4, 1)).await,
             Code::ResourceExhausted,
