@@ -155,13 +155,14 @@ fn objects(heading: &[&str], rows: &[Vec<String>]) -> Value {
         }
         key
     };
-    // A cell with leading zeroes, such as a serial number, stays a string.
-    let value = |cell: &str| match cell.parse::<u64>() {
-        Ok(number) if number.to_string() == cell => Value::from(number),
+    // A cell with leading zeroes, such as a serial number, stays a string. So does a name: runc, for example, runs as
+    // the number of a file descriptor for a moment.
+    let value = |column: &str, cell: &str| match cell.parse::<u64>() {
+        Ok(number) if number.to_string() == cell && !["NAME", "NODE"].contains(&column) => Value::from(number),
         _ => Value::from(cell),
     };
     let object = |row: &Vec<String>| {
-        let fields = heading.iter().zip(row).map(|(name, cell)| (camel_case(name), value(cell)));
+        let fields = heading.iter().zip(row).map(|(name, cell)| (camel_case(name), value(name, cell)));
         Value::Object(fields.collect())
     };
     rows.iter().map(object).collect()
@@ -264,6 +265,12 @@ mod tests {
             render(&["NAME", "STATE"], &rows),
             "NAME             STATE\nstore            Running\nkube-apiserver\n"
         );
+    }
+
+    #[test]
+    fn a_name_stays_a_string_even_if_it_is_a_number() {
+        let rows = [vec!["6".to_owned(); 3]];
+        assert_eq!(objects(&["NODE", "NAME", "PID"], &rows), serde_json::json!([{"node": "6", "name": "6", "pid": 6}]));
     }
 
     #[test]
