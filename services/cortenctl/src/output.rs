@@ -155,8 +155,8 @@ fn objects(heading: &[&str], rows: &[Vec<String>]) -> Value {
         }
         key
     };
-    // A cell with leading zeroes, such as a serial number, stays a string. So does a name: runc, for example, runs as
-    // the number of a file descriptor for a moment.
+    // A cell with leading zeroes, such as a serial number, stays a string. So does a name, since a process or a node
+    // can have a name that consists of digits.
     let value = |column: &str, cell: &str| match cell.parse::<u64>() {
         Ok(number) if number.to_string() == cell && !["NAME", "NODE"].contains(&column) => Value::from(number),
         _ => Value::from(cell),

@@ -19,7 +19,8 @@ use super::{backups, indexes, persistent_volumes, provision, recovery, replace};
 /// data.
 const ERASE_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// How long the deletion of a volume that a claim uses stays pending. Whoever deletes both means it, in either order.
+/// How long the controller waits before it undoes the deletion of a bound LocalVolume. If the claim is deleted in that
+/// time too, the volume is deleted as usual.
 const UNDO_DELAY: Duration = Duration::from_secs(5);
 
 pub fn reconcile_volume(plan: &mut Plan<'_>, local: &LocalVolume) {

@@ -205,7 +205,8 @@ fn is_rival(waiting: &LocalVolume, claim: &Claim, bound: &LocalVolume) -> bool {
     let is_older = created(waiting).zip(created(bound)).is_some_and(|(waiting, bound)| waiting < bound);
     // An older volume whose object has been there all along waits because it was bound again after the snapshot.
     let has_returned = waiting.metadata.creation_timestamp > claim.metadata.creation_timestamp;
-    // Whoever restores a backup into a new claim has chosen that over the volumes of earlier claims.
+    // Whoever restores a backup into a new claim has chosen that over the volumes of earlier claims. A volume that has
+    // been moved has a backup as its source too, and cannot be told apart here.
     let is_restored = matches!(bound.spec.source, Some(Source::Backup(_)));
     let is_superseded = is_older && (has_returned || is_restored);
     let may_be_newer = waiting.spec.claim_ref.uid == claim.uid() || !is_superseded;

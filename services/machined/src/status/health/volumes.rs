@@ -40,7 +40,8 @@ pub(super) async fn check(machine: &Machine, running: &Running) -> Option<Verdic
     evaluate(found)
 }
 
-/// Returns `None` on a worker, and if the API server does not answer, which the check `kube-apiserver` reports.
+/// Returns `None` on a worker, and if the lookup fails or times out. The check `kube-apiserver` reports an API server
+/// that is down, and a volume's own node reports a LocalVolume that cannot be read.
 async fn volumes_without_node(machine: &Machine, running: &Running) -> Option<Vec<String>> {
     let Role::ControlPlane(_) = &running.config.role else { return None };
     let api = Client::from_kubeconfig(&machine.paths.at(KUBECONFIG)).ok()?;
