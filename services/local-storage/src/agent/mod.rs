@@ -247,8 +247,13 @@ impl Agent {
             match next_step(&self.driver, key, spec, status).await {
                 Step::Create => {
                     let Spec { claim_ref, layout, bytes, source, .. } = spec.clone();
-                    let wanted =
+                    let mut wanted =
                         Record { id: id.to_owned(), kind, claim_ref, layout, bytes, source, ..Record::default() };
+                    if kind == Kind::Volume {
+                        // Recording these afterwards would make the pod wait for another synced write.
+                        wanted.claim_template.clone_from(&spec.claim_template);
+                        wanted.cluster_uid.clone_from(&spec.cluster_uid);
+                    }
                     self.driver.create(wanted).await.map_err(to_problem)?;
                 }
                 Step::Update => {

@@ -46,11 +46,13 @@ pub fn plan(wanted: &Record, source: Option<(&Layout, u64)>) -> Result<Record, E
         }
         (Kind::Snapshot, _) => return Err(Error::NoSource),
     };
-    let Record { id, kind, claim_ref, source, .. } = wanted.clone();
+    let Record { id, kind, claim_ref, claim_template, cluster_uid, source, .. } = wanted.clone();
     Ok(Record {
         id,
         kind,
         claim_ref,
+        claim_template,
+        cluster_uid,
         layout,
         bytes,
         source,
@@ -60,8 +62,9 @@ pub fn plan(wanted: &Record, source: Option<(&Layout, u64)>) -> Result<Record, E
 }
 
 impl Driver {
-    /// Creates a volume or snapshot from the fields `id`, `kind`, `claim_ref`, `layout`, `bytes` and `source` of
-    /// `wanted`. If the ID exists already, its record is returned without being compared with `wanted`.
+    /// Creates a volume or snapshot from the fields `id`, `kind`, `claim_ref`, `claim_template`, `cluster_uid`,
+    /// `layout`, `bytes` and `source` of `wanted`. If the ID exists already, its record is returned without being
+    /// compared with `wanted`.
     ///
     /// A clone is made on the disk that `layout` names, and a snapshot on the disk of its volume. Both keep the file
     /// system of their source, and also its size if `bytes` is 0.
@@ -230,6 +233,12 @@ impl Driver {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_first_record_has_the_origin_and_needs_no_second_write() {
+        let wanted = Record { bytes: 1 << 30, cluster_uid: Some("a".to_owned()), ..Record::default() };
+        assert_eq!(plan(&wanted, None).unwrap().cluster_uid, wanted.cluster_uid);
+    }
 
     #[test]
     fn a_copy_keeps_the_file_system_of_its_source() {
