@@ -28,6 +28,8 @@ const SNAPSHOTS: usize = 3;
 /// How long writes are measured before each snapshot, as a baseline.
 const QUIET: Duration = Duration::from_secs(2);
 const BACKUP_MIB: usize = 512;
+/// This file exists if the kernel supports quotas on XFS.
+const XFS_QUOTA_STATISTICS: &str = "/proc/fs/xfs/xqmstat";
 
 /// Measures the longest write before and during snapshots of a volume that holds `gibibytes` of data.
 pub fn stall(context: &Context, gibibytes: usize) -> Result<()> {
@@ -52,6 +54,9 @@ pub fn stall(context: &Context, gibibytes: usize) -> Result<()> {
     println!("synced writes of random pages to a volume of 10 GiB with {gibibytes} GiB of data");
     println!("  the longest, in ms: {quiet:.1?} before the snapshots, {during:.1?} during them");
     line("longest during a snapshot, ms", during.into_iter().fold(0.0, f64::max), TARGET_STALL_MILLISECONDS);
+    if !Path::new(XFS_QUOTA_STATISTICS).exists() {
+        println!("  warning: this kernel lacks XFS quotas, so each snapshot was a full copy, unlike on a server");
+    }
     Ok(())
 }
 
