@@ -13,6 +13,7 @@ mod console;
 mod control;
 mod disks;
 mod emulation;
+mod freeze;
 mod host_paths;
 mod hostfiles;
 mod logs;
@@ -41,6 +42,7 @@ use std::os::fd::AsFd;
 use supervisor::{Action, Event, Supervisor};
 
 const VERSION: &str = concat!("init ", env!("CORTEN_VERSION"));
+const MACHINED: &str = "machined";
 
 /// Milliseconds since the kernel started.
 fn now_ms() -> u64 {
@@ -174,9 +176,14 @@ impl Init {
         sources.extend(self.state.hotplug.iter().map(|monitor| (Source::Hotplug, monitor.as_fd())));
         sources.extend(self.control.clients().map(|(id, fd)| (Source::Client(id), fd)));
         sources.extend(self.children.iter().map(|(row, child)| (Source::Child(*row), child.as_fd())));
-        sources.extend(self.logs.iter().enumerate().map(|(row, log)| (Source::Log(row), log.as_fd())));
+        let mut deadline = self.supervisor.deadline();
+        if freeze::is_frozen() {
+            deadline = deadline.into_iter().chain([now_ms() + freeze::CHECK_INTERVAL_MS]).min();
+        } else {
+            sources.extend(self.logs.iter().enumerate().map(|(row, log)| (Source::Log(row), log.as_fd())));
+        }
         let mut fds: Vec<PollFd> = sources.iter().map(|(_, fd)| PollFd::new(*fd, PollFlags::POLLIN)).collect();
-        let timeout = match self.supervisor.deadline() {
+        let timeout = match deadline {
             Some(at) => {
                 PollTimeout::try_from(at.saturating_sub(now_ms()).saturating_add(1)).unwrap_or(PollTimeout::MAX)
             }
@@ -237,6 +244,9 @@ impl Init {
             Err(error) => error.to_string(),
         };
         self.children.remove(&row);
+        if SERVICES[row].name == MACHINED {
+            freeze::thaw(&mut self.state.console);
+        }
         self.on_log(row);
         self.handle(Event::Exited(row, status));
         // This child may have hidden exited orphans from waitid.
@@ -244,10 +254,13 @@ impl Init {
     }
 
     fn on_log(&mut self, row: usize) {
+        if freeze::is_frozen() {
+            return;
+        }
         let all = self.state.cmdline.echo_all;
         let spec = &SERVICES[row];
         // machined reports on the whole node, so its important lines also go to the console.
-        let is_machined = spec.name == "machined";
+        let is_machined = spec.name == MACHINED;
         let lines = self.logs[row].pump(|line| all || (is_machined && logs::is_important(line)));
         for line in lines {
             self.state.console.echo(spec.name, &line);

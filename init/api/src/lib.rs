@@ -22,6 +22,13 @@ pub const SERVICE_EVENTS: &str = "/run/service-events.log";
 /// Marker file that exists once the machine is shutting down. Lets a service tell a shutdown from its own restart.
 pub const ENDING: &str = "/run/corten/ending";
 
+/// Exists while machined keeps the file systems frozen for a hypervisor. It lists their mount points in the order in
+/// which they are frozen, each followed by a NUL byte.
+pub const FROZEN: &str = "/run/corten/frozen";
+
+/// Marker file that PID 1 leaves if it has thawed the file systems because machined has exited.
+pub const THAWED_BY_INIT: &str = "/run/corten/thawed-by-init";
+
 /// Marker file that asks the namespace driver to empty the node's data directory before the next boot.
 pub const RESET: &str = "/var/.reset";
 

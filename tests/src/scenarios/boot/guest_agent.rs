@@ -30,6 +30,8 @@ pub fn run(context: &Context) -> Result<()> {
         freeze(machine)?;
         println!("  a freeze that outlasts the watchdog's timeout, and is never ended");
         forgotten_freeze(machine)?;
+        println!("  machined is killed during a freeze");
+        crash_while_frozen(machine)?;
         println!("  a shutdown");
         shutdown(machine)
     })
@@ -92,6 +94,23 @@ fn forgotten_freeze(machine: &Context) -> Result<()> {
     ask(machine, "guest-fsfreeze-freeze")?;
     expect_status(machine, "frozen")?;
     machine.eventually("the machine's own thaw", || expect_status(machine, "thawed"))?;
+    contains(&ask(machine, "guest-fsfreeze-thaw")?.to_string(), "thawed early")?;
+    expect_writes(machine)?;
+    ensure!(machine.console().matches("init: boot done").count() == 1, "the machine was reset");
+    Ok(())
+}
+
+/// A pod kills machined after a delay, since no command can reach a frozen machine.
+fn crash_while_frozen(machine: &Context) -> Result<()> {
+    machine.prepare()?;
+    let container = json!({"name": "c", "image": "corten.local/test-web:v1",
+        "args": ["node", "strike", "machined", "30000", "0"], "securityContext": {"privileged": true, "runAsUser": 0}});
+    let spec = json!({"hostPID": true, "restartPolicy": "Never", "containers": [container]});
+    let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "killer"}, "spec": spec});
+    machine.eventually("the pod", || machine.apply(&pod.to_string()).map(drop))?;
+    machine.kubectl("wait --for=condition=Ready pod/killer --timeout=300s")?;
+    ask(machine, "guest-fsfreeze-freeze")?;
+    machine.eventually("the thaw", || contains(&machine.console(), "thawed, because machined has restarted"))?;
     contains(&ask(machine, "guest-fsfreeze-thaw")?.to_string(), "thawed early")?;
     expect_writes(machine)?;
     ensure!(machine.console().matches("init: boot done").count() == 1, "the machine was reset");

@@ -1,14 +1,16 @@
 //! Freezes the machine's file systems for a snapshot by the hypervisor, and thaws them.
 //!
-//! While they are frozen, everything that writes to a disk waits. That includes PID 1, which writes the services' logs,
-//! and so in the end everything that logs. Nothing may therefore be logged here until the thaw.
+//! While they are frozen, everything that writes to a disk waits. PID 1 does not read the services' logs meanwhile, so
+//! in the end everything that logs waits too. Nothing may therefore be logged here until the thaw.
 
 use std::collections::BTreeSet;
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use daemon::fs::WriteOptions;
+use init_api::{FROZEN, THAWED_BY_INIT};
 use linux::filesystem;
 use linux::mount::{self, Mounted};
 use nix::errno::Errno;
@@ -20,8 +22,6 @@ use crate::machine::{Machine, TrialBoot};
 
 /// The longest freeze. Without a limit, a hypervisor that forgets the thaw would stop the machine for good.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// Lists the mount points during a freeze, so that the next machined can thaw them if this one is killed.
-const MARKER: &str = "/run/corten/frozen.json";
 
 /// Thaws the file systems when it is dropped.
 pub(super) struct Freezer {
@@ -33,15 +33,17 @@ pub(super) struct Freezer {
 }
 
 impl Freezer {
-    /// Thaws what an earlier machined has left frozen.
+    /// Reports a freeze that PID 1 has ended because the previous machined had exited.
     pub(super) fn new(machine: Arc<Machine>) -> Self {
-        let marker = std::fs::read(machine.paths.at(MARKER)).unwrap_or_default();
-        let frozen: Vec<PathBuf> = serde_json::from_slice(&marker).unwrap_or_default();
-        let mut freezer = Self { machine, frozen, was_interrupted: false };
-        if !freezer.frozen.is_empty() {
-            freezer.interrupt("machined has restarted");
+        let marker = machine.paths.at(THAWED_BY_INIT);
+        let was_interrupted = marker.exists();
+        if was_interrupted {
+            machine.console_warn("guest agent: the file systems were thawed, because machined has restarted");
+            if let Err(error) = files::remove(&marker) {
+                tracing::warn!("guest agent: {error}");
+            }
         }
-        freezer
+        Self { machine, frozen: Vec::new(), was_interrupted }
     }
 
     pub(super) fn is_frozen(&self) -> bool {
@@ -58,8 +60,8 @@ impl Freezer {
             return Err(Error::failed("the machine is shutting down"));
         }
         let targets = mount_points(&mount::mounted().map_err(Error::failed)?);
-        let list = serde_json::to_vec(&targets).map_err(Error::failed)?;
-        files::replace(&self.machine.paths.at(MARKER), &list, WriteOptions::PRIVATE).map_err(Error::failed)?;
+        let list: Vec<u8> = targets.iter().flat_map(|target| [target.as_os_str().as_bytes(), b"\0"].concat()).collect();
+        files::replace(&self.machine.paths.at(FROZEN), &list, WriteOptions::PRIVATE).map_err(Error::failed)?;
         self.machine.events.record(Kind::Notice, "guest agent: freezing the file systems");
         self.machine.frozen_until.send_replace(Some(Instant::now() + TIMEOUT));
         self.was_interrupted = false;
@@ -115,7 +117,7 @@ impl Freezer {
             outcome = outcome.and(filesystem::thaw(&target).map_err(Error::failed));
         }
         self.machine.frozen_until.send_replace(None);
-        outcome.and(files::remove(&self.machine.paths.at(MARKER)).map_err(Error::failed)).map(|()| count)
+        outcome.and(files::remove(&self.machine.paths.at(FROZEN)).map_err(Error::failed)).map(|()| count)
     }
 }
 
