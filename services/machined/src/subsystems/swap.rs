@@ -80,20 +80,23 @@ fn set_up_blocking(wanted: Option<Swap>) -> Result<(), Error> {
     let Some(Swap { kind, bytes }) = wanted else { return Ok(()) };
     // The store must not wait for its pages, and the keys that the services hold must not reach a disk.
     Cgroup::new("system").forbid_swap()?;
-    let path = match kind {
+    match kind {
         SwapKind::File => {
-            allocate_file(bytes)?;
-            SWAP_FILE
+            let outcome = enable_file(bytes);
+            if outcome.is_err() {
+                // A file that is not used must not take up space.
+                files::remove(Path::new(SWAP_FILE))?;
+            }
+            outcome
         }
         SwapKind::Zram => {
             // The size can be set only once.
             if zram_bytes() != Some(bytes) {
                 fs::write(ZRAM_SIZE, bytes.to_string()).map_err(|error| FileError::new(Path::new(ZRAM_SIZE), error))?;
             }
-            ZRAM_DEVICE
+            Ok(linux::swap::enable(Path::new(ZRAM_DEVICE), bytes)?)
         }
-    };
-    Ok(linux::swap::enable(Path::new(path), bytes)?)
+    }
 }
 
 fn area_in_use() -> Option<Swap> {
@@ -115,21 +118,16 @@ fn zram_bytes() -> Option<u64> {
 }
 
 #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
-fn allocate_file(bytes: u64) -> Result<(), Error> {
+fn enable_file(bytes: u64) -> Result<(), Error> {
     let path = Path::new(SWAP_FILE);
     let data = nix::sys::statvfs::statvfs("/var").map_err(|errno| linux::Error::new("statvfs", "/var", errno))?;
     let [total, available] = [data.blocks(), data.blocks_available()].map(|blocks| blocks * data.fragment_size());
     let room = max_file_bytes(total, available, file_bytes());
-    let outcome = if bytes > room {
-        Err(Error::NoRoom { room })
-    } else {
-        linux::swap::allocate(path, bytes).map_err(Error::System)
-    };
-    if outcome.is_err() {
-        // A file that is not used must not take up space.
-        files::remove(path)?;
+    if bytes > room {
+        return Err(Error::NoRoom { room });
     }
-    outcome
+    linux::swap::allocate(path, bytes)?;
+    Ok(linux::swap::enable(path, bytes)?)
 }
 
 /// Returns the largest size for a swap file that now has `existing` bytes. A file may always keep its size, so that a
