@@ -43,7 +43,10 @@ pub(super) fn mount(directory: &Path) -> linux::Result<()> {
     mount::mount_dir("pstore", directory, "pstore", flags, None)
 }
 
-/// Reads the files that hold kernel logs. This call blocks the thread.
+/// Reads the files that the kernel has written when it panicked. This call blocks the thread.
+///
+/// After a fatal machine check, ERST also has a binary record of it. The dump has the same registers as text, so that
+/// record is only read in order to be deleted.
 pub(super) fn read(directory: &Path) -> Vec<Record> {
     let read_one = |entry: fs::DirEntry| {
         let written = entry.metadata().ok()?.modified().ok()?;
@@ -51,7 +54,8 @@ pub(super) fn read(directory: &Path) -> Vec<Record> {
         Some(Record { path: entry.path(), written, text })
     };
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("dmesg-")).filter_map(read_one).collect()
+    let is_of_panic = |name: &str| name.starts_with("dmesg-") || name.starts_with("mce-");
+    entries.filter(|entry| is_of_panic(&entry.file_name().to_string_lossy())).filter_map(read_one).collect()
 }
 
 /// Puts the dumps of panics together, oldest first. The dump of an oops is left out: the kernel panics after an oops,
@@ -145,12 +149,13 @@ mod tests {
     }
 
     #[test]
-    fn only_kernel_logs_are_read() {
+    fn only_the_files_of_panics_are_read() {
         let directory = tempfile::tempdir().unwrap();
-        for name in ["dmesg-erst-1", "mce-erst-2"] {
+        for name in ["dmesg-erst-1", "mce-erst-2", "pmsg-ramoops-0"] {
             fs::write(directory.path().join(name), name).unwrap();
         }
-        let texts: Vec<String> = read(directory.path()).into_iter().map(|record| record.text).collect();
-        assert_eq!(texts, ["dmesg-erst-1"]);
+        let mut texts: Vec<String> = read(directory.path()).into_iter().map(|record| record.text).collect();
+        texts.sort_unstable();
+        assert_eq!(texts, ["dmesg-erst-1", "mce-erst-2"]);
     }
 }
