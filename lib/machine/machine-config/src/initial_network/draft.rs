@@ -93,14 +93,27 @@ impl Draft {
         if !interfaces.is_empty() && !is_reachable {
             return Err("no interface gets an address".into());
         }
-        let domains: Vec<String> =
-            self.search_domains.iter().map(|name| name.trim_end_matches('.').to_ascii_lowercase()).collect();
+        self.drop_invalid_names();
         Ok(json!({
             "hostname": self.hostname,
             "nameservers": unique(&self.nameservers),
-            "searchDomains": unique(&domains),
+            "searchDomains": unique(&self.search_domains),
             "interfaces": interfaces,
         }))
+    }
+
+    /// A machine is reachable without a host name or search domains, so an invalid one must not cost it its address.
+    fn drop_invalid_names(&mut self) {
+        if let Some(Err(error)) = self.hostname.as_deref().map(|name| parse(name, values::host_and_domain)) {
+            self.warnings.push(format!("the host name is ignored: {error}"));
+            self.hostname = None;
+        }
+        for given in std::mem::take(&mut self.search_domains) {
+            match parse(&given.trim_end_matches('.').to_ascii_lowercase(), values::dns_name) {
+                Ok(domain) => self.search_domains.push(domain),
+                Err(error) => self.warnings.push(format!("a search domain is ignored: {error}")),
+            }
+        }
     }
 
     /// Settings that were written for another distribution name cards as systemd does, such as `ens3`. No card has

@@ -89,6 +89,18 @@ fn the_parts_of_kernel_arguments_that_are_not_followed_are_reported() {
 }
 
 #[test]
+fn an_invalid_name_does_not_cost_the_machine_its_address() {
+    let arguments = InitialNetwork::from_kernel_arguments("ip=192.0.2.5::192.0.2.1:24:db_1.example:eth0:none");
+    let warning = "the host name is ignored: \"db_1.example\" is not a DNS name";
+    assert_means(&arguments.unwrap().unwrap(), "interfaces: [{interface: eth0, STATIC}]", &[warning]);
+
+    let text = "{version: 2, ethernets: {eth0: {dhcp4: true, nameservers: {search: [a_b, Example.org.]}}}}";
+    let expected = "searchDomains: [example.org], interfaces: [{interface: eth0, dhcp: true}]";
+    let warning = "a search domain is ignored: \"a_b\" is not a DNS name";
+    assert_means(&InitialNetwork::from_no_cloud("file", text).unwrap().unwrap(), expected, &[warning]);
+}
+
+#[test]
 fn a_wrong_kernel_argument_is_named() {
     for (line, expected) in [
         ("ip=ibft", "kernel arguments: ip=ibft: \"ibft\" is not one of"),
