@@ -18,7 +18,7 @@ use crate::machine::Machine;
 
 pub(super) const WAITING: &str = "this machine's store may have lost writes with a disk of its mirror: it joins again \
                                   when the other members have a quorum, or after cortenctl store restore";
-/// How long a member that has possibly lost writes looks for a quorum before it keeps its data. Right after a boot, a
+/// How long a member that may have lost writes looks for a quorum before it keeps its data. Right after a boot, a
 /// switch port may not forward yet, and the other members may be electing a leader.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -53,10 +53,16 @@ fn decide(loss: WriteLoss, record: Option<&Record>, url: &str, views: &[View], w
     {
         return Recovery::Replace(own.id, via);
     }
-    // A mere possibility does not justify an outage, since every boot with a newly failed disk raises it. The only
-    // voter has no better copy to wait for.
-    let has_given_up = loss == WriteLoss::Possible && waited >= QUORUM_TIMEOUT;
-    if has_given_up || plan::is_last_voter(cluster.as_ref(), Some(record)) { Recovery::Keep } else { Recovery::Wait }
+    let has_timed_out = waited >= QUORUM_TIMEOUT;
+    let is_last_voter = plan::is_last_voter(cluster.as_ref(), Some(record));
+    let keeps_data = match loss {
+        // A mere possibility does not justify an outage, since every boot with a newly failed disk raises it.
+        WriteLoss::Possible => is_last_voter || has_timed_out,
+        // The only voter has no better copy to wait for. However, the record is as stale as the disk, so it does not
+        // know of members that have joined since. They get time to answer.
+        WriteLoss::Accepted => is_last_voter && has_timed_out,
+    };
+    if keeps_data { Recovery::Keep } else { Recovery::Wait }
 }
 
 /// Takes the next step. The caller must hold the lock `Membership::changes`.
@@ -145,10 +151,14 @@ mod tests {
     }
 
     #[test]
-    fn a_member_with_peers_does_not_keep_its_data_after_one_unanswered_survey() {
-        for (has_voting_peer, expected) in [(true, Recovery::Wait), (false, Recovery::Keep)] {
+    fn a_member_that_may_have_peers_does_not_keep_its_data_after_one_unanswered_survey() {
+        for (loss, has_voting_peer, expected) in [
+            (WriteLoss::Possible, true, Recovery::Wait),
+            (WriteLoss::Possible, false, Recovery::Keep),
+            (WriteLoss::Accepted, false, Recovery::Wait),
+        ] {
             let record = Record { cluster: 7, member: 2, has_voting_peer, ..Record::default() };
-            assert_eq!(decide(WriteLoss::Possible, Some(&record), &url(2), &[], Duration::ZERO), expected);
+            assert_eq!(decide(loss, Some(&record), &url(2), &[], Duration::ZERO), expected, "{loss:?}");
         }
     }
 }
