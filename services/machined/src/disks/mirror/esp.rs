@@ -76,7 +76,7 @@ fn copy_to_members(machine: &Machine) -> Result<(), Error> {
     let Some(source) = plan::data_disks(&disks).pop() else { return Ok(()) };
     // A machine that boots from the network has no ESP.
     let Some(table) = source.table().filter(|table| table.is_formatted(ESP)) else { return Ok(()) };
-    let report = |step: &str| tracing::info!("mirror: {step}");
+    let report = |step: &str| machine.console_info(&format!("mirror: {step}"));
     let from = Writer { paths, disk: &source.block, report: &report };
     // This reports a source that cannot boot, even if there is no other disk.
     drop(mount_source(&from, table)?);
@@ -123,19 +123,21 @@ pub(super) fn copy(from: &Writer<'_>, from_table: &Table, to: &Writer<'_>, to_ta
         to.install(to_table, &Uki::check(image)?, None)?;
         add_boot_entries_or_warn(to, &[from_table, &*to_table]);
     }
-    let is_equal = || -> Result<bool, Error> {
+    let compare = || -> Result<Changes, Error> {
         let target = mount_esp(to, to_table, "target", MsFlags::MS_RDONLY)?;
-        are_equal(source.path(), target.path()).map_err(Error::at(target.path()))
+        Changes::between(source.path(), target.path()).map_err(Error::at(target.path()))
     };
+    let changes = compare()?;
     // FAT has no journal, so it is mounted for writing only if there is something to write.
-    if is_equal()? {
+    if changes.is_empty() {
         return Ok(());
     }
+    (to.report)(&format!("copying the boot files to {}", to.disk.device));
     let target = mount_esp(to, to_table, "target", MsFlags::MS_NOATIME)?;
-    make_equal(source.path(), target.path()).map_err(Error::at(target.path()))?;
+    changes.apply(target.path()).map_err(Error::at(target.path()))?;
     // Unmounting drops the cached pages, so the comparison reads the disk.
     drop(target);
-    if is_equal()? { Ok(()) } else { Err(Error::ReadBack("the copy of the EFI system partition")) }
+    if compare()?.is_empty() { Ok(()) } else { Err(Error::ReadBack("the copy of the EFI system partition")) }
 }
 
 fn mount_source(disk: &Writer<'_>, table: &Table) -> Result<Mounted, Error> {
@@ -173,64 +175,96 @@ fn list(root: &Path) -> io::Result<Vec<String>> {
     Ok(found)
 }
 
-fn are_equal(source: &Path, target: &Path) -> io::Result<bool> {
-    let wanted = list(source)?;
-    for name in &wanted {
-        if !has_same_contents(&source.join(name), &target.join(name))? {
-            return Ok(false);
-        }
-    }
-    Ok(wanted.len() == list(target)?.len() && !target.join(bios::TRIAL).try_exists()?)
+/// The changes that make one ESP equal to another.
+///
+/// They hold everything that is needed from the source. The target cannot boot while it is changed, so a source disk
+/// that failed in that time would leave the machine without a boot loader.
+#[derive(Default)]
+struct Changes {
+    removed: Vec<String>,
+    /// The old and the new name of each file.
+    renamed: Vec<(String, String)>,
+    /// The name and the contents of each file. The loader is not among them.
+    written: Vec<(String, Vec<u8>)>,
+    loader: Vec<u8>,
+    is_loader_different: bool,
 }
 
-/// The loader is removed first and written last. Firmware goes on to the next disk if an ESP has no loader, but not if
-/// it has a loader without an image.
-fn make_equal(source: &Path, target: &Path) -> io::Result<()> {
-    let sync = || -> io::Result<()> { Ok(nix::unistd::syncfs(File::open(target)?)?) };
-    // A request for a trial stays behind if the BIOS has started the other disk instead. GRUB would follow it whenever
-    // this disk boots, even if its slot holds a failed or an older image by then.
-    daemon::fs::remove_if_exists(&target.join(bios::TRIAL))?;
-    fs::remove_file(target.join(LOADER))?;
-    sync()?;
-    let mut wanted = list(source)?;
-    wanted.retain(|name| !name.eq_ignore_ascii_case(LOADER));
-    let mut missing = Vec::new();
-    let mut surplus = list(target)?;
-    for name in wanted {
-        if has_same_contents(&source.join(&name), &target.join(&name))? {
-            surplus.retain(|other| !other.eq_ignore_ascii_case(&name));
-        } else {
-            missing.push(name);
-        }
-    }
-    // An image is renamed when its slot becomes good or spare, and then need not be copied again.
-    for old in surplus {
-        let mut new_name = None;
-        for (index, name) in missing.iter().enumerate() {
-            let is_free = Path::new(name).parent() == Path::new(&old).parent() && !target.join(name).exists();
-            if is_free && has_same_contents(&source.join(name), &target.join(&old))? {
-                new_name = Some(index);
+impl Changes {
+    fn between(source: &Path, target: &Path) -> io::Result<Changes> {
+        let is_same = |name: &str, other: &str| has_same_contents(&source.join(name), &target.join(other));
+        let is_loader = |name: &String| name.eq_ignore_ascii_case(LOADER);
+        let mut changes = Changes {
+            loader: fs::read(source.join(LOADER))?,
+            is_loader_different: !is_same(LOADER, LOADER)?,
+            ..Changes::default()
+        };
+        let mut surplus = list(target)?;
+        surplus.retain(|name| !is_loader(name));
+        let mut missing = Vec::new();
+        for name in list(source)?.into_iter().filter(|name| !is_loader(name)) {
+            if is_same(&name, &name)? {
+                surplus.retain(|other| !other.eq_ignore_ascii_case(&name));
+            } else {
+                missing.push(name);
             }
         }
-        match new_name {
-            Some(index) => fs::rename(target.join(&old), target.join(missing.swap_remove(index)))?,
-            None => fs::remove_file(target.join(&old))?,
+        // An image is renamed when its slot becomes good or spare, and then need not be copied again.
+        for old in surplus {
+            let mut new_name = None;
+            for (index, name) in missing.iter().enumerate() {
+                let is_free = Path::new(name).parent() == Path::new(&old).parent() && !target.join(name).exists();
+                if is_free && is_same(name, &old)? {
+                    new_name = Some(index);
+                }
+            }
+            match new_name {
+                Some(index) => changes.renamed.push((old, missing.swap_remove(index))),
+                None => changes.removed.push(old),
+            }
         }
+        for name in missing {
+            let contents = fs::read(source.join(&name))?;
+            changes.written.push((name, contents));
+        }
+        // A request for a trial stays behind if the BIOS has started the other disk instead. GRUB would follow it
+        // whenever this disk boots, even if its slot holds a failed or an older image by then.
+        if target.join(bios::TRIAL).try_exists()? {
+            changes.removed.insert(0, bios::TRIAL.to_owned());
+        }
+        Ok(changes)
     }
-    for name in &missing {
-        copy_file(&source.join(name), &target.join(name))?;
+
+    fn is_empty(&self) -> bool {
+        self.removed.is_empty() && self.renamed.is_empty() && self.written.is_empty() && !self.is_loader_different
     }
-    sync()?;
-    copy_file(&source.join(LOADER), &target.join(LOADER))?;
-    sync()
+
+    /// The loader is removed first and written last. Firmware goes on to the next disk if an ESP has no loader, but not
+    /// if it has a loader without an image.
+    fn apply(self, target: &Path) -> io::Result<()> {
+        let sync = || -> io::Result<()> { Ok(nix::unistd::syncfs(File::open(target)?)?) };
+        fs::remove_file(target.join(LOADER))?;
+        sync()?;
+        for name in &self.removed {
+            fs::remove_file(target.join(name))?;
+        }
+        for (old, new) in &self.renamed {
+            fs::rename(target.join(old), target.join(new))?;
+        }
+        for (name, contents) in &self.written {
+            write_file(&target.join(name), contents)?;
+        }
+        sync()?;
+        write_file(&target.join(LOADER), &self.loader)?;
+        sync()
+    }
 }
 
-/// Unlike `fs::copy`, this never sets FAT's read-only attribute, with which the loader could not rename an image.
-fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
-    if let Some(directory) = to.parent() {
+fn write_file(path: &Path, contents: &[u8]) -> io::Result<()> {
+    if let Some(directory) = path.parent() {
         fs::create_dir_all(directory)?;
     }
-    io::copy(&mut File::open(from)?, &mut File::create(to)?).map(drop)
+    fs::write(path, contents)
 }
 
 /// Returns false if `other` does not exist.
@@ -282,13 +316,25 @@ mod tests {
             "EFI/Linux/a+0.efi=1 EFI/Linux/b.efi=2 loader/addons/x=3 loader/trial.env=8",
         ] {
             let target = esp_with(before);
-            assert!(!are_equal(source.path(), target.path()).unwrap(), "{before}");
-            make_equal(source.path(), target.path()).unwrap();
-            assert!(are_equal(source.path(), target.path()).unwrap(), "{before}");
+            let changes = Changes::between(source.path(), target.path()).unwrap();
+            assert!(!changes.is_empty(), "{before}");
+            changes.apply(target.path()).unwrap();
+            assert!(Changes::between(source.path(), target.path()).unwrap().is_empty(), "{before}");
             assert_eq!(fs::read(target.path().join("EFI/Linux/b.efi")).unwrap(), b"2");
             for name in ["EFI/Linux/a.new", TRIAL_LOADER, bios::TRIAL, "EFI/OEM/y"] {
                 assert!(!target.path().join(name).exists(), "{name}");
             }
         }
+    }
+
+    #[test]
+    fn a_copy_that_has_begun_does_not_need_its_source() {
+        let source = esp_with("EFI/Linux/a.efi=1 EFI/Linux/b+0.efi=2");
+        let target = esp_with("EFI/Linux/a.efi=1");
+        let changes = Changes::between(source.path(), target.path()).unwrap();
+        drop(source);
+        changes.apply(target.path()).unwrap();
+        assert_eq!(fs::read(target.path().join("EFI/Linux/b+0.efi")).unwrap(), b"2");
+        assert_eq!(fs::read(target.path().join(LOADER)).unwrap(), b"loader");
     }
 }
