@@ -41,11 +41,11 @@ pub fn run(context: &Context) -> Result<()> {
     context.on_machine("e2emirror", &hardware, |machine| {
         let mut writes = Writes::default();
         install(machine)?;
-        pull_booted_disk(machine, &mut writes)?;
+        pull(machine, 0, &mut writes)?;
         bring_stale_disk_back(machine, &writes)?;
         rebuild(&with_disks(machine, &[1, 2])?, &mut writes)?;
         upgrade(machine, &mut writes)?;
-        diverge(machine, &writes)
+        diverge(machine, &mut writes)
     })
 }
 
@@ -71,13 +71,14 @@ fn apply_config(machine: &Context) -> Result<()> {
     mirror_is(machine, IN_SYNC)
 }
 
-fn pull_booted_disk(machine: &Context, writes: &mut Writes) -> Result<()> {
-    println!("  pulling the disk that has booted");
+/// Pulls a disk under synced writes, and then cuts the power.
+fn pull(machine: &Context, index: usize, writes: &mut Writes) -> Result<()> {
+    println!("  pulling disk {index}");
     let alerts = || machine.cortenctl_on(machine.node(), &["alerts"]);
     machine.eventually("the list of alerts", || alerts().map(drop))?;
     writes.during(machine, || {
-        Qemu::pull_disk(&machine.cluster, machine.node(), 0)?;
-        let delay = machine.eventually("the alert", || contains(&alerts()?, "serial number disk0"))?;
+        Qemu::pull_disk(&machine.cluster, machine.node(), index)?;
+        let delay = machine.eventually("the alert", || contains(&alerts()?, &format!("serial number disk{index}")))?;
         println!("  the alert took {:.1} s", delay.as_secs_f64());
         ensure!(delay <= ALERT_TARGET, "the alert took longer than {ALERT_TARGET:?}");
         Ok(())
@@ -120,12 +121,14 @@ fn rebuild(machine: &Context, writes: &mut Writes) -> Result<()> {
 }
 
 fn upgrade(machine: &Context, writes: &mut Writes) -> Result<()> {
-    println!("  upgrading, and cutting the power during the trial of a rollback");
     let images = Images::new(machine)?;
     images.trust()?;
     let older = images.sign("older", &images.with_digit("CORTEN_DATA_FORMAT=", 5)?)?;
     refused(machine.cortenctl(&["upgrade", "--image", &older]), "cannot read this machine's data")?;
     let newer = images.sign("newer", &images.of_version(9)?)?;
+    cut_while_image_is_copied(&with_disks(machine, &[1, 2])?, &newer, writes)?;
+
+    println!("  upgrading, and cutting the power during the trial of a rollback");
     contains(&machine.cortenctl(&["upgrade", "--image", &newer])?, "in slot b is marked good")?;
     writes.add(machine)?;
     let from = machine.console().len();
@@ -146,8 +149,25 @@ fn upgrade(machine: &Context, writes: &mut Writes) -> Result<()> {
     power_off(&alone)
 }
 
+/// The second disk has no loader at that moment. The next boot must repair it, since it later boots alone.
+fn cut_while_image_is_copied(machine: &Context, image: &str, writes: &mut Writes) -> Result<()> {
+    println!("  cutting the power while a new image is copied to the second disk");
+    let from = machine.console().len();
+    let mut command = spawn(machine, &["upgrade", "--image", image])?;
+    let cut = writes.during(machine, || {
+        console_shows(machine, from, "mirror: copying the boot files")?;
+        power_off(machine)
+    });
+    command.kill()?;
+    command.wait()?;
+    cut?;
+    machine.boot_again()?;
+    mirror_is(machine, IN_SYNC)?;
+    writes.check(machine)
+}
+
 /// Disk 1 is stale by now, and disk 2 has all writes.
-fn diverge(machine: &Context, writes: &Writes) -> Result<()> {
+fn diverge(machine: &Context, writes: &mut Writes) -> Result<()> {
     println!("  accepting a stale disk");
     let stale = with_disks(machine, &[1])?;
     boot_waiting(&stale, "only stale data")?;
@@ -161,7 +181,8 @@ fn diverge(machine: &Context, writes: &Writes) -> Result<()> {
     boot_waiting(&both, "have diverged")?;
     accept(&both, "disk2")?;
     replace(&both, &["--serial", "disk1", "--wipe"])?;
-    power_off(&both)?;
+    // The disk that the rebuild has copied, and that the firmware has not started.
+    pull(&both, 2, writes)?;
     let rebuilt = with_disks(machine, &[1])?;
     rebuilt.boot_again()?;
     writes.check(&rebuilt)?;
