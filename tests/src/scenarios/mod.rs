@@ -277,6 +277,7 @@ pub const SCENARIOS: &[Scenario] = &[
         ..namespace_only("first_contact", "QEMU's network has DHCP", network::first_contact::from_kernel_arguments)
     },
     own_machine("console_form", "a node in namespaces has no keyboard", network::first_contact::from_form),
+    own_machine("first_bond", "this host's kernel may have no bonds or VLANs", network::first_contact::through_bond),
     own_machine("links", "this host's kernel may have no bonds or VLANs", network::links::run),
     qemu_only("nfs", "a node in namespaces has its host's kernel, which may have no NFS client", pods::nfs::run),
     Scenario { needs_cluster: false, ..everywhere("up", boot::quick_start::run) },
@@ -337,6 +338,7 @@ pub const SCENARIOS: &[Scenario] = &[
     own_machine("hardware", "it needs emulated devices", boot::hardware::run),
     own_machine("backports_kernel", "it boots another kernel", boot::hardware::with_backports_kernel),
     own_machine("hardware_health", "it needs emulated faults", boot::hardware_health::run),
+    own_machine("watchdog", "it needs emulated devices", faults::watchdog::run),
     own_machine("guest_agent", "it needs emulated devices", boot::guest_agent::run),
     own_machine("metal_image", "it builds the image of another board", boot::hardware::release_image),
     own_machine("device_hardware", "it needs emulated devices", devices::device_hardware::run),

@@ -26,7 +26,7 @@ use crate::scenarios::boot::upgrade::loader::{INSTALLED, with_newer_loader};
 use crate::scenarios::config::apply::{contains, refused};
 
 const SYSTEM: Disk = Disk { bytes: 4 << 30, ..Disk::new(Controller::Virtio) };
-const PASSPHRASE: &str = "the passphrase of this scenario";
+pub const PASSPHRASE: &str = "the passphrase of this scenario";
 const MARKER: &str = "marker-that-must-stay-secret";
 const CRYPTSETUP: Tool = Tool::new("cryptsetup", "cryptsetup-bin");
 
@@ -167,7 +167,7 @@ fn apply_config(machine: &Context) -> Result<String> {
     insecurely(machine, &["apply-config", "-f", &machine.cluster.machine_config(machine.node()).display().to_string()])
 }
 
-fn unlock(machine: &Context, passphrase: &str) -> Result<String> {
+pub fn unlock(machine: &Context, passphrase: &str) -> Result<String> {
     let file = machine.cluster.folder.join("given");
     fs::write(&file, format!("{passphrase}\n"))?;
     let console = machine.console();
@@ -190,7 +190,7 @@ fn opened_by(machine: &Context, key: &str) -> Result<()> {
     machine.kubectl(&format!("get secret {MARKER}")).map(drop)
 }
 
-fn boot_locked(machine: &Context, reason: &str) -> Result<()> {
+pub fn boot_locked(machine: &Context, reason: &str) -> Result<()> {
     machine.driver().power_on(&machine.cluster, machine.node(), &machine.artifacts)?;
     machine.eventually("a locked machine", || contains(&insecurely(machine, &["version"])?, reason))?;
     refused(apply_config(machine), "is locked")?;

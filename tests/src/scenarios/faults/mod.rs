@@ -9,3 +9,4 @@ pub mod power;
 pub mod reboots;
 pub mod restarts;
 pub mod tasks;
+pub mod watchdog;

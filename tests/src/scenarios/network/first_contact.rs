@@ -12,6 +12,7 @@ use qemu::kubectl::output;
 use qemu::{Cluster, Hardware, Size, up};
 use serde_json::{Value, json};
 
+use super::links;
 use crate::context::Context;
 use crate::scenarios::boot::flash::switch_off;
 use crate::scenarios::boot::install::install;
@@ -38,6 +39,32 @@ pub fn from_kernel_arguments(context: &Context) -> Result<()> {
         let routes = namespace::ip(&namespace, "route show default")?;
         ensure!(routes.contains(&format!("via {BRIDGE_ADDRESS} dev eth0")), "no default route: {routes}");
         Ok(())
+    })
+}
+
+/// The machine API is reachable only through the bond's lease. The links outlast the first configuration.
+pub fn through_bond(context: &Context) -> Result<()> {
+    let hardware = Hardware { cards: vec![Card::new(VIRTIO_CARD); 2], ..Hardware::default() };
+    context.on_machine("e2ebond", &hardware, |machine| {
+        let links = "bond=bond0:eth0,eth1:mode=active-backup,primary=eth0 vlan=vlan100:bond0";
+        let addresses = "ip=bond0:dhcp ip=[fd00:100::5]:::64::vlan100:none";
+        let arguments = format!("/nonexistent {links} {addresses}");
+        let with_arguments = Cluster { config_argument: Some(arguments), ..machine.cluster.clone() };
+        up::power_on(&with_arguments, &machine.artifacts, Instant::now())?;
+        up::wait_for_maintenance(&machine.cluster, &machine.artifacts, Instant::now())?;
+        let expected = [
+            ("eth0", "master", "bond0"),
+            ("eth1", "master", "bond0"),
+            ("bond0", "addresses", "10.0.2.15/24"),
+            ("bond0.100", "addresses", "fd00:100::5/64"),
+        ];
+        configure(machine)?;
+        links::expect(machine, &expected)?;
+
+        // The next boot has no such arguments.
+        switch_off(machine)?;
+        machine.boot_again()?;
+        links::expect(machine, &expected).map(drop)
     })
 }
 

@@ -87,7 +87,7 @@ fn apply(machine: &Context, interfaces: Value, flags: &[&str]) -> Result<()> {
 }
 
 /// Waits until each named link has a field that contains a text, and returns all links.
-fn expect(machine: &Context, expected: &[(&str, &str, &str)]) -> Result<Vec<Value>> {
+pub(super) fn expect(machine: &Context, expected: &[(&str, &str, &str)]) -> Result<Vec<Value>> {
     let mut found = Vec::new();
     machine.eventually("the links", || {
         found = links(machine, &[])?;
