@@ -149,9 +149,13 @@ impl Init {
             let _ = nix::sys::reboot::set_cad_enabled(false);
         }
         self.handle(Event::Tick);
+        let mut freeze_timer = freeze::Timer::default();
         loop {
             for source in self.wait() {
                 self.serve(source);
+            }
+            if freeze_timer.has_expired(freeze::is_frozen(), now_ms()) {
+                freeze::thaw(&mut self.state.console);
             }
             if self.state.loader.is_none()
                 && let Some(target) = self.pending.take()

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use daemon::fs::WriteOptions;
-use init_api::{FROZEN, THAWED_BY_INIT};
+use init_api::{FROZEN, Request, THAWED_BY_INIT};
 use linux::filesystem;
 use linux::mount::{self, Mounted};
 use nix::errno::Errno;
@@ -35,13 +35,9 @@ pub(super) struct Freezer {
 impl Freezer {
     /// Reports a freeze that PID 1 has ended because the previous machined had exited.
     pub(super) fn new(machine: Arc<Machine>) -> Self {
-        let marker = machine.paths.at(THAWED_BY_INIT);
-        let was_interrupted = marker.exists();
+        let was_interrupted = take_thaw_by_init(&machine);
         if was_interrupted {
             machine.console_warn("guest agent: the file systems were thawed, because machined has restarted");
-            if let Err(error) = files::remove(&marker) {
-                tracing::warn!("guest agent: {error}");
-            }
         }
         Self { machine, frozen: Vec::new(), was_interrupted }
     }
@@ -62,6 +58,12 @@ impl Freezer {
         let targets = mount_points(&mount::mounted().map_err(Error::failed)?);
         let list: Vec<u8> = targets.iter().flat_map(|target| [target.as_os_str().as_bytes(), b"\0"].concat()).collect();
         files::replace(&self.machine.paths.at(FROZEN), &list, WriteOptions::PRIVATE).map_err(Error::failed)?;
+        // Once PID 1 has answered, it has finished any write to a log, and sees the list before the next one.
+        if let Err(error) = init_api::call_at(&self.machine.paths.at(init_api::SOCKET), &Request::ServiceList) {
+            self.thaw_all()?;
+            return Err(Error::failed(error));
+        }
+        take_thaw_by_init(&self.machine);
         self.machine.events.record(Kind::Notice, "guest agent: freezing the file systems");
         self.machine.frozen_until.send_replace(Some(Instant::now() + TIMEOUT));
         self.was_interrupted = false;
@@ -82,6 +84,9 @@ impl Freezer {
     /// Returns the number of file systems that were thawed. Fails if the freeze has ended early, since the hypervisor
     /// must not rely on its snapshot then.
     pub(super) fn thaw(&mut self) -> Result<usize, Error> {
+        if take_thaw_by_init(&self.machine) {
+            self.interrupt("the freeze has taken too long");
+        }
         if std::mem::take(&mut self.was_interrupted) {
             return Err(Error::failed("the file systems were thawed early, so they may have changed meanwhile"));
         }
@@ -127,6 +132,12 @@ impl Drop for Freezer {
             self.interrupt("machined is stopping");
         }
     }
+}
+
+/// Returns true, once, if PID 1 has ended a freeze.
+fn take_thaw_by_init(machine: &Machine) -> bool {
+    let marker = machine.paths.at(THAWED_BY_INIT);
+    marker.exists() && files::remove(&marker).is_ok()
 }
 
 /// Returns one mount point for each file system on the machine's own disks, the latest first. A volume that is a file
