@@ -16,8 +16,9 @@ use super::{Next, admin, internal, stop};
 use crate::config::Running;
 use crate::machine::Machine;
 
-pub(super) const WAITING: &str = "this machine's store may have lost writes with a disk of its mirror: it joins again \
-                                  when the other members have a quorum, or after cortenctl store restore";
+pub(super) const WAITING: &str = "this machine's store may have lost writes with a disk of its mirror: it starts in a \
+                                  minute if it is the only member, and otherwise when the other members have a quorum \
+                                  or after cortenctl store restore";
 /// How long a member that may have lost writes looks for a quorum before it keeps its data. Right after a boot, a
 /// switch port may not forward yet, and the other members may be electing a leader.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(60);
