@@ -13,14 +13,16 @@ use disk_layout::mirror::{SUPERBLOCK_BYTES, SUPERBLOCK_OFFSET, Superblock};
 use qemu::drivers::Qemu;
 use qemu::hardware::{Boot, Controller, Disk};
 use qemu::kubectl::{cortenctl, output};
+use qemu::wait::Deadline;
 use qemu::{Hardware, Size, up};
 use serde_json::json;
 
 use super::volumes::in_pod;
-use crate::context::Context;
+use crate::context::{Context, TIMEOUT};
 use crate::scenarios::boot::flash::switch_off;
 use crate::scenarios::boot::upgrade::images::Images;
 use crate::scenarios::config::apply::{contains, refused};
+use crate::scenarios::operations::inspect;
 
 /// A SCSI disk can be pulled without the machine's consent.
 const DISK: Disk = Disk { bytes: 4 << 30, ..Disk::new(Controller::VirtioScsi) };
@@ -130,6 +132,8 @@ fn upgrade(machine: &Context, writes: &mut Writes) -> Result<()> {
 
     println!("  upgrading, and cutting the power during the trial of a rollback");
     contains(&machine.cortenctl(&["upgrade", "--image", &newer])?, "in slot b is marked good")?;
+    let boots = inspect::rows(machine, "boots")?;
+    ensure!(matches!(&boots[..], [.., ended, _] if ended["cause"] == "upgrade"), "the boots are {boots:?}");
     writes.add(machine)?;
     let from = machine.console().len();
     let mut command = spawn(machine, &["rollback"])?;
@@ -149,21 +153,30 @@ fn upgrade(machine: &Context, writes: &mut Writes) -> Result<()> {
     power_off(&alone)
 }
 
-/// The second disk has no loader at that moment. The next boot must repair it, since it later boots alone.
+/// Disk 2 has no loader at that moment, and must get it back without being asked.
 fn cut_while_image_is_copied(machine: &Context, image: &str, writes: &mut Writes) -> Result<()> {
     println!("  cutting the power while a new image is copied to the second disk");
-    let from = machine.console().len();
+    let find_loader = || run_on_loader(machine, 2, "mdir");
+    find_loader()?;
     let mut command = spawn(machine, &["upgrade", "--image", image])?;
     let cut = writes.during(machine, || {
-        console_shows(machine, from, "mirror: copying the boot files")?;
+        Deadline::after(TIMEOUT).until("an ESP without a loader", || Ok(find_loader().err()))?;
         power_off(machine)
     });
     command.kill()?;
     command.wait()?;
     cut?;
+    ensure!(find_loader().is_err(), "the copy had finished before the cut");
     machine.boot_again()?;
+    machine.eventually("a repaired ESP", find_loader)?;
     mirror_is(machine, IN_SYNC)?;
     writes.check(machine)
+}
+
+/// Runs a program of mtools on the boot loader in the image of a disk.
+fn run_on_loader(machine: &Context, index: usize, program: &str) -> Result<()> {
+    let esp = format!("{}@@{MIB}", machine.cluster.disk_image(machine.node(), index).display());
+    output(Command::new(program).args(["-i", &esp, &format!("::/{}", arch::NATIVE.efi.loader)])).map(drop)
 }
 
 /// Disk 1 is stale by now, and disk 2 has all writes.
@@ -218,8 +231,7 @@ pub fn sealed(context: &Context) -> Result<()> {
 /// A power cut during a copy of the ESP leaves the target without a loader. The machine must boot nonetheless.
 fn boot_without_first_loader(machine: &Context) -> Result<()> {
     println!("  the firmware skips an ESP without a loader");
-    let esp = format!("{}@@{MIB}", machine.cluster.disk_image(machine.node(), 0).display());
-    output(Command::new("mdel").args(["-i", &esp, &format!("::/{}", arch::NATIVE.efi.loader)]))?;
+    run_on_loader(machine, 0, "mdel")?;
     machine.boot_again()?;
     power_off(machine)
 }

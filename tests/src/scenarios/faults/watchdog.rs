@@ -45,9 +45,18 @@ fn shut_down_slowly(machine: &Context) -> Result<()> {
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "slow"}, "spec": spec});
     machine.eventually("the pod", || machine.apply(&pod.to_string()).map(drop))?;
     machine.kubectl("wait --for=condition=Ready pod/slow --timeout=300s")?;
+    only_hard_lockups_panic(machine)?;
     let start = Instant::now();
     switch_off(machine)?;
     ensure!(start.elapsed() >= DELAY, "the shutdown took only {:?}", start.elapsed());
+    Ok(())
+}
+
+/// The kernel's detectors of lockups are its own watchdogs.
+fn only_hard_lockups_panic(machine: &Context) -> Result<()> {
+    let files = "/proc/sys/kernel/hardlockup_panic /proc/sys/kernel/softlockup_panic";
+    let values = machine.kubectl(&format!("exec slow -- /test-web cat {files}"))?;
+    ensure!(values.split_whitespace().eq(["1", "0"]), "{files}: {values}");
     Ok(())
 }
 
@@ -56,6 +65,8 @@ fn unlock_slowly(machine: &Context) -> Result<()> {
     boot_locked(machine, "cleared or replaced")?;
     let delay = Deadline::after(DELAY);
     Deadline::after(TIMEOUT).until("the moment of the unlock", || Ok(delay.passed().then_some(())))?;
+    // A locked machine cannot read its timeout, and the default one is longer than this wait.
+    ensure!(machine.console().matches("watchdog: armed").count() == 1, "the locked machine has armed its watchdog");
     unlock(machine, PASSPHRASE)?;
     up::wait_until_ready(&machine.cluster, &machine.artifacts, Instant::now())
 }
