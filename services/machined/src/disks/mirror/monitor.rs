@@ -124,7 +124,9 @@ fn update(
     // Only working disks are read, because a read from a failed one can hang.
     let disks = inventory::scan_some(paths, |block| devices.contains(&block.device.as_str()))?;
     let recorded = write_record(paths, mirror, members, &disks);
-    let present: Vec<_> = disks.iter().map(|disk| (serial(disk), members.state_of(&disk.block.device))).collect();
+    let state =
+        |disk: &Disk| (name(&disk.serial, &disk.wwid, &disk.block.device), members.state_of(&disk.block.device));
+    let present: Vec<_> = disks.iter().map(state).collect();
     let file = serials_file(paths, mirror);
     let remembered = fs::read_to_string(&file).unwrap_or_default();
     let before = std::mem::replace(states, with_missing(present, &remembered));
@@ -171,9 +173,14 @@ fn write_record(paths: &Paths, mirror: &Mirror, members: &Members, disks: &[Disk
     }
 }
 
-/// Returns the serial number, or the next best name of a disk that has none.
-fn serial(disk: &Disk) -> String {
-    [&disk.serial, &disk.wwid].into_iter().find(|name| !name.is_empty()).unwrap_or(&disk.block.device).clone()
+/// Returns the serial number, or the next best name of a disk that has none. A device's path must not pass for a serial
+/// number, because the replacement often gets the same path.
+fn name(serial: &str, wwid: &str, device: &str) -> String {
+    match (serial, wwid) {
+        ("", "") => format!("{UNKNOWN} (last seen as {device})"),
+        ("", wwid) => format!("{UNKNOWN} (WWID {wwid})"),
+        (serial, _) => serial.to_owned(),
+    }
 }
 
 /// Completes the list of the mirror's two disks with those that it had before, which have failed.
@@ -193,6 +200,15 @@ fn with_missing(mut disks: Vec<(String, MirrorDisk)>, remembered: &str) -> Vec<(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_serial_number_is_presented_as_one() {
+        for (serial, wwid, expected) in
+            [("S4", "naa.5", "S4"), ("", "naa.5", "unknown (WWID naa.5)"), ("", "", "unknown (last seen as /dev/sda)")]
+        {
+            assert_eq!(name(serial, wwid, "/dev/sda"), expected);
+        }
+    }
 
     #[test]
     fn a_disk_that_is_gone_is_named_by_its_remembered_serial_number() {
