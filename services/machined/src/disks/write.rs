@@ -136,7 +136,7 @@ impl Writer<'_> {
         (self.report)(&match outcome {
             Ok(Some(())) => format!("{} is first in the firmware's boot order", self.disk.device),
             Ok(None) if bios::supports(self.disk) => format!(
-                "a legacy BIOS has its own settings: make sure that {} is first in the firmware's boot order",
+                "a legacy BIOS has its own settings: make sure that {} is in its boot order, ahead of other systems",
                 self.disk.device
             ),
             Ok(None) => "warning: the disk needs UEFI to boot, but the machine did not start through UEFI".to_owned(),
