@@ -9,7 +9,7 @@ use std::path::Path;
 pub const PLUGINS: &str = "/var/opt/cni/bin";
 /// The runtime's cache of the plugins' answers, with a JSON object for each network of a sandbox.
 pub const RESULTS: &str = "/var/lib/cni/results";
-/// containerd brings up every sandbox's loopback by itself, through a plugin of that name.
+/// containerd does not call `loopback` by itself, but the CNI configuration of another pod network may name it.
 const OURS: [&str; 2] = ["corten-cni", "loopback"];
 
 /// Restores our plugins, so that a boot runs nothing from the data disk unless a pod configures it.

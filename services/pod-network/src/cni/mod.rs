@@ -1,5 +1,5 @@
-//! The CNI plugin (specification 1.1.0): `corten-cni` attaches pods, `loopback` brings up `lo` as containerd asks it
-//! to.
+//! The CNI plugin (specification 1.1.0): `corten-cni` attaches pods, and `loopback` brings up `lo` for CNI
+//! configurations that name it.
 //!
 //! [`config`] parses the request, [`ipam`] allocates the addresses, [`attach`] sets up the interfaces, [`host_ports`]
 //! maps host ports, [`bandwidth`] limits rates, and [`result`] describes it all. [`maintenance`] has CHECK, STATUS and
