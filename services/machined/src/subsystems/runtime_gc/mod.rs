@@ -40,6 +40,9 @@ const SOCKETS: &str = "/run/containerd/s";
 const OPEN_SOCKETS: &str = "/proc/self/net/unix";
 /// Directory in which the runtime bind-mounts pod network namespaces.
 const NAMESPACES: &str = "/run/netns";
+/// The prefix of containerd's files in [`NAMESPACES`]. Each of its running pods has a pause process. Other namespaces
+/// can be in use without any process, such as those of CRI-O's pods and those that `ip netns add` creates.
+const NAMESPACE_PREFIX: &str = "cni-";
 /// The delay between the first and the second pass after a runtime start. A shim that was starting when the runtime was
 /// killed may appear only after the first pass. The delay also gives the kubelet time to stop the pods whose processes
 /// died with the runtime.
@@ -171,13 +174,17 @@ fn collect_namespaces(paths: &Paths, started: FileTime, in_use: Option<&BTreeSet
     }
 }
 
-/// Removes the namespace files that predate the runtime's start and have nothing mounted on them. `in_use` holds the
+/// Removes containerd's namespace files that predate its start and have nothing mounted on them. `in_use` holds the
 /// inodes of the namespaces that contain a process. If it is given, a mounted namespace that predates the start is
 /// removed as well, unless it is in that set.
 fn remove_namespaces(dir: &Path, started: FileTime, in_use: Option<&BTreeSet<u64>>) -> std::io::Result<()> {
     let directory_device = std::fs::metadata(dir)?.dev();
     for entry in std::fs::read_dir(dir)? {
-        let path = entry?.path();
+        let entry = entry?;
+        if !entry.file_name().to_string_lossy().starts_with(NAMESPACE_PREFIX) {
+            continue;
+        }
+        let path = entry.path();
         // The runtime may have removed it already.
         let Ok(file) = std::fs::metadata(&path) else { continue };
         if (file.mtime(), file.mtime_nsec()) >= started {
@@ -303,6 +310,18 @@ mod tests {
         std::fs::create_dir_all(bundles.join("running")).unwrap();
         super::remove_runc_states(&states, &bundles);
         assert!(states.join("running/state.json").exists() && !states.join("orphaned").exists());
+    }
+
+    #[test]
+    fn keeps_the_namespaces_of_other_programs() {
+        let dir = tempfile::tempdir().unwrap();
+        // The names are like those of containerd, CRI-O and `ip netns add`.
+        for (name, is_kept) in [("cni-3f1c9a52-7be0", false), ("3f1c9a52-7be0", true), ("external", true)] {
+            let path = dir.path().join(name);
+            File::create(&path).unwrap();
+            super::remove_namespaces(dir.path(), (i64::MAX, 0), Some(&BTreeSet::new())).unwrap();
+            assert_eq!(path.exists(), is_kept, "{name}");
+        }
     }
 
     #[test]
