@@ -203,7 +203,10 @@ fn other_kinds(lab: &Lab<'_>) -> Result<()> {
     let mut scratch = pod("scratch", "");
     let template = json!({"spec": claim("", json!({}))["spec"]});
     scratch["spec"]["volumes"] = json!([{"name": "data", "ephemeral": {"volumeClaimTemplate": template}}]);
-    lab.start(&[lab::block_pod("disk", "disk"), pod("folder", "folder"), pod("thin", "thin"), scratch])?;
+    // A container that is not root can open its block volume.
+    let mut disk = lab::block_pod("disk", "disk");
+    disk["spec"]["securityContext"]["runAsUser"] = 1000.into();
+    lab.start(&[disk, pod("folder", "folder"), pod("thin", "thin"), scratch])?;
     for (name, path) in [("disk", "/dev/disk"), ("folder", "/data/f"), ("thin", "/data/f"), ("scratch", "/data/f")] {
         lab.write(name, path, name)?;
         lab.expect(name, path, name)?;
