@@ -326,7 +326,8 @@ impl<'a> Site<'a> {
         for (name, bytes) in server::registry_files(&self.images.oci(&file)?)? {
             fs::write(self.folder.join(name), bytes)?;
         }
-        patch(self.machine, &json!({"registries": {"mirrors": {"images.invalid": {"endpoints": [self.url]}}}}), &[])?;
+        let mirror = json!({"endpoints": [self.url], "dialTimeout": "30s"});
+        patch(self.machine, &json!({"registries": {"mirrors": {"images.invalid": mirror}}}), &[])?;
         Ok("oci://images.invalid/firmware:1".to_owned())
     }
 

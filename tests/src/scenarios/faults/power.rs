@@ -58,7 +58,8 @@ fn fresh_images(context: &Context) -> Result<&'static [&'static str]> {
         let patch = json!({"machine": {"registries": {"mirrors": {"images.invalid": mirror}}}});
         context.cortenctl(&["patch", "-p", &patch.to_string()])
     };
-    mirrors(json!({"endpoints": [server::registry(&archive(PULLED, "/pulled")?)?]}))?;
+    // An emulated machine on a busy host can exceed the default timeout.
+    mirrors(json!({"endpoints": [server::registry(&archive(PULLED, "/pulled")?)?], "dialTimeout": "30s"}))?;
     context.cortenctl(&["images", "import", &file])?;
     context.cortenctl(&["images", "pull", PULLED])?;
     mirrors(Value::Null)?;

@@ -69,7 +69,9 @@ pub(super) const REGISTRIES: &[Row] = &[
         "Mirrors by the registry in an image's name. `*` stands for every registry without an entry.\n\
          - `endpoints`: `https://` or `http://` URLs, tried in order; required.\n\
          - `overridePath`: use each URL's path as it is, without appending `/v2`.\n\
-         - `skipFallback`: do not try the registry itself after the endpoints.",
+         - `skipFallback`: do not try the registry itself after the endpoints.\n\
+         - `dialTimeout`: how long to wait for a connection to an endpoint before trying the next host, from `1s`\n  \
+           (the default) to `30s`.",
         "{docker.io: {endpoints: ['https://mirror.example.com'], skipFallback: true}}",
     ),
     row(

@@ -1,8 +1,9 @@
 //! `machine.registries`: mirrors, credentials and TLS settings for pulling images.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use super::{HostPort, distinct};
+use super::{HostPort, distinct, duration};
 use crate::reader::{Field, Map};
 use crate::values::{self, Invalid};
 
@@ -33,6 +34,8 @@ pub struct Mirror {
     pub override_path: bool,
     /// Keeps the registry itself from being tried after the endpoints.
     pub skip_fallback: bool,
+    /// How long to wait for a connection to an endpoint, including its name lookup, before the next host is tried.
+    pub dial_timeout: Duration,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -73,6 +76,7 @@ pub struct ClientIdentity {
     pub key: String,
 }
 
+const DEFAULT_DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 const NOT_A_HOST: &str = "is not a registry's host or host:port";
 
 pub(super) fn read(map: Map<'_>) -> Registries {
@@ -125,8 +129,12 @@ fn mirror(map: Map<'_>) -> Mirror {
         }
         endpoints = distinct(&field.list(), |f| f.parse_secret(endpoint).inspect(|end| warn_of_service(f, &end.host)));
     }
-    let mirror =
-        Mirror { endpoints, override_path: flag(&map, "overridePath"), skip_fallback: flag(&map, "skipFallback") };
+    let mirror = Mirror {
+        endpoints,
+        override_path: flag(&map, "overridePath"),
+        skip_fallback: flag(&map, "skipFallback"),
+        dial_timeout: map.optional("dialTimeout").and_then(|f| duration(&f, 1..=30)).unwrap_or(DEFAULT_DIAL_TIMEOUT),
+    };
     map.finish();
     mirror
 }

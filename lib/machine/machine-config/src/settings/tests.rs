@@ -37,6 +37,13 @@ fn the_watchdog_is_detected_unless_the_configuration_chooses() {
 }
 
 #[test]
+fn a_mirror_has_a_dial_timeout_of_one_second_by_default() {
+    let line = "registries: {mirrors: {a: {endpoints: ['http://m']}, b: {endpoints: ['http://m'], dialTimeout: 8s}}}";
+    let mirrors = with(line, "").unwrap().registries.mirrors;
+    assert_eq!(["a", "b"].map(|name| mirrors[name].dial_timeout), [1, 8].map(Duration::from_secs));
+}
+
+#[test]
 fn time_servers_may_have_a_port() {
     let time = with("time: {servers: [a.example, '192.0.2.1:1123', 'fd00::1', '[fd00::1]:5']}", "").unwrap().time;
     let servers: Vec<String> = time.servers.iter().map(ToString::to_string).collect();

@@ -62,7 +62,8 @@ pub fn run(context: &Context) -> Result<()> {
         has_slots(machine, "corten-a.efi corten-b+0.efi")?;
 
         println!("  upgrading from a registry");
-        let mirror = json!({"images.invalid": {"endpoints": [server::registry(&images.oci(&newer)?)?]}});
+        let endpoint = server::registry(&images.oci(&newer)?)?;
+        let mirror = json!({"images.invalid": {"endpoints": [endpoint], "skipFallback": true}});
         machine.cortenctl(&["patch", "-p", &json!({"machine": {"registries": {"mirrors": mirror}}}).to_string()])?;
         passes(machine, &["upgrade", "--image", "oci://images.invalid/corten:1"], "b")?;
         workload::comes_back(machine)?;

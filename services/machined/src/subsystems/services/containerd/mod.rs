@@ -107,6 +107,8 @@ fn hosts(registries: &Registries, name: &str) -> String {
     text += HOST_TABLE;
     for endpoint in tried_first {
         text += &format!("\n[host.{}]\n{}", quote(&endpoint.url), endpoint_fields(registries, mirror, endpoint));
+        // The top-level server keeps containerd's default of 30 seconds, because no other host is left to try.
+        text += &format!("dial_timeout = \"{}ms\"\n", mirror.dial_timeout.as_millis());
     }
     text
 }

@@ -1,5 +1,7 @@
 //! Tests of the files that are rendered for containerd from the registries' settings.
 
+use std::time::Duration;
+
 use machine_config::{ClientIdentity, Registry};
 
 use super::*;
@@ -11,7 +13,8 @@ const WITH_FALLBACK: bool = false;
 /// Builds a mirror with an endpoint for each host. `override_path` is set along with `skip_fallback`, to cover both.
 fn mirror(hosts: &[&str], skip_fallback: bool) -> Mirror {
     let endpoint = |host: &&str| MirrorEndpoint { url: format!("https://{host}/x"), host: (*host).to_owned() };
-    Mirror { endpoints: hosts.iter().map(endpoint).collect(), override_path: skip_fallback, skip_fallback }
+    let endpoints = hosts.iter().map(endpoint).collect();
+    Mirror { endpoints, override_path: skip_fallback, skip_fallback, dial_timeout: Duration::from_millis(1500) }
 }
 
 /// Builds settings in which `a.io` has the mirrors `one` and `two:5000`, and all other registries have the mirror
@@ -53,13 +56,15 @@ client = [["/run/containerd/tls/two:5000/client.crt", "/run/containerd/tls/two:5
 [host."https://one/x"]
 capabilities = ["pull", "resolve"]
 override_path = true
+dial_timeout = "1500ms"
 "#;
     assert_eq!(file("/run/containerd/certs.d/a.io/hosts.toml").content, expected);
 }
 
 #[test]
 fn tls_settings_do_not_hide_the_mirror_for_all_registries() {
-    let all = "\n[host]\n\n[host.\"https://all/x\"]\ncapabilities = [\"pull\", \"resolve\"]\n";
+    let all =
+        "\n[host]\n\n[host.\"https://all/x\"]\ncapabilities = [\"pull\", \"resolve\"]\ndial_timeout = \"1500ms\"\n";
     assert_eq!(file("/run/containerd/certs.d/_default/hosts.toml").content, all);
     assert_eq!(file("/run/containerd/certs.d/docker.io/hosts.toml").content, format!("skip_verify = true\n{all}"));
 }
