@@ -147,6 +147,7 @@ const SECTIONS: &[(&str, &str, &[Row])] = &[
     ("HTTP proxy and private CAs", "See [outgoing connections](outgoing-connections.md).", settings::PROXY),
     ("Registries", "", settings::REGISTRIES),
     ("Runtime handlers", "See [container runtimes](runtimes.md).", settings::RUNTIMES),
+    ("NRI", "See [NRI plugins](runtimes.md#nri-plugins).", settings::NRI),
     (
         "The kernel",
         "A failure is shown on the console and in `cortenctl boot-report`, and stops nothing.",

@@ -98,6 +98,14 @@ pub(super) const RUNTIMES: &[Row] = &[row(
     "{youki: {program: /var/lib/runtimes/youki}}",
 )];
 
+pub(super) const NRI: &[Row] = &[row(
+    "machine.nri.enabled",
+    "boolean",
+    Some("`false`"),
+    "Lets plugins of the Node Resource Interface connect to the container runtime. A change restarts the runtime.",
+    "true",
+)];
+
 pub(super) const KERNEL: &[Row] = &[
     row(
         "machine.sysctls",

@@ -51,6 +51,8 @@ pub struct Settings {
     pub registries: Registries,
     /// By the name of the handler.
     pub runtimes: BTreeMap<String, Runtime>,
+    /// True if the container runtime accepts plugins of the Node Resource Interface.
+    pub nri_enabled: bool,
     pub kernel: Kernel,
     pub layers: Vec<Layer>,
     pub trim: Trim,
@@ -73,6 +75,7 @@ pub(crate) fn read(machine: &Map<'_>, is_control_plane: bool) -> Settings {
         trusted_roots: trusted_roots(machine),
         registries: section("registries").map(registries::read).unwrap_or_default(),
         runtimes: section("runtimes").map(runtimes::read).unwrap_or_default(),
+        nri_enabled: section("nri").is_some_and(runtimes::read_nri),
         kernel: kernel::read(machine),
         layers: layers::read(machine),
         trim: section("trim").map(trim::read).unwrap_or_default(),

@@ -1,4 +1,4 @@
-//! `machine.runtimes`: runtime handlers besides runc.
+//! `machine.runtimes` and `machine.nri`: further handlers and plugins of the container runtime.
 
 use std::collections::BTreeMap;
 
@@ -25,6 +25,13 @@ pub(super) fn read(map: Map<'_>) -> BTreeMap<String, Runtime> {
         runtimes.extend(runtime(&field).map(|runtime| (name.to_owned(), runtime)));
     }
     runtimes
+}
+
+/// Reads `machine.nri`, and returns whether NRI is enabled.
+pub(super) fn read_nri(map: Map<'_>) -> bool {
+    let enabled = map.optional("enabled").and_then(|f| f.boolean()).unwrap_or(false);
+    map.finish();
+    enabled
 }
 
 fn runtime(field: &Field<'_>) -> Option<Runtime> {

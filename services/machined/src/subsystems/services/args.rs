@@ -47,7 +47,8 @@ pub(crate) fn files(config: &Config, node: &Node, cgroup_v2: bool) -> Vec<Entry>
     let services = SERVICES.iter().filter(|spec| spec.target <= target(config) && is_enabled(spec, config));
     let mut files: Vec<Entry> = services.filter_map(|spec| args_file(spec, config, node)).collect();
     files.push(Entry::secret(KUBELET, kubelet_configuration(config, node, cgroup_v2)));
-    files.extend(containerd::files(&config.machine.settings.registries, &config.machine.settings.runtimes));
+    let settings = &config.machine.settings;
+    files.extend(containerd::files(&settings.registries, &settings.runtimes, settings.nri_enabled));
     files.extend(egress::containerd_files(config, node));
     files.extend(proxy_configuration(config, node));
     let devices = &config.machine.devices;

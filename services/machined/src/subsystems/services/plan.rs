@@ -155,6 +155,7 @@ mod tests {
             ("machine: {kubelet: {extraArgs: {v: '2'}}}", &["kubelet"]),
             ("machine: {kubelet: {extraConfig: {maxPods: 50}}}", &["kubelet"]),
             ("machine: {runtimes: {a: {program: /a}}}", &["containerd"]),
+            ("machine: {nri: {enabled: true}}", &["containerd"]),
             ("machine: {registries: {config: {a.io: {auth: {identityToken: t}}}}}", &[]),
             ("machine: {certSANs: [other.example]}", &["kube-apiserver"]),
             ("cluster: {virtualIP: {address: 192.0.2.100}}", &["kube-apiserver", "metal-controller-manager"]),

@@ -88,6 +88,7 @@ fn on_it(context: &Context) -> Result<()> {
     pull_and_remove(context)?;
     pull(context, "first")?;
     mounts_of_pods(context)?;
+    nri_listens(context)?;
     inspect::support(context)?;
     let overheard = overheard.borrow().clone();
     ensure!(!overheard.is_empty() && !overheard.contains(&true), "the stranger got credentials: {overheard:?}");
@@ -202,6 +203,7 @@ fn settings(tls: &Value) -> Value {
                 },
                 "config": {at(MIRROR): {"auth": auth, "tls": tls}},
             },
+            "nri": {"enabled": true},
             "time": {"disabled": false, "servers": [BRIDGE_ADDRESS]},
             "sysctls": {SYSCTL: "611", "vm.no_such_sysctl": "1"},
             "kernel": {"modules": [{"name": "no_such_module"}], "args": ["no_such_argument=1"]},
@@ -267,6 +269,12 @@ fn mounts_of_pods(context: &Context) -> Result<()> {
         ensure!(mounts.iter().any(is_of_pod) == is_shown, "{words}: {mounts:?}");
     }
     Ok(())
+}
+
+fn nri_listens(context: &Context) -> Result<()> {
+    let node = namespace::node_namespace(&context.cluster, context.node());
+    let sockets = linux::netns::run_in(&node, || fs::read_to_string("/proc/thread-self/net/unix"))??;
+    contains(&sockets, "/run/nri/nri.sock")
 }
 
 fn sysctl(context: &Context, name: &str) -> Result<String> {

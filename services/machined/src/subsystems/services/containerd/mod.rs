@@ -22,13 +22,15 @@ const HOSTS: &str = "/run/containerd/certs.d";
 const RUNC: &str = "/usr/sbin/runc";
 const CERTIFICATES: &str = "/run/containerd/tls";
 const HANDLERS: &str = r#"plugins."io.containerd.cri.v1.runtime".containerd.runtimes"#;
+const NRI: &str = r#"plugins."io.containerd.nri.v1.nri""#;
 /// Some releases of containerd ignore a hosts.toml that lacks this table.
 const HOST_TABLE: &str = "\n[host]\n";
 
 /// Returns all files to write: the main configuration, the credentials, the TLS files and each hosts.toml.
-pub(crate) fn files(registries: &Registries, runtimes: &BTreeMap<String, Runtime>) -> Vec<Entry> {
+pub(crate) fn files(registries: &Registries, runtimes: &BTreeMap<String, Runtime>, nri_enabled: bool) -> Vec<Entry> {
     let mut config = include_str!("config.toml").to_owned() + &handler("runc", &Runtime::Program(RUNC.to_owned()));
     config.extend(runtimes.iter().map(|(name, runtime)| handler(name, runtime)));
+    config += &format!("\n[{NRI}]\ndisable = {}\n", !nri_enabled);
     let mut files =
         vec![Entry::secret(CONFIG, config), Entry::secret(logins::FILE, logins::encode(&logins(registries)))];
     // A registry needs a hosts.toml if it has mirrors or TLS settings.

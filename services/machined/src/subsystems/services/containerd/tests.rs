@@ -40,7 +40,7 @@ fn registries() -> Registries {
 }
 
 fn file(path: &str) -> Entry {
-    files(&registries(), &BTreeMap::new()).into_iter().find(|entry| entry.path == path).expect(path)
+    files(&registries(), &BTreeMap::new(), false).into_iter().find(|entry| entry.path == path).expect(path)
 }
 
 #[test]
@@ -86,6 +86,12 @@ fn credentials_are_bound_to_their_host_and_kept_secret() {
     assert_eq!(logins_of(&registries, "docker.io"), ["https://two:5000 u", "https://registry-1.docker.io t"]);
     registries.mirrors.insert("*".into(), mirror(&["two:5000"], SKIP_FALLBACK));
     assert_eq!(logins_of(&registries, "docker.io"), logins_of(&registries, logins::ANY));
+}
+
+/// containerd enables NRI unless its configuration says otherwise.
+#[test]
+fn nri_is_disabled_explicitly() {
+    assert!(file(CONFIG).content.contains("[plugins.\"io.containerd.nri.v1.nri\"]\ndisable = true\n"));
 }
 
 #[test]
