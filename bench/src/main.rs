@@ -18,6 +18,7 @@ mod endurance;
 mod extension;
 mod gateway;
 mod log_shipping;
+mod node;
 mod pods;
 mod policy;
 mod program;
@@ -117,6 +118,8 @@ enum Bench {
         #[arg(long, value_delimiter = ',', default_value = "10,100")]
         counts: Vec<usize>,
     },
+    /// Measure the CPU time and memory that pods cost a worker, by process, on a cluster in namespaces; needs root.
+    Node(node::Options),
     /// Measure device discovery and device-manager with simulated devices; needs root.
     Devices {
         /// Number of hot plugs, and of pods of each kind. The results are medians.
@@ -266,6 +269,7 @@ fn main() -> Result<()> {
         Bench::Pods { kubeconfig, sequential, parallel, counts } => {
             runtime.block_on(pods::run(&kubeconfig, sequential, parallel, &counts))
         }
+        Bench::Node(options) => node::run(&runtime, &options),
         Bench::Devices { rounds } => devices::run(rounds.into()),
         Bench::Rejoin { driver, rounds } => rejoin::run(driver, rounds),
         Bench::Dns(options) => dns::run(&runtime, &options),
