@@ -8,6 +8,7 @@ mod exits;
 mod meter;
 mod phases;
 mod report;
+mod upstream;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -40,6 +41,9 @@ pub struct Options {
     /// The program `cortenctl` of that checkout.
     #[arg(long, value_name = "PROGRAM", requires = "baseline_root")]
     baseline_cortenctl: Option<PathBuf>,
+    /// Also compare with upstream's kubelet, runc and the bridge plugin; needs micromamba.
+    #[arg(long)]
+    upstream: bool,
 }
 
 /// A kind of node that is measured.
@@ -74,6 +78,9 @@ fn peers(ours: &Artifacts, options: &Options) -> Result<Vec<Subject>> {
         artifacts.image.root_image = existing(root)?;
         artifacts.use_cortenctl(existing(cortenctl)?);
         peers.push(Subject { name: BASELINE, artifacts, boot });
+    }
+    if options.upstream {
+        peers.push(Subject { name: "upstream", artifacts: upstream::artifacts(ours)?, boot: upstream::boot });
     }
     Ok(peers)
 }
