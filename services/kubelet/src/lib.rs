@@ -53,6 +53,8 @@ mod probes;
 mod resources;
 mod restart_policy;
 mod runtime;
+#[cfg(test)]
+mod runtime_fake;
 mod runtime_metrics;
 mod runtime_seats;
 mod server;

@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::iter::successors;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -262,13 +263,18 @@ impl Cri {
         ignore_not_found(call!(self.runtime.remove_pod_sandbox, "remove_podsandbox", call))
     }
 
-    /// Creates a container and returns its ID.
+    /// Creates a container and returns its ID. It also creates the directory of the container's log, which CRI leaves
+    /// to the client.
     pub async fn create(
         &self,
         sandbox: &str,
         config: v1::ContainerConfig,
         of: v1::PodSandboxConfig,
     ) -> CriResult<String> {
+        let mut logs = Path::new(&of.log_directory).join(&config.log_path);
+        logs.pop();
+        let create = move || std::fs::create_dir_all(&logs).map_err(|e| format!("{}: {e}", logs.display()));
+        task::blocking(create).await.map_err(|message| Error { code: Code::Unknown, message })?;
         let call = v1::CreateContainerRequest {
             pod_sandbox_id: sandbox.to_owned(),
             config: Some(config),
@@ -432,6 +438,22 @@ fn ignore_not_found<T>(response: Result<T, Status>) -> CriResult<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::runtime_fake::FakeRuntime;
+
+    #[tokio::test]
+    async fn the_runtime_finds_the_directory_of_a_new_log() {
+        let dir = tempfile::tempdir().unwrap();
+        let log = dir.path().join("pod/c/0.log");
+        let create = move |_: v1::CreateContainerRequest| {
+            std::fs::File::create(&log)?;
+            Ok(v1::CreateContainerResponse { container_id: "id".into() })
+        };
+        let cri = FakeRuntime::default().on("RuntimeService/CreateContainer", create).serve(dir.path());
+        let container = v1::ContainerConfig { log_path: "c/0.log".into(), ..Default::default() };
+        let log_directory = dir.path().join("pod").display().to_string();
+        let sandbox = v1::PodSandboxConfig { log_directory, ..Default::default() };
+        assert_eq!(cri.create("sandbox", container, sandbox).await, Ok("id".into()));
+    }
 
     #[test]
     fn only_runtimes_that_are_known_to_honour_it_get_the_sub_path_of_an_image() {
@@ -453,19 +475,12 @@ mod tests {
     async fn a_runtime_that_uses_systemd_is_noticed() {
         use v1::CgroupDriver::{Cgroupfs, Systemd};
         for driver in [Some(Systemd), Some(Cgroupfs), None] {
-            let answer = move |_: tonic::Request<v1::RuntimeConfigRequest>| async move {
+            let answer = move |_: v1::RuntimeConfigRequest| {
                 let cgroup_driver = driver.ok_or_else(|| Status::unimplemented("as containerd 1.7"))?.into();
-                let linux = Some(v1::LinuxRuntimeConfiguration { cgroup_driver });
-                Ok(tonic::Response::new(v1::RuntimeConfigResponse { linux }))
+                Ok(v1::RuntimeConfigResponse { linux: Some(v1::LinuxRuntimeConfiguration { cgroup_driver }) })
             };
-            let routes = axum::Router::new().fallback(move |request: axum::extract::Request| async move {
-                let mut server = tonic::server::Grpc::new(tonic_prost::ProstCodec::default());
-                server.unary(tower::service_fn(answer), request).await
-            });
             let dir = tempfile::tempdir().unwrap();
-            let socket = dir.path().join("socket");
-            tokio::spawn(cri_api::serve(routes.into(), tokio::net::UnixListener::bind(&socket).unwrap()));
-            let cri = Cri::new(Runtime::connect(socket), false);
+            let cri = FakeRuntime::default().on("RuntimeService/RuntimeConfig", answer).serve(dir.path());
             assert_eq!(cri.uses_systemd().await, driver == Some(Systemd), "{driver:?}");
         }
     }
