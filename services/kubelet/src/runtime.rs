@@ -108,7 +108,12 @@ impl Version {
     /// CRI has no feature for this, and a runtime that does not know the field mounts the whole image.
     pub fn mounts_image_sub_paths(&self) -> bool {
         let mut numbers = self.number.split(|c: char| !c.is_ascii_digit()).map(|part| part.parse::<u32>().ok());
-        self.name == "containerd" && numbers.next().flatten().zip(numbers.next().flatten()) >= Some((2, 2))
+        let first_release = match self.name.as_str() {
+            "containerd" => (2, 2),
+            "cri-o" => (1, 33),
+            _ => return false,
+        };
+        numbers.next().flatten().zip(numbers.next().flatten()) >= Some(first_release)
     }
 }
 
@@ -461,10 +466,13 @@ mod tests {
             ("containerd", "1.7.24~ds1", false),
             ("containerd", "2.1.9+ds1", false),
             ("containerd", "2.2.0", true),
+            ("containerd", "2.3.9", true),
             ("containerd", "2.10.1", true),
             ("containerd", "3.0.0", true),
             ("containerd", "unknown", false),
-            ("other", "9.9.9", false),
+            ("cri-o", "1.32.9", false),
+            ("cri-o", "1.33.0", true),
+            ("docker", "28.5.2", false),
         ] {
             let version = Version { name: name.into(), number: number.into() };
             assert_eq!(version.mounts_image_sub_paths(), expected, "{version}");

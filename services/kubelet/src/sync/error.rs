@@ -142,7 +142,10 @@ pub enum ContainerConfigError {
     MountOfBlockDevice { name: String, path: PathBuf },
     #[error("volumeMount {name:?}: recursiveReadOnly: the runtime does not support recursive read-only mounts")]
     RecursiveReadOnlyUnsupported { name: String },
-    #[error("volumeMount {name:?}: subPath {sub:?} of an image needs containerd 2.2, but the node has {runtime}")]
+    #[error(
+        "volumeMount {name:?}: subPath {sub:?} of an image needs containerd 2.2 or CRI-O 1.33, \
+         but the node has {runtime}"
+    )]
     ImageSubPathUnsupported { name: String, sub: String, runtime: String },
     #[error("volumeDevice {name:?}: the pod has no such block volume")]
     UnknownBlockVolume { name: String },
