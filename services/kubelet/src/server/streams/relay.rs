@@ -74,7 +74,9 @@ async fn pass(mut request: Request, url: &str) -> Result<Response, ErrorResponse
 async fn handshake(method: Method, url: &str, headers: HeaderMap) -> Result<Response<Incoming>, ErrorResponse> {
     let failed =
         |cause: &dyn std::fmt::Display| ErrorResponse::internal(format!("the runtime's streaming server: {cause}"));
-    let url: Uri = url.parse().map_err(|e| failed(&e))?;
+    // cri-dockerd before 0.4.8 leaves out the scheme, and the parser would take the host for a part of the path.
+    let scheme = if url.starts_with("//") { "http:" } else { "" };
+    let url: Uri = format!("{scheme}{url}").parse().map_err(|e| failed(&e))?;
     let authority = url.authority().ok_or_else(|| failed(&"its address is missing"))?.to_string();
     let tcp = TcpStream::connect(&authority).await.map_err(|e| failed(&e))?;
     tcp.set_nodelay(true).map_err(|e| failed(&e))?;
@@ -86,4 +88,29 @@ async fn handshake(method: Method, url: &str, headers: HeaderMap) -> Result<Resp
     *onward.headers_mut() = headers;
     onward.headers_mut().insert(header::HOST, authority.parse().map_err(|e| failed(&e))?);
     sender.send_request(onward).await.map_err(|e| failed(&e))
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_address_of_a_stream_needs_no_scheme() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        for scheme in ["http:", ""] {
+            let url = format!("{scheme}//{}/cri/exec/token", listener.local_addr().unwrap());
+            let server = async {
+                let mut connection = BufReader::new(listener.accept().await.unwrap().0);
+                let mut request = String::new();
+                connection.read_line(&mut request).await.unwrap();
+                assert_eq!(request, "POST /cri/exec/token HTTP/1.1\r\n");
+                connection.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await.unwrap();
+                connection
+            };
+            let client = async { assert!(handshake(Method::POST, &url, HeaderMap::new()).await.is_ok(), "{url}") };
+            let _connection = tokio::join!(server, client);
+        }
+    }
 }
