@@ -1,29 +1,57 @@
-//! The CRI log format: timestamp, stream, tag and content on each line. Pure.
+//! Parses container logs. Pure.
+//!
+//! The CRI format has a timestamp, the stream, a tag and the content on each line. Under cri-dockerd, each line is a
+//! JSON object of Docker's `json-file` driver instead.
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+use std::borrow::Cow;
+
+use serde::Deserialize;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Line<'a> {
     /// RFC 3339 with nanoseconds.
     pub time: &'a str,
     pub is_stderr: bool,
     /// True if the content continues in the next entry.
     pub partial: bool,
-    pub content: &'a [u8],
+    pub content: Cow<'a, [u8]>,
 }
 
 /// Parses a line without its newline. Returns `None` if it is malformed.
 pub fn parse(line: &[u8]) -> Option<Line<'_>> {
+    if line.starts_with(b"{") { parse_docker(line) } else { parse_cri(line) }
+}
+
+fn parse_cri(line: &[u8]) -> Option<Line<'_>> {
     let mut parts = line.splitn(4, |b| *b == b' ');
     let time = std::str::from_utf8(parts.next()?).ok()?;
-    let stream = parts.next()?;
-    let tag = parts.next()?;
-    let is_stderr = match stream {
-        b"stdout" => false,
-        b"stderr" => true,
-        _ => return None,
-    };
+    let is_stderr = is_stderr(parts.next()?)?;
     // Tags are separated by colons; the first says whether the line is complete.
-    let partial = tag.split(|b| *b == b':').next() == Some(b"P");
-    Some(Line { time, is_stderr, partial, content: parts.next().unwrap_or_default() })
+    let partial = parts.next()?.split(|b| *b == b':').next() == Some(b"P");
+    Some(Line { time, is_stderr, partial, content: parts.next().unwrap_or_default().into() })
+}
+
+fn parse_docker(line: &[u8]) -> Option<Line<'_>> {
+    #[derive(Deserialize)]
+    struct Entry<'a> {
+        log: String,
+        stream: &'a str,
+        time: &'a str,
+    }
+    let Entry { log, stream, time } = serde_json::from_slice(line).ok()?;
+    let mut content = log.into_bytes();
+    // Docker keeps the newline of a complete line in the content.
+    let partial = content.pop_if(|last| *last == b'\n').is_none();
+    Some(Line { time, is_stderr: is_stderr(stream.as_bytes())?, partial, content: content.into() })
+}
+
+/// Returns `None` for an unknown stream.
+fn is_stderr(stream: &[u8]) -> Option<bool> {
+    match stream {
+        b"stdout" => Some(false),
+        b"stderr" => Some(true),
+        _ => None,
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -62,7 +90,7 @@ impl Formatter {
             out.extend_from_slice(line.time.as_bytes());
             out.push(b' ');
         }
-        out.extend_from_slice(line.content);
+        out.extend_from_slice(&line.content);
         if !line.partial {
             out.push(b'\n');
         }
@@ -90,9 +118,9 @@ mod tests {
     #[test]
     fn lines_are_parsed() {
         let line = parse(b"2026-01-01T00:00:00.5Z stderr P a  b").unwrap();
-        assert_eq!(line, Line { time: T, is_stderr: true, partial: true, content: b"a  b" });
-        assert_eq!(parse(b"2026-01-01T00:00:00.5Z stdout F").unwrap().content, b"");
-        for bad in [&b""[..], b"nonsense", b"t stdin F x"] {
+        assert_eq!(line, Line { time: T, is_stderr: true, partial: true, content: Cow::Borrowed(b"a  b") });
+        assert!(parse(b"2026-01-01T00:00:00.5Z stdout F").unwrap().content.is_empty());
+        for bad in [&b""[..], b"nonsense", b"t stdin F x", b"{}", br#"{"log":"a"#] {
             assert_eq!(parse(bad), None);
         }
     }
@@ -116,6 +144,18 @@ mod tests {
     }
 
     #[test]
+    fn docker_logs_are_formatted_alike() {
+        let lines = [
+            r#"{"log":"a \u003c","stream":"stdout","time":"2026-01-01T00:00:00.5Z"}"#,
+            r#"{"log":"b\n","stream":"stdout","attrs":{"tag":"x"},"time":"2026-01-01T00:00:00.6Z"}"#,
+            r#"{"log":"c\r\n","stream":"stderr","time":"2026-01-01T00:00:00.5Z"}"#,
+        ];
+        let stamped = Filter { timestamps: true, ..Filter::default() };
+        assert_eq!(format(stamped, &lines), format!("{T} a <b\n{T} c\r\n"));
+        assert_eq!(format(Filter { stream: Some(false), ..Filter::default() }, &lines), "a <b\n");
+    }
+
+    #[test]
     fn older_lines_are_left_out() {
         let filter = Filter { since: Some("2026-01-01T00:00:01Z".parse().unwrap()), ..Filter::default() };
         let lines = ["2026-01-01T00:00:00.9Z stdout F old", "2026-01-01T00:00:01.1Z stdout F new"];
@@ -134,7 +174,8 @@ mod tests {
     #[test]
     fn fuzz_container_log() {
         let filter = Filter { since: T.parse().ok(), timestamps: true, stream: None };
-        fuzzing::check(5000, &[format!("{T} stdout P ab\n{T} stderr F:x cd\n")], |log| {
+        let docker = serde_json::json!({"log": "ab\n", "stream": "stdout", "time": T});
+        fuzzing::check(5000, &[format!("{T} stdout P ab\n{T} stderr F:x cd\n"), format!("{docker}\n")], |log| {
             let mut formatter = Formatter::new(filter.clone());
             let mut out = Vec::new();
             log[tail_start(log, 2)..].split(|byte| *byte == b'\n').for_each(|line| formatter.line(line, &mut out));

@@ -106,8 +106,10 @@ fn compress(path: &Path) -> io::Result<()> {
     fs::remove_file(path)
 }
 
+/// A symlink counts as empty. cri-dockerd links to a file that Docker rotates itself, and cannot reopen it.
 fn size(path: &Path) -> i64 {
-    fs::metadata(path).map_or(0, |m| i64::try_from(m.len()).unwrap_or(i64::MAX))
+    let file = fs::symlink_metadata(path).ok().filter(fs::Metadata::is_file);
+    file.map_or(0, |m| i64::try_from(m.len()).unwrap_or(i64::MAX))
 }
 
 fn full_log_below(dir: &Path, limit: i64) -> bool {
@@ -139,6 +141,18 @@ fn surplus(mut parts: Vec<PathBuf>, files: usize) -> Vec<PathBuf> {
 mod tests {
     use super::*;
     use std::io::Read as _;
+
+    #[test]
+    fn a_log_behind_a_symlink_is_never_full() {
+        let root = tempfile::tempdir().unwrap();
+        let [own, linked] = ["own", "linked"].map(|pod| root.path().join(pod));
+        for pod in [&own, &linked] {
+            fs::create_dir_all(pod.join("c")).unwrap();
+        }
+        fs::write(own.join("c/0.log"), "full").unwrap();
+        std::os::unix::fs::symlink(own.join("c/0.log"), linked.join("c/0.log")).unwrap();
+        assert_eq!([own, linked].map(|pod| full_log_below(&pod, 4)), [true, false]);
+    }
 
     #[test]
     fn oldest_rotated_logs_are_removed_first() {

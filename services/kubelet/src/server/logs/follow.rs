@@ -36,12 +36,14 @@ enum ReadEnd {
 impl Reader {
     /// Opens the log and seeks according to `tailLines`. Blocks.
     pub fn open(path: &str, filter: Filter, options: &Options) -> io::Result<Reader> {
-        let mut file = File::open(path)?;
+        // Under cri-dockerd the log is a symlink, and a follower must watch the directory of its target.
+        let path = std::fs::canonicalize(path)?;
+        let mut file = File::open(&path)?;
         if let Some(count) = options.tail_lines {
             seek_tail(&mut file, usize::try_from(count).unwrap_or(usize::MAX))?;
         }
         Ok(Reader {
-            path: path.into(),
+            path,
             file: Arc::new(file),
             formatter: Formatter::new(filter),
             rest: Vec::new(),
@@ -51,7 +53,7 @@ impl Reader {
 
     /// Streams to the end of the file or, with `follow`, until the container exits.
     pub async fn run(mut self, shared: Arc<Shared>, id: String, follow: bool, sender: mpsc::Sender<io::Result<Bytes>>) {
-        let watch = self.path.parent().filter(|_| follow).and_then(|dir| Watcher::new(dir, Events::Any).ok());
+        let watch = if follow { self.watch() } else { None };
         let mut events = shared.container_events.subscribe();
         // Read once more after the container exits to get its final output.
         let mut last_pass = watch.is_none();
@@ -74,6 +76,10 @@ impl Reader {
                 _ = events.recv() => last_pass = has_ended(&shared, &id).await,
             }
         }
+    }
+
+    fn watch(&self) -> Option<Watcher> {
+        Watcher::new(self.path.parent()?, Events::Any).ok()
     }
 
     async fn drain(&mut self, sender: &mpsc::Sender<io::Result<Bytes>>) -> io::Result<ReadEnd> {
@@ -150,6 +156,18 @@ fn seek_tail(file: &mut File, count: usize) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_follower_notices_writes_behind_a_symlink() {
+        let [docker, pods] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let (file, link) = (docker.path().join("id-json.log"), pods.path().join("0.log"));
+        File::create(&file).unwrap();
+        std::os::unix::fs::symlink(&file, &link).unwrap();
+        let reader = Reader::open(link.to_str().unwrap(), Filter::default(), &Options::default()).unwrap();
+        let watch = reader.watch().unwrap();
+        std::fs::write(&file, "line").unwrap();
+        tokio::time::timeout(std::time::Duration::from_secs(30), watch.changed()).await.unwrap().unwrap();
+    }
 
     #[test]
     fn tails_are_found_from_the_end() {
