@@ -1,5 +1,5 @@
 //! The pod lifecycle event generator: wakes pod workers on events from the runtime. A periodic relist, timed by
-//! [`Schedule`], catches missed events and finds orphans.
+//! [`Schedule`], catches missed events and finds orphans. If the runtime has no events, the relist runs every second.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::pin::pin;
@@ -15,7 +15,7 @@ use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until};
 use tonic::transport::Channel;
-use tonic::{Response, Status};
+use tonic::{Code, Response, Status};
 
 use crate::blocking::on_own_thread;
 use crate::metrics::{RELIST_DURATION, RELIST_INTERVAL};
@@ -30,6 +30,8 @@ const MIN_RELIST_PERIOD: Duration = Duration::from_secs(1);
 const MAX_RELIST_PERIOD: Duration = Duration::from_secs(300);
 /// Maximum delay from an event to the next relist, since the pod may have left orphans.
 const RELIST_AFTER_EVENT: Duration = Duration::from_secs(30);
+/// The time until a runtime without events is asked for them again, since its configuration may have changed.
+const RESUBSCRIBE_PERIOD: Duration = Duration::from_secs(10);
 
 /// Timing of the next relist. Events can advance it but never postpone it.
 struct Schedule {
@@ -37,16 +39,20 @@ struct Schedule {
     backoff: Backoff,
     /// True if the last relist found nothing to do.
     settled: bool,
+    /// Until this time there are no events, so the interval does not grow.
+    polling_until: Instant,
 }
 
 impl Schedule {
     fn new(now: Instant) -> Self {
-        Schedule { due: now, backoff: Backoff::new(MIN_RELIST_PERIOD, MAX_RELIST_PERIOD).jitter(0.0), settled: true }
+        let backoff = Backoff::new(MIN_RELIST_PERIOD, MAX_RELIST_PERIOD).jitter(0.0);
+        Schedule { due: now, backoff, settled: true, polling_until: now }
     }
 
     /// Schedules the next relist, resetting the interval when work first appears.
     fn listed(&mut self, now: Instant, settled: bool) {
-        if std::mem::replace(&mut self.settled, settled) && !settled {
+        let found_work = std::mem::replace(&mut self.settled, settled) && !settled;
+        if found_work || now < self.polling_until {
             self.backoff.reset();
         }
         self.due = now + self.backoff.next_delay();
@@ -60,6 +66,12 @@ impl Schedule {
     fn expedite(&mut self, now: Instant) {
         self.backoff.reset();
         self.due = self.due.min(now + MIN_RELIST_PERIOD);
+    }
+
+    /// Relists at the shortest interval until the next subscription.
+    fn poll(&mut self, now: Instant) {
+        self.polling_until = now + RESUBSCRIBE_PERIOD;
+        self.expedite(now);
     }
 }
 
@@ -84,6 +96,7 @@ impl Pleg {
         let mut schedule = Schedule::new(Instant::now());
         let mut pause = Backoff::default();
         let mut last_relist = None;
+        let mut subscribed = Instant::now();
         let mut events = pin!(events(runtime.clone(), Duration::ZERO));
         loop {
             tokio::select! {
@@ -94,9 +107,17 @@ impl Pleg {
                     self.event(&event);
                 } else {
                     tracing::debug!(?event, "runtime event stream disconnected");
-                    self.disconnected = true;
-                    schedule.expedite(Instant::now());
-                    events.set(self::events(runtime.clone(), pause.next_delay()));
+                    let code = event.and_then(Result::err).map(|status| status.code());
+                    let delay = if lacks_events(code, subscribed.elapsed()) {
+                        schedule.poll(Instant::now());
+                        RESUBSCRIBE_PERIOD
+                    } else {
+                        self.disconnected = true;
+                        schedule.expedite(Instant::now());
+                        pause.next_delay()
+                    };
+                    subscribed = Instant::now() + delay;
+                    events.set(self::events(runtime.clone(), delay));
                 },
                 () = sleep_until(schedule.due) => {
                     let start = std::time::Instant::now();
@@ -138,8 +159,11 @@ impl Pleg {
             // The runtime is back, so cut short any retry back-off.
             self.workers.wake_all();
         }
-        for uid in changed(&self.known, &now) {
-            self.workers.wake(&uid);
+        for (uid, ids) in changed(&self.known, &now) {
+            self.workers.wake(uid);
+            for id in ids {
+                let _ = self.shared.container_events.send(id.to_owned());
+            }
         }
         self.known = now;
         let all_known = self.shared.pods.is_synced() && self.shared.static_pods_read.load(Ordering::Relaxed);
@@ -207,19 +231,31 @@ fn events(
     stream::once(connect).try_flatten()
 }
 
+/// Decides from the error, if any, and the age of an ended event stream whether the runtime has no events. cri-dockerd
+/// does not implement the call, and CRI-O ends the stream at once unless `enable_pod_events` is set. containerd also
+/// ends it without an error, but only when it stops.
+fn lacks_events(error: Option<Code>, age: Duration) -> bool {
+    error.map_or(age < MIN_RELIST_PERIOD, |code| code == Code::Unimplemented)
+}
+
 fn log_cleanup_error(uid: &str, target: &str, outcome: Result<(), impl std::fmt::Display>) {
     if let Err(error) = outcome {
         tracing::warn!(uid, %error, "failed to remove the {target} of an orphaned pod");
     }
 }
 
-/// Returns the UIDs of pods with an added, removed or changed sandbox or container.
-fn changed(before: &HashMap<String, ListEntry>, now: &HashMap<String, ListEntry>) -> BTreeSet<String> {
-    let differs =
-        |(id, listed): &(&String, &ListEntry), other: &HashMap<String, ListEntry>| other.get(*id) != Some(*listed);
-    let fresh = now.iter().filter(|pair| differs(pair, before));
-    let gone = before.iter().filter(|pair| differs(pair, now));
-    fresh.chain(gone).map(|(_, listed)| listed.uid.clone()).collect()
+/// Returns the IDs of the added, removed and changed sandboxes and containers, by the UID of their pod.
+fn changed<'a>(
+    before: &'a HashMap<String, ListEntry>,
+    now: &'a HashMap<String, ListEntry>,
+) -> BTreeMap<&'a str, Vec<&'a str>> {
+    let fresh = now.iter().filter(|(id, listed)| before.get(*id) != Some(*listed));
+    let gone = before.iter().filter(|(id, _)| !now.contains_key(*id));
+    let mut pods: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for (id, listed) in fresh.chain(gone) {
+        pods.entry(&listed.uid).or_default().push(id);
+    }
+    pods
 }
 
 #[cfg(test)]
@@ -253,20 +289,35 @@ mod tests {
     }
 
     #[test]
+    fn a_runtime_without_events_is_polled() {
+        for (error, seconds, expected) in [
+            (Some(Code::Unimplemented), 5, true),
+            (None, 0, true),
+            (None, 5, false),
+            (Some(Code::Unavailable), 0, false),
+        ] {
+            assert_eq!(lacks_events(error, Duration::from_secs(seconds)), expected, "{error:?} after {seconds} s");
+        }
+        let start = Instant::now();
+        let mut schedule = Schedule::new(start);
+        schedule.poll(start);
+        let listings = [(); 13].map(|()| {
+            schedule.listed(schedule.due, true);
+            (schedule.due - start).as_secs()
+        });
+        assert_eq!(listings, [1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 12, 16, 24]);
+    }
+
+    #[test]
     fn only_changed_pods_are_synced() {
-        let listed =
-            |uid: &str, running| ListEntry { uid: uid.into(), name: String::new(), namespace: String::new(), running };
-        let before = HashMap::from([
-            ("1".into(), listed("same", true)),
-            ("2".into(), listed("ended", true)),
-            ("3".into(), listed("gone", true)),
-        ]);
-        let now = HashMap::from([
-            ("1".into(), listed("same", true)),
-            ("2".into(), listed("ended", false)),
-            ("4".into(), listed("new", true)),
-        ]);
-        let uids: Vec<String> = changed(&before, &now).into_iter().collect();
-        assert_eq!(uids, ["ended", "gone", "new"]);
+        use crate::observed::ContainerState::{Created, Exited, Running};
+        let entry = |(id, uid, state): (&str, &str, _)| {
+            (id.to_owned(), ListEntry { uid: uid.into(), name: String::new(), namespace: String::new(), state })
+        };
+        let before = [("1", "same", Running), ("2", "ended", Running), ("3", "gone", Running), ("5", "brief", Created)];
+        let now = [("1", "same", Running), ("2", "ended", Exited), ("4", "new", Running), ("5", "brief", Exited)];
+        let [before, now] = [before, now].map(|list| HashMap::from(list.map(entry)));
+        let expected = [("brief", vec!["5"]), ("ended", vec!["2"]), ("gone", vec!["3"]), ("new", vec!["4"])];
+        assert_eq!(changed(&before, &now), BTreeMap::from(expected));
     }
 }

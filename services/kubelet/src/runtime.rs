@@ -94,7 +94,8 @@ pub struct ListEntry {
     pub uid: String,
     pub name: String,
     pub namespace: String,
-    pub running: bool,
+    /// A sandbox is `Running` if it is ready, and `Exited` otherwise.
+    pub state: ContainerState,
 }
 
 /// Displayed like `containerd://2.1.9`.
@@ -199,17 +200,19 @@ impl Cri {
     pub async fn list(&self) -> CriResult<HashMap<String, ListEntry>> {
         let sandboxes = self.sandboxes(None).await?;
         let containers = self.containers(None).await?;
-        let sandboxes =
-            sandboxes.into_iter().map(|s| (s.id, s.labels, s.state == v1::PodSandboxState::SandboxReady as i32));
-        let containers = containers.into_iter().map(|c| (c.id, c.labels, state(c.state) == ContainerState::Running));
+        let sandboxes = sandboxes.into_iter().map(|s| {
+            let is_ready = s.state == v1::PodSandboxState::SandboxReady as i32;
+            (s.id, s.labels, if is_ready { ContainerState::Running } else { ContainerState::Exited })
+        });
+        let containers = containers.into_iter().map(|c| (c.id, c.labels, state(c.state)));
         let mut all = HashMap::new();
-        for (id, mut labels, running) in sandboxes.chain(containers) {
+        for (id, mut labels, state) in sandboxes.chain(containers) {
             let mut take = |name: &str| labels.remove(name).unwrap_or_default();
             let uid = take(labels::POD_UID);
             let name = take(labels::POD_NAME);
             let namespace = take(labels::POD_NAMESPACE);
             if !uid.is_empty() {
-                all.insert(id, ListEntry { uid, name, namespace, running });
+                all.insert(id, ListEntry { uid, name, namespace, state });
             }
         }
         Ok(all)

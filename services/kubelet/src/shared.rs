@@ -73,7 +73,7 @@ pub struct Shared {
     pub recorder: EventRecorder,
     pub events: EventQueue,
     pub status_manager: StatusManager,
-    /// IDs of containers for which the runtime sent an event.
+    /// IDs of containers for which the runtime sent an event, or in which a relist found a change.
     pub container_events: broadcast::Sender<String>,
     pub network_ready: watch::Receiver<bool>,
     pub pressure: watch::Receiver<Pressure>,

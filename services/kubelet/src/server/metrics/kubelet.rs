@@ -16,7 +16,7 @@ use crate::shared::Shared;
 
 pub async fn serve(State(shared): State<Arc<Shared>>, headers: HeaderMap) -> Result<HttpResponse, ErrorResponse> {
     let listed = shared.cri.list().await.map_err(ErrorResponse::internal)?;
-    let running: Vec<_> = listed.values().filter(|l| l.running).collect();
+    let running: Vec<_> = listed.values().filter(|l| l.state == crate::observed::ContainerState::Running).collect();
     let pods: std::collections::BTreeSet<&str> = running.iter().map(|l| l.uid.as_str()).collect();
     let mut page = Page::default();
     page.family("kubelet_node_name", Gauge, "The node's name. The count is always 1.");
