@@ -3,6 +3,8 @@
 //! The runtime works on all calls at once, so beside fifty pods of one tenant, another's would get a fiftieth of it.
 //! A seat is the permission to have one call in flight. A call keeps a CPU busy outside its pod's cgroup, so a
 //! namespace has seats for half of the CPUs. It borrows seats for the rest while no other namespace makes calls.
+//!
+//! A drain ends the pods of many namespaces at once, so their teardown also has a limit for the whole node.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -24,6 +26,7 @@ pub struct Seats {
     per_namespace: usize,
     active: Mutex<HashMap<String, Namespace>>,
     spare: Semaphore,
+    teardowns: Semaphore,
 }
 
 #[derive(Debug)]
@@ -40,7 +43,13 @@ impl Namespace {
 
 impl Seats {
     pub fn for_processors(processors: usize) -> Self {
-        Seats { per_namespace: processors.div_ceil(2), active: Mutex::default(), spare: Semaphore::new(processors / 2) }
+        Seats {
+            per_namespace: processors.div_ceil(2),
+            active: Mutex::default(),
+            spare: Semaphore::new(processors / 2),
+            // One namespace can take at most half of these.
+            teardowns: Semaphore::new(2 * processors),
+        }
     }
 
     /// Runs `call` once its namespace has a free seat, in the order of arrival.
@@ -53,6 +62,12 @@ impl Seats {
             seat = self.borrow_spare() => seat,
         };
         hold(seat, call).await
+    }
+
+    /// Like [`Self::run`], for a call that cleans up after containers whose processes have ended.
+    pub async fn tear_down<T>(&self, namespace: &str, call: impl Future<Output = T>) -> T {
+        let call = Box::pin(call);
+        self.run(namespace, async move { hold(self.teardowns.acquire().await.ok(), call).await }).await
     }
 
     fn of(&self, namespace: &str) -> Arc<Semaphore> {
@@ -108,6 +123,19 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_call_waits_only_for_its_namespace_and_not_for_a_hung_one() {
         assert_eq!(ends(1, &[("a", 0, 2), ("a", 0, 100), ("a", 0, 1), ("b", 0, 1)]).await, [2, 102, 13, 1]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn teardown_is_limited_across_namespaces() {
+        let seats = Seats::for_processors(1);
+        let start = Instant::now();
+        let calls = ["a", "b", "c"].map(|namespace| {
+            seats.tear_down(namespace, async move {
+                sleep(Duration::from_secs(1)).await;
+                start.elapsed().as_secs()
+            })
+        });
+        assert_eq!(join_all(calls).await, [1, 1, 2]);
     }
 
     #[tokio::test(start_paused = true)]

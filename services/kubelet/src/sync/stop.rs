@@ -95,7 +95,7 @@ impl PodSync {
     async fn stop_containers_and_sandbox(&mut self, pod: &Arc<Pod>, grace: i64) -> Result<(), SyncError> {
         let observed = self.stop_containers(pod, grace).await?;
         for sandbox in &observed.sandboxes {
-            self.shared.seats.run(&pod.metadata.namespace, self.shared.cri.stop_sandbox(&sandbox.id)).await?;
+            self.shared.seats.tear_down(&pod.metadata.namespace, self.shared.cri.stop_sandbox(&sandbox.id)).await?;
         }
         let after = self.shared.cri.observe(&pod.metadata.uid).await?;
         if is_anything_running(&after) {
@@ -208,16 +208,23 @@ impl PodSync {
     /// Removes the pod's containers, logs and sandboxes.
     pub async fn remove(&mut self, pod: &Arc<Pod>) -> Result<(), SyncError> {
         let observed = self.shared.cri.observe(&pod.metadata.uid).await?;
-        self.remove_containers(pod, &observed).await?;
+        self.shared.seats.tear_down(&pod.metadata.namespace, self.remove_observed(pod, &observed)).await
+    }
+
+    async fn remove_observed(&self, pod: &Pod, observed: &RuntimePod) -> Result<(), SyncError> {
+        self.remove_containers(pod, observed).await?;
         for sandbox in &observed.sandboxes {
-            self.shared.cri.stop_sandbox(&sandbox.id).await?;
+            // `stop` has stopped all sandboxes that existed then, and each further call would run the CNI plugin.
+            if sandbox.ready {
+                self.shared.cri.stop_sandbox(&sandbox.id).await?;
+            }
             self.shared.cri.remove_sandbox(&sandbox.id).await?;
         }
         Ok(())
     }
 
     /// Removes the pod's containers and their logs.
-    async fn remove_containers(&mut self, pod: &Pod, observed: &RuntimePod) -> Result<(), SyncError> {
+    async fn remove_containers(&self, pod: &Pod, observed: &RuntimePod) -> Result<(), SyncError> {
         for container in &observed.containers {
             self.shared.cri.remove(&container.id).await?;
         }
