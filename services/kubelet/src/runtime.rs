@@ -88,6 +88,15 @@ async fn run_detached<T: Send + 'static>(
     }
 }
 
+/// The main process of a running container.
+#[derive(Debug)]
+pub struct Process {
+    pub pid: i32,
+    /// The API name of the stop signal, if the runtime reports it.
+    pub stop_signal: Option<String>,
+    pub image_ref: String,
+}
+
 /// Summary of a sandbox or container, sufficient to detect changes. The UID, name and namespace are its pod's.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListEntry {
@@ -235,8 +244,8 @@ impl Cri {
         Ok(response.status.map_or(ContainerState::Unknown, |s| state(s.state)))
     }
 
-    /// Returns a running container's main PID and stop signal, if the runtime reports them.
-    pub async fn process(&self, id: &str) -> CriResult<Option<(i32, Option<String>)>> {
+    /// Returns a running container's main process, if the runtime reports it.
+    pub async fn process(&self, id: &str) -> CriResult<Option<Process>> {
         let call = request(v1::ContainerStatusRequest { container_id: id.to_owned(), verbose: true }, SHORT_TIMEOUT);
         let response = match call!(self.runtime.container_status, "container_status", call) {
             Ok(response) => response,
@@ -250,7 +259,20 @@ impl Cri {
         let info: serde_json::Value =
             response.info.get("info").and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
         let pid = info["pid"].as_i64().and_then(|pid| i32::try_from(pid).ok()).filter(|pid| *pid > 1);
-        Ok(pid.map(|pid| (pid, signal::name(status.stop_signal))))
+        Ok(pid.map(|pid| Process { pid, stop_signal: signal::name(status.stop_signal), image_ref: status.image_ref }))
+    }
+
+    /// Returns the signal with which containerd stops the containers of an image, as the image spells it. Returns
+    /// `None` for another runtime, or if the image cannot be read.
+    pub async fn image_stop_signal(&self, name: &str) -> Option<String> {
+        if self.name.get()? != "containerd" {
+            return None;
+        }
+        let image = Some(v1::ImageSpec { image: name.to_owned(), ..Default::default() });
+        let call = request(v1::ImageStatusRequest { image, verbose: true }, SHORT_TIMEOUT);
+        let response = call!(self.images.image_status, "image_status", call).ok()?;
+        let info: serde_json::Value = serde_json::from_str(response.info.get("info")?).ok()?;
+        Some(info.get("imageSpec")?["config"]["StopSignal"].as_str().unwrap_or("SIGTERM").to_owned())
     }
 
     /// Creates a sandbox with its network and returns the ID. An empty `handler` selects the default runtime.

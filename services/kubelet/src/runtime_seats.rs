@@ -27,6 +27,7 @@ pub struct Seats {
     active: Mutex<HashMap<String, Namespace>>,
     spare: Semaphore,
     teardowns: Semaphore,
+    graceful_stops: Semaphore,
 }
 
 #[derive(Debug)]
@@ -49,6 +50,7 @@ impl Seats {
             spare: Semaphore::new(processors / 2),
             // One namespace can take at most half of these.
             teardowns: Semaphore::new(2 * processors),
+            graceful_stops: Semaphore::new(2 * processors),
         }
     }
 
@@ -68,6 +70,12 @@ impl Seats {
     pub async fn tear_down<T>(&self, namespace: &str, call: impl Future<Output = T>) -> T {
         let call = Box::pin(call);
         self.run(namespace, async move { hold(self.teardowns.acquire().await.ok(), call).await }).await
+    }
+
+    /// Returns a seat for a call that signals a container and waits out its grace period, if one is free. Waiting for
+    /// such a seat would delay the signal.
+    pub fn try_graceful_stop(&self) -> Option<SemaphorePermit<'_>> {
+        self.graceful_stops.try_acquire().ok()
     }
 
     fn of(&self, namespace: &str) -> Arc<Semaphore> {

@@ -19,6 +19,7 @@ pub mod sandbox;
 pub mod security;
 mod start;
 mod stop;
+mod terminate;
 mod users;
 
 use std::collections::{HashMap, HashSet};

@@ -1,5 +1,4 @@
-//! Stops containers and pods and cleans up after them. The runtime sends `lifecycle.stopSignal` if it supports that;
-//! otherwise the kubelet sends it through a pidfd.
+//! Stops containers and pods and cleans up after them.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -8,12 +7,12 @@ use std::time::{Duration, Instant};
 
 use daemon::task;
 use futures_util::future::join_all;
-use linux::process::PidFd;
 use tokio::sync::watch;
 
 use super::PodSync;
 use super::error::SyncError;
 use super::start::is_anything_running;
+use super::terminate::{Ended, terminate};
 use crate::actions;
 use crate::ballast::StopBallast;
 use crate::blocking::on_own_thread;
@@ -22,7 +21,6 @@ use crate::observed::{ContainerState, RuntimePod};
 use crate::path_error::PathError;
 use crate::pod::{Container, Pod};
 use crate::shared::Shared;
-use crate::signal;
 use crate::volumes;
 
 /// Minimum grace period in seconds, regardless of the spec and of time spent in preStop.
@@ -300,29 +298,15 @@ impl ContainerStopper {
         let max_wait = Duration::from_secs(u64::try_from(left()).unwrap_or(0));
         self.order.wait(pod, name, max_wait).await;
         let left = left().max(MINIMUM_GRACE);
-        match pod.container(name).and_then(Container::stop_signal) {
-            Some(signal) => self.stop_with_signal(id, signal, left).await?,
-            None => self.shared.cri.stop(id, left).await?,
-        }
+        let (cri, seats) = (&self.shared.cri, &self.shared.seats);
+        let ended = terminate(cri, seats, id, pod.container(name).and_then(Container::stop_signal), left).await?;
+        // A sidecar's signal must not wait for the seat below.
         self.order.ended(name);
-        Ok(())
-    }
-
-    /// Stops a container with a custom signal. Runtimes that report the signal (containerd 2.2 and later) send it.
-    /// Older ones would send the image's, so the kubelet sends it and leaves only SIGKILL to the runtime.
-    async fn stop_with_signal(&self, id: &str, signal: &str, grace: i64) -> Result<(), SyncError> {
-        let cri = &self.shared.cri;
-        let Some((pid, known)) = cri.process(id).await? else { return Ok(cri.stop(id, grace).await?) };
-        let number = signal::to_kernel(signal).filter(|_| known.as_deref() != Some(signal));
-        let (Some(number), Ok(process)) = (number, PidFd::open(pid)) else { return Ok(cri.stop(id, grace).await?) };
-        // The PID may have been reused before the pidfd was opened, but not after.
-        if cri.process(id).await?.is_some_and(|(now, _)| now == pid) {
-            process.signal_number(number)?;
-            let limit = Duration::from_secs(u64::try_from(grace).unwrap_or(0));
-            // Continue whether the process exited or the grace period expired.
-            let _ = tokio::time::timeout(limit, daemon::process::ended(&process)).await;
+        if ended == Ended::Directly {
+            // The process has exited or been killed, so this call only waits until the runtime has recorded that.
+            seats.tear_down(&pod.metadata.namespace, cri.stop(id, left)).await?;
         }
-        Ok(cri.stop(id, 0).await?)
+        Ok(())
     }
 }
 
