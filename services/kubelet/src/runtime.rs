@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use cri_api::{Runtime, v1};
 use daemon::task;
+use futures_util::future::join_all;
 use tokio::sync::OnceCell;
 use tonic::{Code, Status, TimeoutExpired};
 
@@ -181,7 +182,7 @@ impl Cri {
         Ok(observed)
     }
 
-    async fn sandboxes(&self, filter: Option<v1::PodSandboxFilter>) -> CriResult<Vec<v1::PodSandbox>> {
+    pub async fn sandboxes(&self, filter: Option<v1::PodSandboxFilter>) -> CriResult<Vec<v1::PodSandbox>> {
         let list = request(v1::ListPodSandboxRequest { filter }, SHORT_TIMEOUT);
         Ok(call!(self.runtime.list_pod_sandbox, "list_podsandbox", list)?.items)
     }
@@ -451,9 +452,26 @@ impl Cri {
         call!(self.images.pull_image, "pull_image", call).map(drop).map_err(Error::from)
     }
 
-    pub async fn stats(&self) -> CriResult<Vec<v1::ContainerStats>> {
-        let call = request(v1::ListContainerStatsRequest::default(), SHORT_TIMEOUT);
+    pub async fn stats(&self, filter: Option<v1::ContainerStatsFilter>) -> CriResult<Vec<v1::ContainerStats>> {
+        let call = request(v1::ListContainerStatsRequest { filter }, SHORT_TIMEOUT);
         Ok(call!(self.runtime.list_container_stats, "list_container_stats", call)?.stats)
+    }
+
+    /// Fetches the statistics of these containers only, and leaves out those for which the call fails. The calls are
+    /// concurrent, so that a runtime that hangs costs one timeout.
+    pub async fn stats_of(&self, ids: &[String]) -> Vec<v1::ContainerStats> {
+        let calls = ids.iter().map(|id| async move {
+            let filter = v1::ContainerStatsFilter { id: id.clone(), ..Default::default() };
+            self.stats(Some(filter)).await.inspect_err(|error| tracing::debug!(id, %error, "no container statistics"))
+        });
+        join_all(calls).await.into_iter().flatten().flatten().collect()
+    }
+
+    /// Fetches the statistics of one sandbox, or of all that are ready.
+    pub async fn sandbox_stats(&self, id: Option<&str>) -> CriResult<Vec<v1::PodSandboxStats>> {
+        let filter = id.map(|id| v1::PodSandboxStatsFilter { id: id.to_owned(), ..Default::default() });
+        let call = request(v1::ListPodSandboxStatsRequest { filter }, SHORT_TIMEOUT);
+        Ok(call!(self.runtime.list_pod_sandbox_stats, "list_podsandbox_stats", call)?.stats)
     }
 }
 

@@ -29,7 +29,7 @@ use crate::resources::{CpuQuotaPolicy, pod_limits, shares};
 use settings::{Setting, is_wider, parse_limit};
 
 pub use settings::Version;
-use usage::CgroupStats;
+use usage::{CgroupStats, Usage};
 
 const CONTROLLERS: &[&str] = &["cpu", "memory", "pids", "cpuset", "io", "hugetlb"];
 const SIGKILL: i32 = 9;
@@ -139,22 +139,42 @@ impl Cgroups {
     }
 
     /// Reads the cgroup statistics of the pod, or of one container by ID.
-    pub fn usage(&self, pod: &Pod, container: Option<&str>) -> CgroupStats {
-        let mut path = relative(pod.qos(), &pod.metadata.uid);
-        if let Some(id) = container {
-            path = format!("{path}/{id}");
+    pub fn usage(&self, pod: &Pod, container: Option<&str>) -> (Usage, CgroupStats) {
+        let path = match container {
+            Some(id) => self.container_path(pod, id),
+            None => relative(pod.qos(), &pod.metadata.uid),
+        };
+        let (mut usage, stats) = usage::read(self.version, &|file| self.read(&path, file));
+        if usage != Usage::default() {
+            usage.time = i64::try_from(jiff::Timestamp::now().as_nanosecond()).unwrap_or(0);
         }
-        CgroupStats { path: format!("/{path}"), ..usage::read(self.version, &|file| self.read(&path, file)) }
+        (usage, CgroupStats { path: format!("/{path}"), ..stats })
     }
 
-    /// Returns a process of the cgroup at `path`, which has the form of [`CgroupStats::path`].
-    pub fn process(&self, path: &str) -> Option<i32> {
-        self.trees.iter().find_map(|tree| processes(&tree.join(path.trim_start_matches('/'))).first().copied())
+    /// Returns a process of the container or sandbox with this ID.
+    pub fn process(&self, pod: &Pod, id: &str) -> Option<i32> {
+        let path = self.container_path(pod, id);
+        self.trees_with("pids").iter().find_map(|tree| processes(&tree.join(&path)).first().copied())
+    }
+
+    /// Returns the cgroup of a container or sandbox, which need not exist.
+    fn container_path(&self, pod: &Pod, id: &str) -> String {
+        format!("{}/{id}", relative(pod.qos(), &pod.metadata.uid))
     }
 
     /// Reads a cgroup file from the first hierarchy that has it.
     fn read(&self, path: &str, file: &str) -> Option<String> {
-        self.trees.iter().find_map(|tree| fs::read_to_string(tree.join(path).join(file)).ok())
+        let controller = file.split('.').next()?;
+        self.trees_with(controller).iter().find_map(|tree| fs::read_to_string(tree.join(path).join(file)).ok())
+    }
+
+    /// Returns the hierarchy that is named after a controller, as `cpu,cpuacct` is, or else all of them. On cgroup v1,
+    /// this saves several failing system calls for each file.
+    fn trees_with(&self, controller: &str) -> &[PathBuf] {
+        let is_named = |tree: &&PathBuf| {
+            tree.file_name().is_some_and(|name| name.to_string_lossy().split(',').any(|part| part == controller))
+        };
+        self.trees.iter().find(is_named).map_or(self.trees.as_slice(), std::slice::from_ref)
     }
 
     fn reserve_memory(&self, pods: &[Arc<Pod>]) -> io::Result<()> {
@@ -398,7 +418,7 @@ mod tests {
             fs::create_dir_all(file.parent().unwrap()).unwrap();
             fs::write(file, text).unwrap();
         }
-        assert_eq!((cgroups.tasks(&limited), cgroups.usage(&limited, None).shares), (Some(7), Some(1024)));
+        assert_eq!((cgroups.tasks(&limited), cgroups.usage(&limited, None).1.shares), (Some(7), Some(1024)));
         cgroups.allow_for_zombies(&limited, true).unwrap();
         assert_eq!(read("pids/kubepods/podu/pids.max").as_deref(), Some("68"), "four of the seven are dead");
         fs::remove_dir_all(root).unwrap();

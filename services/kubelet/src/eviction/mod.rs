@@ -211,7 +211,7 @@ impl Manager {
         if self.victims.is_waiting(Instant::now()) {
             return;
         }
-        let stats = self.shared.cri.stats().await.unwrap_or_default();
+        let stats = self.shared.cri.stats(None).await.unwrap_or_default();
         let mut usages = Vec::new();
         for pod in &pods {
             let disk = self.disk(pod, &stats).await;
@@ -249,7 +249,7 @@ impl Manager {
         if pods.is_empty() {
             return;
         }
-        let stats = self.shared.cri.stats().await.unwrap_or_default();
+        let stats = self.shared.cri.stats(None).await.unwrap_or_default();
         for pod in pods.iter().filter(|p| !p.is_critical()) {
             let disk = self.disk(pod, &stats).await;
             if let Some((signal, message)) = plan::local_storage_violation(pod, &disk.volumes, &disk.containers) {

@@ -177,7 +177,7 @@ impl PodSync {
         if containers.is_empty() {
             return Ok(lowered);
         }
-        let stats = self.shared.cri.stats().await?;
+        let stats = self.shared.cri.stats(None).await?;
         for (id, name, to) in containers {
             let of_it = stats.iter().find(|s| s.attributes.as_ref().is_some_and(|a| a.id == id));
             let used = of_it.and_then(|s| s.memory.as_ref()?.usage_bytes).map(|bytes| i128::from(bytes.value));

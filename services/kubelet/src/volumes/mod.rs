@@ -20,7 +20,7 @@
 //!
 //! - has a PersistentVolume form: `setup` in [`claim`], which rejects the types in its `OTHER_TYPES`;
 //! - should show in the metrics: `plugin` in [`metrics`];
-//! - has statistics in the Summary API: `server/stats/mod.rs`;
+//! - has statistics in the Summary API: `server/stats/`;
 //! - counts towards the pod's ephemeral storage for eviction: `disk` in `eviction/observe.rs`;
 //! - has a `secretRef`: `references` in `objects.rs`, or the kubelet never fetches the Secret.
 

@@ -15,7 +15,7 @@ use crate::server::stats::{self, ContainerStats, NodeMemory, NodeStats, PodStats
 use crate::shared::Shared;
 
 pub async fn serve(State(shared): State<Arc<Shared>>, headers: HeaderMap) -> Result<HttpResponse, ErrorResponse> {
-    let mut pods = stats::without_files(&shared).await?;
+    let mut pods = stats::with_layers(&shared).await?;
     pods.insert(0, root(stats::node().await, jiff::Timestamp::now()));
     let mut page = Page::default();
     page.single("machine_cpu_cores", Gauge, "Number of logical CPU cores.", shared.machine.cpus);

@@ -29,7 +29,7 @@ pub async fn serve(State(shared): State<Arc<Shared>>, headers: HeaderMap) -> Res
     crate::certificates::read_expiries(&shared);
     crate::metrics::write(&mut page, pki::now());
     runtime(&mut page, &shared.cri.calls.all());
-    volumes(&mut page, &stats::pods(&shared).await?);
+    volumes(&mut page, &stats::claims(&shared).await?);
     controller::metrics::write(&mut page);
     Ok(metrics_response(&headers, client::metrics::finish(page)))
 }

@@ -198,7 +198,7 @@ mod tests {
     fn pressure_stall_information_comes_from_the_cgroup() {
         let text = "some avg10=1.50 avg60=0.25 avg300=0.00 total=42\nfull avg10=0.00 avg60=0.00 avg300=0.00 total=7\n";
         let file = |name: &str| (name == "io.pressure").then(|| text.to_owned());
-        let group = crate::cgroups::usage::read(crate::cgroups::Version::V2, &file);
+        let (_, group) = crate::cgroups::usage::read(crate::cgroups::Version::V2, &file);
         let entry = container(&ContainerStats { group, ..ContainerStats::default() }, FsStats::default(), "now");
         assert_eq!(entry["io"]["psi"]["some"], json!({"total": 42, "avg10": 1.5, "avg60": 0.25, "avg300": 0.0}));
         assert_eq!((&entry["io"]["psi"]["full"]["total"], entry.get("cpu")), (&json!(7), None));
