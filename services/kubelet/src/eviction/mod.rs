@@ -245,17 +245,28 @@ impl Manager {
     /// Evicts pods that exceed their local storage limits.
     async fn enforce_storage_limits(&mut self) {
         let mut pods = self.candidates();
-        pods.retain(|pod| has_storage_limit(pod));
-        if pods.is_empty() {
-            return;
-        }
-        let stats = self.shared.cri.stats(None).await.unwrap_or_default();
-        for pod in pods.iter().filter(|p| !p.is_critical()) {
+        pods.retain(|pod| !pod.is_critical() && (has_size_limit(pod) || has_ephemeral_storage_limit(pod)));
+        let stats = self.layer_stats(&pods).await;
+        for pod in &pods {
             let disk = self.disk(pod, &stats).await;
             if let Some((signal, message)) = plan::local_storage_violation(pod, &disk.volumes, &disk.containers) {
                 self.evict(pod, signal, message, HARD_GRACE_PERIOD);
             }
         }
+    }
+
+    /// Fetches the statistics of the containers whose writable layers count towards a limit. Asking for all would make
+    /// containerd call the shim of every pod in every period.
+    async fn layer_stats(&self, pods: &[Arc<Pod>]) -> Vec<v1::ContainerStats> {
+        let limited: BTreeSet<&String> =
+            pods.iter().filter(|pod| has_ephemeral_storage_limit(pod)).map(|pod| &pod.metadata.uid).collect();
+        if limited.is_empty() {
+            return Vec::new();
+        }
+        let mut containers = self.shared.cri.containers(None).await.unwrap_or_default();
+        containers.retain(|container| container.labels.get(labels::POD_UID).is_some_and(|uid| limited.contains(uid)));
+        let ids: Vec<String> = containers.into_iter().map(|container| container.id).collect();
+        self.shared.cri.stats_of(&ids).await
     }
 
     async fn disk(&self, pod: &Arc<Pod>, stats: &[v1::ContainerStats]) -> observe::DiskUsage {
@@ -282,9 +293,13 @@ fn working_set(stats: &v1::ContainerStats) -> Option<i128> {
     stats.memory.as_ref()?.working_set_bytes.map(|v| i128::from(v.value))
 }
 
-fn has_storage_limit(pod: &Pod) -> bool {
+/// Checks for a disk-backed emptyDir with a `sizeLimit`.
+fn has_size_limit(pod: &Pod) -> bool {
     let sized =
         |v: &crate::pod::Volume| v.empty_dir.as_ref().is_some_and(|e| e.medium.is_empty() && e.size_limit.is_some());
     pod.spec.volumes.iter().any(sized)
-        || pod.init_and_main_containers().any(|c| c.resources.limits.contains_key("ephemeral-storage"))
+}
+
+fn has_ephemeral_storage_limit(pod: &Pod) -> bool {
+    pod.init_and_main_containers().any(|c| c.resources.limits.contains_key("ephemeral-storage"))
 }
