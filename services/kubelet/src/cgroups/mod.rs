@@ -157,9 +157,13 @@ impl Cgroups {
         self.trees_with("pids").iter().find_map(|tree| processes(&tree.join(&path)).first().copied())
     }
 
-    /// Returns the cgroup of a container or sandbox, which need not exist.
+    /// Returns the cgroup of a container or sandbox, which need not exist. containerd names it `ID`, and CRI-O
+    /// `crio-ID`.
     fn container_path(&self, pod: &Pod, id: &str) -> String {
-        format!("{}/{id}", relative(pod.qos(), &pod.metadata.uid))
+        let parent = relative(pod.qos(), &pod.metadata.uid);
+        let prefixed = format!("{parent}/crio-{id}");
+        let is_prefixed = self.trees_with("memory").iter().any(|tree| tree.join(&prefixed).is_dir());
+        if is_prefixed { prefixed } else { format!("{parent}/{id}") }
     }
 
     /// Reads a cgroup file from the first hierarchy that has it.
@@ -422,6 +426,21 @@ mod tests {
         cgroups.allow_for_zombies(&limited, true).unwrap();
         assert_eq!(read("pids/kubepods/podu/pids.max").as_deref(), Some("68"), "four of the seven are dead");
         fs::remove_dir_all(root).unwrap();
+    }
+
+    #[test]
+    fn containers_are_found_under_the_names_of_containerd_and_crio() {
+        for name in ["id", "crio-id"] {
+            let path = format!("kubepods/besteffort/podu/{name}");
+            let root = root(name, &[&format!("{path}/cpu.stat"), "kubepods/besteffort/podu/crio-conmon-id/cpu.stat"]);
+            fs::write(root.join(&path).join("cpu.stat"), "usage_usec 7\n").unwrap();
+            fs::write(root.join(&path).join("cgroup.procs"), "42\n").unwrap();
+            let cgroups = of(Version::V2, vec![root.clone()]);
+            let (usage, stats) = cgroups.usage(&pod(json!({})), Some("id"));
+            assert_eq!((usage.cpu, stats.path), (Some(7000), format!("/{path}")));
+            assert_eq!(cgroups.process(&pod(json!({})), "id"), Some(42));
+            fs::remove_dir_all(root).unwrap();
+        }
     }
 
     #[test]
