@@ -55,7 +55,7 @@ const EXCEPTIONS: &[(&str, &str)] = &[
 
 /// Like [`EXCEPTIONS`], for one file or folder: its path, the reason and the names.
 const LOCAL_EXCEPTIONS: &[(&str, &str, &str)] = &[
-    ("services/kubelet/src/runtime.rs", "containerd's verbose status", "pid"),
+    ("services/kubelet/src/runtime.rs", "containerd's verbose status of containers and images", "StopSignal pid"),
     ("services/kubelet/src/volumes/csi", "a key of `capacity`, which is also a struct elsewhere", "storage"),
     ("services/kube-controller-manager/src/pv_binder", "a key of `capacity`, also a struct elsewhere", "storage"),
     ("services/machined/src/storage", "a key of `parameters`, which is also a struct elsewhere", "type"),
