@@ -13,7 +13,8 @@ use init_api::{FROZEN, THAWED_BY_INIT};
 
 use crate::console::Console;
 
-/// How often PID 1 checks whether a freeze has ended.
+/// How often PID 1 checks whether a freeze has ended. It polls only during a freeze, and
+/// thus needs no message from a machined that may have died.
 pub const CHECK_INTERVAL_MS: u64 = 200;
 /// machined ends a freeze after 60 seconds. If it is killed while one of its threads waits for a frozen file system, it
 /// can neither do that nor exit.

@@ -18,8 +18,10 @@ use super::meter::{ByName, Meter, Usage};
 const NAMESPACE: Option<&str> = Some("default");
 const SELECTOR: &str = "bench=node";
 const TIMEOUT: Duration = Duration::from_secs(600);
-/// The time after the last pod has started or gone, in which the node finishes its work.
+/// The time after the last pod has started or gone, in which the node finishes its work. No event marks the end of
+/// that work, which includes status updates and the exits of shims.
 const SETTLING_TIME: Duration = Duration::from_secs(3);
+/// The sandboxes are polled in the file system, because asking the runtime would add to the CPU time that is measured.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// containerd has a directory here for each sandbox.
 const SANDBOXES: &str = "var/lib/containerd/io.containerd.grpc.v1.cri/sandboxes";

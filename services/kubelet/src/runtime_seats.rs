@@ -18,7 +18,8 @@ use tokio::time::{Instant, sleep, timeout};
 const HOLD_LIMIT: Duration = Duration::from_secs(10);
 /// The time after its last call in which a namespace still counts as active. A pod's start takes several calls.
 const ACTIVE_PERIOD: Duration = Duration::from_secs(10);
-/// The interval at which a waiting call checks whether its namespace has become the only active one.
+/// The interval at which a waiting call checks whether its namespace has become the only active one. No event marks
+/// that moment, since another namespace becomes inactive by making no calls.
 const BORROW_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
