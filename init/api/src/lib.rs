@@ -26,7 +26,7 @@ pub const ENDING: &str = "/run/corten/ending";
 /// which they are frozen, each followed by a NUL byte.
 pub const FROZEN: &str = "/run/corten/frozen";
 
-/// Marker file that PID 1 leaves if it has thawed the file systems because machined has exited.
+/// Marker file that PID 1 leaves if it has thawed the file systems because machined has exited or the freeze timed out.
 pub const THAWED_BY_INIT: &str = "/run/corten/thawed-by-init";
 
 /// Marker file that asks the namespace driver to empty the node's data directory before the next boot.
