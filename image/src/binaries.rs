@@ -1,4 +1,4 @@
-//! Our own programs: corten (dynamic), and init, pause and the test web server (static).
+//! Our own programs: corten and corten-cni (dynamic), and init, pause and the test web server (static).
 
 use crate::workspace::{host_binaries, target_dir};
 use crate::{cross, run, say};
@@ -13,6 +13,7 @@ const STATIC_NSS: &str = concat!("-Clink-arg=", env!("CARGO_WORKSPACE_DIR"), "im
 #[derive(Debug, Clone)]
 pub struct Binaries {
     pub corten: PathBuf,
+    pub cni: PathBuf,
     pub init: PathBuf,
     pub pause: PathBuf,
     pub test_web: PathBuf,
@@ -21,17 +22,22 @@ pub struct Binaries {
 /// Builds the programs of an image. A given `corten` is used instead of a built one.
 pub fn build(arch: &Arch, release: bool, corten: Option<&Path>) -> Result<Binaries> {
     cross::ensure_toolchain(arch)?;
-    let corten = match corten {
-        Some(path) => path.to_owned(),
-        None if release || arch != arch::NATIVE => compile(arch, release, "corten", &[])?,
-        None => {
-            // Whoever boots the image needs cortenctl next, and one call keeps more processors busy than two.
-            say("building corten and cortenctl");
-            host_binaries(&["corten", "cortenctl"])?.join("corten")
+    let dynamically = |name: &str| {
+        if release || arch != arch::NATIVE {
+            return compile(arch, release, "corten", name, &[]);
         }
+        // Whoever boots the image needs cortenctl next, and one call keeps more processors busy than several.
+        Ok(host_binaries(&["corten", "corten-cni", "cortenctl"])?.join(name))
     };
-    let statically = |name| compile(arch, release, name, &[STATIC]);
-    Ok(Binaries { corten, init: statically("init")?, pause: statically("pause")?, test_web: statically("test-web")? })
+    let statically = |name| compile(arch, release, name, name, &[STATIC]);
+    say("building our programs");
+    Ok(Binaries {
+        corten: corten.map_or_else(|| dynamically("corten"), |path| Ok(path.to_owned()))?,
+        cni: dynamically("corten-cni")?,
+        init: statically("init")?,
+        pause: statically("pause")?,
+        test_web: statically("test-web")?,
+    })
 }
 
 /// Builds the multi-call binary for this host as a release does, and returns its path.
@@ -39,7 +45,7 @@ pub fn build(arch: &Arch, release: bool, corten: Option<&Path>) -> Result<Binari
 /// # Errors
 /// The build fails.
 pub fn release_corten() -> Result<PathBuf> {
-    compile(arch::NATIVE, true, "corten", &[])
+    compile(arch::NATIVE, true, "corten", "corten", &[])
 }
 
 /// Builds the `cortenctl` of a release, which needs no library of its host, and returns its path.
@@ -49,12 +55,12 @@ pub fn release_corten() -> Result<PathBuf> {
 pub fn static_cortenctl(arch: &Arch) -> Result<PathBuf> {
     cross::ensure_toolchain(arch)?;
     // The names of functions stay, for backtraces.
-    compile(arch, true, "cortenctl", &[STATIC, STATIC_NSS, "-Cstrip=debuginfo"])
+    compile(arch, true, "cortenctl", "cortenctl", &[STATIC, STATIC_NSS, "-Cstrip=debuginfo"])
 }
 
-/// Compiles one package alone, so that it gets no features that only tests ask for. The flags do not reach its
-/// dependencies, which programs can therefore share.
-fn compile(arch: &Arch, release: bool, name: &str, flags: &[&str]) -> Result<PathBuf> {
+/// Compiles the program `name` with its package alone, so that it gets no features that only tests ask for. The flags
+/// do not reach its dependencies, which programs can therefore share.
+fn compile(arch: &Arch, release: bool, package: &str, name: &str, flags: &[&str]) -> Result<PathBuf> {
     let (profile, folder) = if release { ("release", "release") } else { ("dev", "debug") };
     say(&format!("building {name} for {} with the profile {profile}", arch.name));
     let mut command = cross::cargo_rustc(arch)?;
@@ -62,16 +68,18 @@ fn compile(arch: &Arch, release: bool, name: &str, flags: &[&str]) -> Result<Pat
         // The optional features, such as jemalloc, are those that development builds leave out to save time.
         command.arg("--all-features");
     }
-    command.args(["--profile", profile, "--package", name, "--bin", name, "--"]).args(flags);
+    command.args(["--profile", profile, "--package", package, "--bin", name, "--"]).args(flags);
     ensure!(command.status().context("run cargo")?.success(), "the build of {name} for {} failed", arch.name);
     Ok(target_dir()?.join(arch.rust_target).join(folder).join(name))
 }
 
 impl Binaries {
-    /// Writes `corten.debug` and `init.debug` into `folder`, with which `addr2line` reads a backtrace.
+    /// Writes the files `PROGRAM.debug` into `folder`, with which `addr2line` reads a backtrace.
     pub fn keep_symbols(&self, arch: &Arch, folder: &Path) -> Result<()> {
         std::fs::create_dir_all(folder)?;
-        for (program, name) in [(&self.corten, "corten.debug"), (&self.init, "init.debug")] {
+        for (program, name) in
+            [(&self.corten, "corten.debug"), (&self.cni, "corten-cni.debug"), (&self.init, "init.debug")]
+        {
             run(cross::tool(arch, "objcopy").arg("--only-keep-debug").arg(program).arg(folder.join(name)))?;
         }
         Ok(())
@@ -86,6 +94,7 @@ impl Binaries {
         };
         Ok(Binaries {
             corten: strip(&self.corten, "corten")?,
+            cni: strip(&self.cni, "corten-cni")?,
             init: strip(&self.init, "init")?,
             pause: strip(&self.pause, "pause")?,
             test_web: strip(&self.test_web, "test-web")?,

@@ -141,10 +141,11 @@ pub fn root(parts: &Parts) -> Result<Tree> {
     tree.file(disk_layout::esp::ADDON_STUB.trim_start_matches('/'), 0o644, &addon_stub);
     tree.file("usr/sbin/init", 0o755, &parts.ours.init);
     tree.file("usr/bin/corten", 0o755, &parts.ours.corten);
+    tree.file("usr/bin/corten-cni", 0o755, &parts.ours.cni);
     for applet in node_services::SERVICES.iter().filter(|spec| spec.is_applet) {
         tree.link(&format!("usr/bin/{}", applet.name), "corten");
     }
-    let mut programs = vec![parts.ours.corten.clone()];
+    let mut programs = vec![parts.ours.corten.clone(), parts.ours.cni.clone()];
     for (path, from) in PROGRAMS {
         let file = parts.packages.file(from)?;
         tree.file(path, 0o755, &file);

@@ -14,12 +14,12 @@ const OURS: [&str; 2] = ["corten-cni", "loopback"];
 
 /// Restores our plugins, so that a boot runs nothing from the data disk unless a pod configures it.
 ///
-/// Each is a `#!` line for the multi-call binary. A link would dangle inside the pods that mount the directory, where
+/// Each is a `#!` line for the image's program. A link would dangle inside the pods that mount the directory, where
 /// `cp` refuses to replace it and Multus does not find it.
 pub fn restore_plugins(folder: &Path) -> linux::Result<()> {
     OURS.iter().try_for_each(|name| {
         let path = folder.join(name);
-        restore(&path, &format!("#!/usr/bin/corten {name}\n"))
+        restore(&path, &format!("#!/usr/bin/corten-cni {name}\n"))
             .map_err(|e| linux::Error::new("write", path.display().to_string(), e))
     })
 }
@@ -57,7 +57,7 @@ mod tests {
         std::os::unix::fs::symlink("other", folder.join("loopback")).unwrap();
         restore_plugins(&folder).unwrap();
         let read = |name| fs::read_to_string(folder.join(name)).unwrap();
-        let expected = ["foreign", "#!/usr/bin/corten loopback\n", "#!/usr/bin/corten corten-cni\n"];
+        let expected = ["foreign", "#!/usr/bin/corten-cni loopback\n", "#!/usr/bin/corten-cni corten-cni\n"];
         assert_eq!(["other", "loopback", "corten-cni"].map(read), expected);
         fs::remove_dir_all(&folder).unwrap();
     }

@@ -10,7 +10,7 @@ use crate::context::Context;
 use crate::runner::{self, Selection};
 use crate::scenarios::{ONLY_BY_NAME, Partition, SCENARIOS, Scenario};
 
-const PROGRAMS: &[&str] = &["corten", "cortenctl", "qemu", "node-plugin"];
+const PROGRAMS: &[&str] = &["corten", "corten-cni", "cortenctl", "qemu", "node-plugin"];
 
 /// The command line of `cargo e2e`.
 #[derive(Debug, clap::Args)]

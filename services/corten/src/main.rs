@@ -1,4 +1,4 @@
-//! The multi-call binary for all of a node's Rust processes except PID 1.
+//! The multi-call binary for all of a node's Rust processes except PID 1 and the CNI plugins.
 //!
 //! Owns the dispatch on the program name or the first argument. Must never contain behaviour of its own.
 
@@ -23,9 +23,6 @@ type Run = fn(Vec<String>, Shutdown) -> Running;
 /// The applets of the table of node services, listed by `build.rs`.
 const SERVICES: &[(&Spec, Run)] = &include!(concat!(env!("OUT_DIR"), "/applets.rs"));
 
-/// Short-lived applets, which follow the CNI conventions for input, output and exit codes.
-const CNI_PLUGINS: [&str; 2] = ["corten-cni", "loopback"];
-
 const VERSION: &str = concat!("corten ", env!("CORTEN_VERSION"));
 
 fn main() -> ExitCode {
@@ -40,7 +37,6 @@ fn main() -> ExitCode {
             eprintln!("{name}: {error}");
             ExitCode::from(2)
         }),
-        None if CNI_PLUGINS.contains(&name.as_str()) => pod_network::cni::main(&name),
         None if name == device_manager::CARD_HOOK => device_manager::card_hook(&args),
         None if name == "--version" => {
             println!("{VERSION}");
@@ -48,7 +44,7 @@ fn main() -> ExitCode {
         }
         None => {
             let services = SERVICES.iter().map(|(spec, _)| spec.name);
-            let names: Vec<&str> = services.chain(CNI_PLUGINS).chain([device_manager::CARD_HOOK]).collect();
+            let names: Vec<&str> = services.chain([device_manager::CARD_HOOK]).collect();
             eprintln!("corten: unknown applet {name:?}; available: {}", names.join(", "));
             ExitCode::from(2)
         }
