@@ -14,14 +14,17 @@ pub const PACKAGES: &[&str] = &[
     "dosfstools",
     "e2fsprogs",
     "libgcc-s1",
-    // For runc, which `runtime.rs` adds.
-    "libseccomp2",
     "libstdc++6",
     "mdadm",
     "nftables",
     "pci.ids",
     "systemd-boot-efi",
     "xfsprogs",
+    // For crun and runc, which `runtime/` adds.
+    "libcap2",
+    "libjson-c5",
+    "libseccomp2",
+    "libsystemd0",
 ];
 
 /// The sandbox image. It has upstream's name, which kubelet and containerd expect by default.
@@ -33,6 +36,7 @@ pub const TEST_WEB_IMAGE: &str = "corten.local/test-web:v1";
 const PROGRAMS: &[(&str, &str)] = &[
     ("usr/bin/containerd", "usr/bin/containerd"),
     ("usr/bin/containerd-shim-runc-v2", "usr/bin/containerd-shim-runc-v2"),
+    ("usr/bin/crun", "usr/bin/crun"),
     ("usr/sbin/runc", "usr/sbin/runc"),
     ("usr/sbin/nft", "usr/sbin/nft"),
     ("usr/sbin/mke2fs", "usr/sbin/mke2fs"),

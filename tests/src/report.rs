@@ -61,7 +61,7 @@ pub fn report(context: &Context, ready: Duration) -> Result<()> {
 /// Containers, their shims and the runtime are not ours; inside a machine every other process is.
 fn is_ours(process: &Value) -> bool {
     let name = process["name"].as_str().unwrap_or_default();
-    !name.starts_with("containerd") && !["pause", "test-web", "runc"].contains(&name)
+    !name.starts_with("containerd") && !["pause", "test-web", "crun", "runc"].contains(&name)
 }
 
 /// Prints the memory of one service of the first node.

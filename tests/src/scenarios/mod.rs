@@ -332,7 +332,6 @@ pub const SCENARIOS: &[Scenario] = &[
         needs_cluster: false,
         ..namespace_only("layer_mounts", "it edits the node's disk from this host", boot::layers::in_namespaces)
     },
-    own_machine("crun", "crun refuses a host with hybrid cgroups", pods::runtime_features::crun),
     own_machine("nvidia_layer", "a node in namespaces loads no modules", boot::layers::nvidia),
     own_machine("storage_host", "a node in namespaces has no block devices", disks::storage_host::run),
     own_machine("hardware", "it needs emulated devices", boot::hardware::run),

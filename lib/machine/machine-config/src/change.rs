@@ -47,6 +47,7 @@ const EFFECTS: &[(&str, Effect)] = &[
     ("machine.trustedRoots", Effect::Live),
     ("machine.registries", Effect::Live),
     ("machine.runtimes", Effect::Live),
+    ("machine.defaultRuntimeHandler", Effect::Live),
     ("machine.nri", Effect::Live),
     ("machine.sysctls", Effect::Live),
     ("machine.kernel.modules", Effect::Live),

@@ -1,6 +1,7 @@
 //! Cgroups of a node: one per hierarchy of the host, below the group that this process is in.
 //!
-//! Works with cgroup v1, v2 or both, as the host has them: the node sees its own group as the root of each hierarchy.
+//! The node sees its own group as the root of each hierarchy. It has cgroup v2 if the host has only that, and otherwise
+//! cgroup v1.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -23,6 +24,8 @@ pub struct Hierarchy {
 }
 
 const MOUNT_ROOT: &str = "/sys/fs/cgroup";
+/// The directory of the v2 hierarchy on a host with hybrid cgroups.
+const V2_BESIDE_V1: &str = "unified";
 
 impl Hierarchy {
     fn folder(&self) -> PathBuf {
@@ -52,7 +55,7 @@ fn parse(groups: &str, mounted: impl Fn(&str) -> Option<String>) -> Vec<Hierarch
         let mut fields = line.splitn(3, ':').skip(1);
         let (Some(controllers), Some(group)) = (fields.next(), fields.next()) else { continue };
         let candidates = match controllers {
-            "" => vec!["".to_owned(), "unified".to_owned()],
+            "" => vec!["".to_owned(), V2_BESIDE_V1.to_owned()],
             named if named.starts_with("name=") => vec![named["name=".len()..].to_owned()],
             list => vec![list.to_owned()],
         };
@@ -100,7 +103,8 @@ pub fn mount_all(hierarchies: &[Hierarchy], root: &Path) -> Result<()> {
     if !only_v2 {
         mount::mount(Some("tmpfs"), &base, Some("tmpfs"), flags, Some("mode=0755"))?;
     }
-    for hierarchy in hierarchies {
+    // crun refuses a node that has controllers in both versions, and it recognizes such a node by this mount.
+    for hierarchy in hierarchies.iter().filter(|hierarchy| hierarchy.name != V2_BESIDE_V1) {
         let target = base.join(&hierarchy.name);
         fs::create_dir_all(&target).with_context(|| target.display().to_string())?;
         let data = (hierarchy.fstype == "cgroup").then_some(hierarchy.data.as_str());

@@ -1,4 +1,4 @@
-//! Makes the additional container runtimes of nodes, such as Kata, usable by pods. Each Node gets a label for each
+//! Lets pods choose among the container runtimes of nodes, such as runc or Kata. Each Node gets a label for each
 //! runtime handler that it reports, and each handler gets a RuntimeClass that selects the Nodes with that label.
 //!
 //! An existing class is never changed or deleted: an administrator may have edited it, and pods may refer to it. What
@@ -32,11 +32,11 @@ pub(super) struct RuntimeClass {
 // The last argument is `false` because RuntimeClasses are not namespaced.
 impl_object!(RuntimeClass, Resource::new("node.k8s.io", "v1", "runtimeclasses", "RuntimeClass", false));
 
-/// Lists the runtime handlers of a node whose names are valid DNS labels. It omits the default handler, which a node
-/// reports twice: with an empty name and as `runc`.
+/// Lists the runtime handlers of a node whose names are valid DNS labels. A node reports its default handler
+/// twice: with its own name, and with an empty one.
 fn handlers(node: &Node) -> BTreeSet<&str> {
     let reported = node.status.runtime_handlers.iter().map(|handler| handler.name.as_str());
-    reported.filter(|name| *name != "runc" && names::dns1123_label(name).is_empty()).take(MAX_CLASSES).collect()
+    reported.filter(|name| names::dns1123_label(name).is_empty()).take(MAX_CLASSES).collect()
 }
 
 /// Returns the patch that corrects the runtime labels of a Node, or `None` if they are right.
@@ -176,7 +176,8 @@ mod tests {
         // The Node already has the label for crun. `expected` holds the labels of the patch, or null for no patch.
         for (reported, expected) in [
             (&[][..], Value::Null),
-            (&["", "runc", "crun", "Not/Valid"], Value::Null),
+            (&["", "crun", "Not/Valid"], Value::Null),
+            (&["", "crun", "runc"], json!({"runtime.corten.dev/runc": "true"})),
             (&["", "kata"], json!({"runtime.corten.dev/crun": null, "runtime.corten.dev/kata": "true"})),
         ] {
             let handlers: Value = reported.iter().map(|name| json!({"name": name})).collect();

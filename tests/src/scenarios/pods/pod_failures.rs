@@ -72,7 +72,7 @@ const CASES: &[Case] = &[
         "securityContext: {seccompProfile: {type: Localhost, localhostProfile: none.json}}",
         Waits("CreateContainerError", "/var/lib/kubelet/seccomp/none.json"),
     ),
-    ("no-program", "restartPolicy: Never", "command: [/none]", Ended("StartError", "no such file or directory")),
+    ("no-program", "restartPolicy: Never", "command: [/none]", Ended("StartError", "such file or directory")),
     (
         "sysctl",
         "securityContext: {sysctls: [{name: kernel.msgmax, value: '1'}]}",

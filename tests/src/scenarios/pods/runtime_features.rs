@@ -1,16 +1,16 @@
 //! What depends on the container runtime: user namespaces, image volumes, strict groups and further handlers.
 
-use std::time::Instant;
-
 use anyhow::{Result, ensure};
-use qemu::{Hardware, up};
 use serde_json::json;
 
 use crate::context::Context;
-use crate::scenarios::boot::layers::Site;
+use crate::scenarios::boot::layers::{self, Site};
 use crate::scenarios::config::apply::{contains, refused};
 use crate::scenarios::disks::volumes::patch;
 use crate::support::inspector::{self, with_inspector};
+
+const CRUN_STATE: &str = "status";
+const RUNC_STATE: &str = "state.json";
 
 const WORDS: &str = r#"
 apiVersion: v1
@@ -76,44 +76,42 @@ pub(super) fn in_pods(context: &Context) -> Result<()> {
 
 /// A step of `layer_mounts`: handlers of the configuration and of a layer come to a running machine.
 pub fn handlers(machine: &Context, site: &Site, layers: &[(&str, String)]) -> Result<()> {
+    start_without_class(machine, "before")?;
     let shim = "/usr/bin/containerd-shim-runc-v2";
-    patch(machine, &json!({"runtimes": {"again": {"program": "/usr/sbin/runc"}, "shimmed": {"shim": shim}}}), &[])?;
-    run_under(machine, &["again", "shimmed"])?;
+    let runtimes = json!({"again": {"program": "/usr/sbin/runc"}, "shimmed": {"shim": shim}});
+    patch(machine, &json!({"runtimes": runtimes, "defaultRuntimeHandler": "runc"}), &[])?;
+    start_without_class(machine, "after")?;
+    run_under(machine, &["again", "shimmed", "crun", "runc"])?;
+    with_inspector(machine, || {
+        let expected = [("before", CRUN_STATE), ("after", RUNC_STATE), ("crun", CRUN_STATE), ("runc", RUNC_STATE)];
+        expected.into_iter().try_for_each(|(pod, file)| has_state_file(machine, pod, file))
+    })?;
     machine.kubectl("delete pod -l app=runtime --timeout=60s")?;
 
-    patch(machine, &json!({"runtimes": null}), &[])?;
-    site.configure(&[layers, &[("crun", site.publish("crun", &crun_layer(machine)?)?)]].concat())?;
-    machine.eventually("crun in place of the others", || {
-        // containerd knows a handler's features only if it could run its program.
-        let features = "{.items[0].status.runtimeHandlers[?(@.name=='crun')].features.userNamespaces}";
-        contains(&machine.kubectl(&format!("get nodes -o jsonpath={features}"))?, "true")?;
-        machine.kubectl("get runtimeclass crun")?;
-        contains(&machine.kubectl("get nodes -l runtime.corten.dev/crun,!runtime.corten.dev/again -o name")?, "node/")
+    patch(machine, &json!({"runtimes": null, "defaultRuntimeHandler": null}), &[])?;
+    let layer = site.publish("stable-crun", &layers::build(machine, "stable-crun")?)?;
+    site.configure(&[layers, &[("stable-crun", layer)]].concat())?;
+    machine.eventually("the layer's handler in place of the configured ones", || {
+        let selector = "runtime.corten.dev/stable-crun,!runtime.corten.dev/again";
+        contains(&machine.kubectl(&format!("get nodes -l {selector} -o name"))?, "node/")
     })?;
+    run_under(machine, &["stable-crun"])?;
     machine.apply(&OF_CLASS.replace("NAME", "again"))?;
     machine.kubectl("wait pod/again --for=jsonpath={.status.conditions[0].reason}=Unschedulable --timeout=60s")?;
-    machine.kubectl("delete pod again").map(drop)
+    machine.kubectl("delete pod -l app=runtime --timeout=60s").map(drop)
 }
 
-/// Runs a pod with the shipped recipe's handler.
-pub fn crun(context: &Context) -> Result<()> {
-    context.on_machine("e2ecrun", &Hardware::default(), |machine| {
-        let layer = crun_layer(machine)?;
-        up::boot(&machine.cluster, &machine.artifacts, Instant::now())?;
-        machine.prepare()?;
-        let site = Site::open(machine)?;
-        site.configure(&[("crun", site.publish("crun", &layer)?)])?;
-        run_under(machine, &["crun"])?;
-        let id = machine.kubectl("get pod crun -o jsonpath={.status.containerStatuses[0].containerID}")?;
-        // runc calls this file state.json.
-        let state = format!("/proc/1/root/run/containerd/runc/k8s.io/{}/status", id.replace("containerd://", ""));
-        with_inspector(machine, || inspector::run(machine, &["stat", &state]).map(drop))
-    })
+fn start_without_class(machine: &Context, name: &str) -> Result<()> {
+    let manifest = OF_CLASS.replace("  runtimeClassName: NAME\n", "").replace("NAME", name);
+    machine.eventually("the pod's creation", || machine.apply(&manifest).map(drop))?;
+    machine.kubectl(&format!("wait --for=condition=Ready pod/{name} --timeout=180s")).map(drop)
 }
 
-fn crun_layer(machine: &Context) -> Result<Vec<u8>> {
-    let request = image::Request { board: machine.artifacts.image.board.name.clone(), ..Default::default() };
-    Ok(std::fs::read(image::build_layer(&request, &image::workspace_root().join("layers/crun.toml"))?)?)
+/// Checks which OCI runtime has started a pod's container, by the name of the file with its state.
+fn has_state_file(machine: &Context, pod: &str, file: &str) -> Result<()> {
+    let id = machine.kubectl(&format!("get pod {pod} -o jsonpath={{.status.containerStatuses[0].containerID}}"))?;
+    let path = format!("/proc/1/root/run/containerd/runc/k8s.io/{}/{file}", id.replace("containerd://", ""));
+    inspector::run(machine, &["stat", &path]).map(drop)
 }
 
 /// Starts a pod of each RuntimeClass, and a command in it.

@@ -88,15 +88,26 @@ pub(super) const REGISTRIES: &[Row] = &[
     ),
 ];
 
-pub(super) const RUNTIMES: &[Row] = &[row(
-    "machine.runtimes",
-    "mapping",
-    Some("none"),
-    "Handlers besides runc, by the name of their RuntimeClass. Each has the absolute path of one of these:\n\
-     - `program`: an OCI runtime with the command line of runc.\n\
-     - `shim`: a shim of containerd.",
-    "{youki: {program: /var/lib/runtimes/youki}}",
-)];
+pub(super) const RUNTIMES: &[Row] = &[
+    row(
+        "machine.defaultRuntimeHandler",
+        "string",
+        Some("`crun`"),
+        "The handler of pods without a RuntimeClass: `crun`, `runc` or one of `machine.runtimes`. A change restarts \
+         the container runtime. Pods that exist keep their handler.",
+        "runc",
+    ),
+    row(
+        "machine.runtimes",
+        "mapping",
+        Some("none"),
+        "Further handlers, by the name of their RuntimeClass. One that is named `crun` or `runc` replaces the \
+         image's. Each has the absolute path of one of these:\n\
+         - `program`: an OCI runtime with the command line of runc.\n\
+         - `shim`: a shim of containerd.",
+        "{youki: {program: /var/lib/runtimes/youki}}",
+    ),
+];
 
 pub(super) const NRI: &[Row] = &[row(
     "machine.nri.enabled",

@@ -34,7 +34,7 @@ pub use layers::Layer;
 pub use proxy::HttpProxy;
 pub(crate) use proxy::trusted_roots;
 pub use registries::{ClientIdentity, Credentials, Mirror, MirrorEndpoint, Registries, Registry, RegistryTls};
-pub use runtimes::Runtime;
+pub use runtimes::{Runtime, RuntimeHandlers};
 pub use swap::{Swap, SwapKind};
 pub use time::Time;
 pub use trim::Trim;
@@ -49,8 +49,7 @@ pub struct Settings {
     /// PEM-encoded CAs that are trusted for servers outside the cluster, in addition to the public ones.
     pub trusted_roots: Vec<String>,
     pub registries: Registries,
-    /// By the name of the handler.
-    pub runtimes: BTreeMap<String, Runtime>,
+    pub handlers: RuntimeHandlers,
     /// True if the container runtime accepts plugins of the Node Resource Interface.
     pub nri_enabled: bool,
     pub kernel: Kernel,
@@ -74,7 +73,7 @@ pub(crate) fn read(machine: &Map<'_>, is_control_plane: bool) -> Settings {
         proxy: proxy::read(machine),
         trusted_roots: trusted_roots(machine),
         registries: section("registries").map(registries::read).unwrap_or_default(),
-        runtimes: section("runtimes").map(runtimes::read).unwrap_or_default(),
+        handlers: runtimes::read_handlers(machine),
         nri_enabled: section("nri").is_some_and(runtimes::read_nri),
         kernel: kernel::read(machine),
         layers: layers::read(machine),

@@ -1,4 +1,5 @@
-//! `machine.runtimes` and `machine.nri`: further handlers and plugins of the container runtime.
+//! `machine.runtimes`, `machine.defaultRuntimeHandler` and `machine.nri`: the handlers and plugins of the container
+//! runtime.
 
 use std::collections::BTreeMap;
 
@@ -14,12 +15,46 @@ pub enum Runtime {
     Shim(String),
 }
 
-pub(super) fn read(map: Map<'_>) -> BTreeMap<String, Runtime> {
+/// The handlers that every image has, with their programs. The first is the default.
+const BUILT_IN: [(&str, &str); 2] = [("crun", "/usr/bin/crun"), ("runc", "/usr/sbin/runc")];
+
+/// The runtime handlers of a machine, without those of its layers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RuntimeHandlers {
+    /// The image's handlers and those of `machine.runtimes`, by name.
+    pub all: BTreeMap<String, Runtime>,
+    /// The name of the handler for pods without a RuntimeClass. It is a key of `all`.
+    pub default: String,
+}
+
+impl Default for RuntimeHandlers {
+    fn default() -> Self {
+        let all = BUILT_IN.map(|(name, program)| (name.to_owned(), Runtime::Program(program.to_owned())));
+        RuntimeHandlers { all: all.into(), default: BUILT_IN[0].0.to_owned() }
+    }
+}
+
+/// Reads `machine.runtimes` and `machine.defaultRuntimeHandler`.
+pub(super) fn read_handlers(machine: &Map<'_>) -> RuntimeHandlers {
+    let mut handlers = RuntimeHandlers::default();
+    handlers.all.extend(machine.optional("runtimes").map(|field| read(field.map())).unwrap_or_default());
+    // The runtime does not start with a default that it lacks, so a layer's handler cannot be the default.
+    let known = |name: &str| {
+        if !handlers.all.contains_key(name) {
+            return Err("is not crun, runc or a handler of machine.runtimes".into());
+        }
+        Ok(name.to_owned())
+    };
+    if let Some(default) = machine.optional("defaultRuntimeHandler").and_then(|field| field.parse(known)) {
+        handlers.default = default;
+    }
+    handlers
+}
+
+fn read(map: Map<'_>) -> BTreeMap<String, Runtime> {
     let mut runtimes = BTreeMap::new();
     for (name, field) in map.all() {
-        if name == "runc" {
-            field.reject("is the default handler, which cannot be changed");
-        } else if values::host_name(name).is_err() {
+        if values::host_name(name).is_err() {
             field.reject("is not a name of up to 63 lower-case letters, digits and dashes");
         }
         runtimes.extend(runtime(&field).map(|runtime| (name.to_owned(), runtime)));

@@ -91,7 +91,10 @@ const WRONG: &[(&str, &str)] = &[
     ("registries: {mirrors: {a: {endpoints: [b]}}}", "registries.mirrors.a.endpoints[0]: is not of the form"),
     ("registries: {mirrors: {a: {endpoints: ['https://u:p@b']}}}", "registries.mirrors.a.endpoints[0]: is not of"),
     ("registries: {mirrors: {a: {endpoints: ['http://b', 'http://b']}}}", "registries.mirrors.a.endpoints[1]: is list"),
-    ("runtimes: {runc: {program: /a}}", "runtimes.runc: is the default handler"),
+    (
+        "defaultRuntimeHandler: kata",
+        "defaultRuntimeHandler: \"kata\" is not crun, runc or a handler of machine.runtimes",
+    ),
     ("runtimes: {A_b: {program: /a}}", "runtimes.A_b: is not a name"),
     ("runtimes: {a: {program: /a, shim: /b}}", "runtimes.a: needs either program or shim"),
     ("runtimes: {a: {shim: b}}", "runtimes.a.shim: \"b\" is not an absolute path"),

@@ -32,7 +32,7 @@ use plan::{Lease, Process};
 
 /// The runtime's bundle directories, one per task.
 const BUNDLES: &str = "/run/containerd/io.containerd.runtime.v2.task";
-/// runc's state directories, one per container.
+/// The state directories of crun and runc, one per container. The shim gives both the same place.
 const RUNC_STATES: &str = "/run/containerd/runc";
 /// Directory of the shims' sockets.
 const SOCKETS: &str = "/run/containerd/s";

@@ -48,7 +48,7 @@ pub(crate) fn files(config: &Config, node: &Node, cgroup_v2: bool) -> Vec<Entry>
     let mut files: Vec<Entry> = services.filter_map(|spec| args_file(spec, config, node)).collect();
     files.push(Entry::secret(KUBELET, kubelet_configuration(config, node, cgroup_v2)));
     let settings = &config.machine.settings;
-    files.extend(containerd::files(&settings.registries, &settings.runtimes, settings.nri_enabled));
+    files.extend(containerd::files(&settings.registries, &settings.handlers, settings.nri_enabled));
     files.extend(egress::containerd_files(config, node));
     files.extend(proxy_configuration(config, node));
     let devices = &config.machine.devices;

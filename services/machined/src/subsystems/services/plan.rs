@@ -155,6 +155,7 @@ mod tests {
             ("machine: {kubelet: {extraArgs: {v: '2'}}}", &["kubelet"]),
             ("machine: {kubelet: {extraConfig: {maxPods: 50}}}", &["kubelet"]),
             ("machine: {runtimes: {a: {program: /a}}}", &["containerd"]),
+            ("machine: {defaultRuntimeHandler: runc}", &["containerd"]),
             ("machine: {nri: {enabled: true}}", &["containerd"]),
             ("machine: {registries: {config: {a.io: {auth: {identityToken: t}}}}}", &[]),
             ("machine: {certSANs: [other.example]}", &["kube-apiserver"]),

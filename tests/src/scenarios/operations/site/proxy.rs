@@ -123,7 +123,7 @@ fn only_the_runtime_has_the_password() -> Result<()> {
             holders.push(read("comm"));
         }
     }
-    let is_runtime = |name: &String| name.starts_with("containerd") || name.starts_with("runc");
+    let is_runtime = |name: &String| ["containerd", "crun", "runc"].iter().any(|own| name.starts_with(own));
     ensure!(!holders.is_empty() && holders.iter().all(is_runtime), "the password is known to {holders:?}");
     Ok(())
 }

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cri_api::logins;
 use cri_api::v1::AuthConfig;
 use device_api::NETWORKS_ANNOTATION;
-use machine_config::{Credentials, Mirror, MirrorEndpoint, Registries, RegistryTls, Runtime};
+use machine_config::{Credentials, Mirror, MirrorEndpoint, Registries, RegistryTls, Runtime, RuntimeHandlers};
 use serde_json::Value;
 
 use crate::host::files::Entry;
@@ -19,17 +19,17 @@ use crate::host::files::Entry;
 pub(crate) const CONFIG: &str = "/run/corten/containerd.toml";
 /// The `config_path` of config.toml.
 const HOSTS: &str = "/run/containerd/certs.d";
-const RUNC: &str = "/usr/sbin/runc";
 const CERTIFICATES: &str = "/run/containerd/tls";
-const HANDLERS: &str = r#"plugins."io.containerd.cri.v1.runtime".containerd.runtimes"#;
+const OCI_RUNTIMES: &str = r#"plugins."io.containerd.cri.v1.runtime".containerd"#;
 const NRI: &str = r#"plugins."io.containerd.nri.v1.nri""#;
 /// Some releases of containerd ignore a hosts.toml that lacks this table.
 const HOST_TABLE: &str = "\n[host]\n";
 
 /// Returns all files to write: the main configuration, the credentials, the TLS files and each hosts.toml.
-pub(crate) fn files(registries: &Registries, runtimes: &BTreeMap<String, Runtime>, nri_enabled: bool) -> Vec<Entry> {
-    let mut config = include_str!("config.toml").to_owned() + &handler("runc", &Runtime::Program(RUNC.to_owned()));
-    config.extend(runtimes.iter().map(|(name, runtime)| handler(name, runtime)));
+pub(crate) fn files(registries: &Registries, handlers: &RuntimeHandlers, nri_enabled: bool) -> Vec<Entry> {
+    let mut config = include_str!("config.toml").to_owned();
+    config += &format!("\n[{OCI_RUNTIMES}]\ndefault_runtime_name = {}\n", quote(&handlers.default));
+    config.extend(handlers.all.iter().map(|(name, runtime)| handler(name, runtime)));
     config += &format!("\n[{NRI}]\ndisable = {}\n", !nri_enabled);
     let mut files =
         vec![Entry::secret(CONFIG, config), Entry::secret(logins::FILE, logins::encode(&logins(registries)))];
@@ -58,7 +58,11 @@ fn handler(name: &str, runtime: &Runtime) -> String {
         Runtime::Shim(path) => format!("runtime_type = \"io.containerd.{name}.v2\"\nruntime_path = {}", quote(path)),
     };
     // The annotation is passed on so that the hook that moves NICs into a pod can read it without the API server.
-    format!("\n[{HANDLERS}.{}]\npod_annotations = [{}]\n{fields}\n", quote(name), quote(NETWORKS_ANNOTATION))
+    format!(
+        "\n[{OCI_RUNTIMES}.runtimes.{}]\npod_annotations = [{}]\n{fields}\n",
+        quote(name),
+        quote(NETWORKS_ANNOTATION)
+    )
 }
 
 /// Lists for each registry the credentials of the hosts that a pull may contact, in the order of the attempts.

@@ -40,7 +40,7 @@ fn registries() -> Registries {
 }
 
 fn file(path: &str) -> Entry {
-    files(&registries(), &BTreeMap::new(), false).into_iter().find(|entry| entry.path == path).expect(path)
+    files(&registries(), &RuntimeHandlers::default(), false).into_iter().find(|entry| entry.path == path).expect(path)
 }
 
 #[test]

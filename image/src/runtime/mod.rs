@@ -1,20 +1,24 @@
 //! The container runtime, from Debian testing: the image's own suite has none that Kubernetes supports.
 //!
-//! Only the programs are taken. They use the image's libraries, for which Debian publishes security updates.
+//! The programs use the image's libraries, for which Debian publishes security updates. Only a library that the image's
+//! suite lacks is taken from testing too.
 
 use crate::packages::{self, Archive, NEXT_SUITE, Packages, SUITE};
 use anyhow::{Context, Result, ensure};
 use std::path::Path;
 use std::process::Command;
 
-/// Each package with its oldest usable version. containerd's configuration has keys of 2.1.
-const PACKAGES: [(&str, &str); 2] = [("containerd", "2.1"), ("runc", "1.3")];
+/// containerd's configuration has keys of this version.
+const OLDEST_CONTAINERD: &str = "2.1";
+/// Each package with its oldest usable version. Before 1.24, crun can change the owner of the machine's /dev/null.
+const PACKAGES: [(&str, &str); 4] =
+    [("containerd", OLDEST_CONTAINERD), ("crun", "1.24"), ("libblake3-0", "1"), ("runc", "1.3")];
 
 /// Adds the runtime to the packages of an image.
 pub fn add(mut image: Packages, cache: &Path, refresh: bool) -> Result<Packages> {
     let names = PACKAGES.map(|(name, _)| name.to_owned());
     let next = packages::fetch(cache, Archive::NEXT, image.arch, &names, refresh)
-        .with_context(|| format!("an image needs containerd and runc from Debian testing ({NEXT_SUITE})"))?;
+        .with_context(|| format!("an image needs containerd, crun and runc from Debian testing ({NEXT_SUITE})"))?;
     image.all.extend(next.all.into_iter().filter(|package| names.contains(&package.name)));
     let versions: Vec<_> = image.all.iter().map(|package| (package.name.as_str(), package.version.as_str())).collect();
     for (name, oldest) in PACKAGES {
@@ -35,18 +39,20 @@ fn check(who: &str, relation: &str, versions: &[(&str, &str)]) -> Result<()> {
     let name = words.next().unwrap_or_default();
     let found = versions.iter().find(|(own, _)| *own == name).map(|(_, version)| *version);
     let is_met = match (found, words.next().zip(words.next())) {
-        (Some(version), Some((operator, wanted))) => {
-            Command::new("dpkg").args(["--compare-versions", version, operator, wanted]).status()?.success()
-        }
+        (Some(version), Some((operator, wanted))) => compare(version, operator, wanted)?,
         _ => found.is_some(),
     };
     ensure!(
         is_met,
-        "{who} needs {relation}, but the image would have {}. It takes containerd and runc from Debian {NEXT_SUITE} \
-         and their libraries from {SUITE}; --refresh fetches the current packages",
+        "{who} needs {relation}, but the image would have {}. It takes containerd, crun and runc from Debian \
+         {NEXT_SUITE} and their libraries from {SUITE}; --refresh fetches the current packages",
         found.unwrap_or("none")
     );
     Ok(())
+}
+
+fn compare(version: &str, operator: &str, other: &str) -> Result<bool> {
+    Ok(Command::new("dpkg").args(["--compare-versions", version, operator, other]).status()?.success())
 }
 
 #[cfg(test)]
