@@ -47,6 +47,7 @@ pub use packages::SUITE;
 pub use program::{
     files_of, files_of_next, install_program, package_folder, package_folder_of_next, unpack_packages, with_libraries,
 };
+pub use runtime::ContainerdArchive;
 pub use secure_boot::Keys;
 pub use staging::lock;
 pub use tree::remove;
@@ -64,6 +65,8 @@ pub struct Request {
     pub release: bool,
     /// Use this multi-call binary instead of building one.
     pub corten: Option<PathBuf>,
+    /// Take containerd from this archive instead of Debian's package.
+    pub containerd: Option<ContainerdArchive>,
     /// Fetch the packages again even if they are cached.
     pub refresh: bool,
     /// Sign the loader and the UKI, or the compiled modules of a layer, with these keys.
@@ -175,6 +178,9 @@ fn build_in(request: &Request, out: &Path, programs: &[(&str, Vec<u8>)]) -> Resu
     let board = boards::board(&request.board)?;
     let arch = board.arch;
     ensure_tools(TOOLS)?;
+    // First, so that a wrong archive is refused before the long compilation.
+    let unpacked = tempfile::tempdir()?;
+    let containerd = request.containerd.as_ref().map(|archive| archive.unpack(arch, unpacked.path())).transpose()?;
     let (packages, ours) = fetch_and_compile(request, &board)?;
     let staging = staging::Staging::begin(out)?;
     let work = &staging.work;
@@ -189,6 +195,7 @@ fn build_in(request: &Request, out: &Path, programs: &[(&str, Vec<u8>)]) -> Resu
         is_virtual: board.firmware_packages.is_empty(),
         kernel: &kernel.release,
         packages: &packages,
+        containerd: containerd.as_ref(),
         ours: &ours,
         modules: &modules.root,
         pause: &pause,
@@ -215,7 +222,7 @@ fn build_in(request: &Request, out: &Path, programs: &[(&str, Vec<u8>)]) -> Resu
     let image = oci::single_binary(plan::TEST_WEB_IMAGE, "/test-web", &ours.test_web, &["serve"]);
     let test_web = staging.publish_bytes("test-web.tar", &oci::archive(arch, &image)?)?;
     let shipped = sbom::debian(&board, &packages, &root_tree, &kernel);
-    let sbom = staging.publish_bytes("sbom.spdx.json", &sbom::document(&board, &shipped)?)?;
+    let sbom = staging.publish_bytes("sbom.spdx.json", &sbom::document(&board, &shipped, containerd.as_ref())?)?;
     let finished: [(_, &Path); _] = [("kernel", &kernel_out), ("root image", &root_image), ("initramfs", &initramfs)];
     size::report(arch, &root_tree, &initramfs_tree, &finished)?;
     Ok(Built {

@@ -18,6 +18,12 @@ struct Args {
     /// Use this corten binary instead of building one.
     #[arg(long)]
     corten: Option<PathBuf>,
+    /// Take containerd from this published archive, such as containerd-2.3.9-linux-amd64.tar.gz, instead of Debian.
+    #[arg(long, value_name = "FILE", requires = "containerd_sha256", conflicts_with_all = ["layer", "generate_keys"])]
+    containerd: Option<PathBuf>,
+    /// The SHA-256 checksum that the archive of containerd must have.
+    #[arg(long, value_name = "CHECKSUM", requires = "containerd")]
+    containerd_sha256: Option<String>,
     /// Fetch the Debian packages again.
     #[arg(long)]
     refresh: bool,
@@ -53,9 +59,10 @@ fn build(args: Args) -> Result<()> {
         return Ok(());
     }
     let secure_boot = args.secure_boot.as_deref().map(image::Keys::open).transpose()?;
-    let Args { board, release, corten, refresh, .. } = args;
+    let Args { board, release, corten, containerd, containerd_sha256, refresh, .. } = args;
+    let containerd = containerd.zip(containerd_sha256).map(|(file, sha256)| image::ContainerdArchive { file, sha256 });
     let release = release || boards::board(&board)?.release;
-    let request = image::Request { board, release, corten, refresh, secure_boot };
+    let request = image::Request { board, release, corten, containerd, refresh, secure_boot };
     if let Some(recipe) = &args.layer {
         println!("{}", image::build_layer(&request, recipe)?.display());
         return Ok(());

@@ -4,6 +4,7 @@ use crate::binaries::Binaries;
 use crate::elf;
 use crate::packages::{Packages, library_folder};
 use crate::pci_ids;
+use crate::runtime::Containerd;
 use crate::tree::Tree;
 use anyhow::{Context, Result};
 use std::path::{Path, PathBuf};
@@ -111,6 +112,8 @@ pub struct Parts<'a> {
     /// The kernel's release, as `uname -r` prints it.
     pub kernel: &'a str,
     pub packages: &'a Packages,
+    /// Replaces Debian's containerd.
+    pub containerd: Option<&'a Containerd>,
     pub ours: &'a Binaries,
     /// Kernel modules and their firmware.
     pub modules: &'a Tree,
@@ -151,7 +154,8 @@ pub fn root(parts: &Parts) -> Result<Tree> {
     }
     let mut programs = vec![parts.ours.corten.clone(), parts.ours.cni.clone()];
     for (path, from) in PROGRAMS {
-        let file = parts.packages.file(from)?;
+        let published = parts.containerd.and_then(|containerd| containerd.program(path));
+        let file = published.map_or_else(|| parts.packages.file(from), Ok)?;
         tree.file(path, 0o755, &file);
         programs.push(file);
     }

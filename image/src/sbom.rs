@@ -4,6 +4,7 @@
 use crate::kernel::Kernel;
 use crate::npm::{self, Library};
 use crate::packages::{Package, Packages};
+use crate::runtime::Containerd;
 use crate::tree::{Node, Source, Tree};
 use crate::workspace::{cargo, metadata, root, source_date_epoch, version};
 use anyhow::{Context, Result};
@@ -15,9 +16,10 @@ use std::collections::{BTreeMap, BTreeSet};
 pub const PROGRAMS: &[&str] = &["corten", "init", "pause"];
 
 /// Renders the SBOM as JSON.
-pub fn document(board: &Board, packages: &[Package]) -> Result<Vec<u8>> {
+pub fn document(board: &Board, packages: &[Package], containerd: Option<&Containerd>) -> Result<Vec<u8>> {
     let mut others: Vec<_> = crates(PROGRAMS, board.arch.rust_target)?.iter().map(crate_package).collect();
     others.extend(npm::libraries()?.iter().map(npm_package));
+    others.extend(containerd.map(published_containerd));
     render(board, &board.name, packages, others)
 }
 
@@ -145,6 +147,14 @@ fn crate_package(package: &Value) -> Value {
 
 fn npm_package(Library { name, version, license, .. }: &Library) -> Value {
     library("npm", "npm", name, version, license)
+}
+
+fn published_containerd(Containerd { version, sha256, .. }: &Containerd) -> Value {
+    let mut package = library("archive", "generic", "containerd", version, "Apache-2.0");
+    package["checksums"] = json!([{ "algorithm": "SHA256", "checksumValue": sha256 }]);
+    // Scanners find containerd's advisories under the name of its Go module.
+    package["externalRefs"] = json!([purl(&format!("pkg:golang/github.com/containerd/containerd/v2@v{version}"))]);
+    package
 }
 
 fn library(kind: &str, origin: &str, name: &str, version: &str, license: &str) -> Value {

@@ -3,6 +3,10 @@
 //! The programs use the image's libraries, for which Debian publishes security updates. Only a library that the image's
 //! suite lacks is taken from testing too.
 
+mod published;
+
+pub use published::{Containerd, ContainerdArchive};
+
 use crate::packages::{self, Archive, NEXT_SUITE, Packages, SUITE};
 use anyhow::{Context, Result, ensure};
 use std::path::Path;
