@@ -24,7 +24,7 @@ pub const STORAGE_LAYER: &str = "-storage.layer";
 const ISO: &str = ".iso";
 const RAW: &str = ".raw.zst";
 const PXE: &str = "-pxe.tar";
-const SBOM: &str = ".spdx.json";
+pub const SBOM: &str = ".spdx.json";
 const SYMBOLS: &str = "-symbols.tar.zst";
 const TEST_WEB: &str = "-test-web.tar";
 

@@ -7,13 +7,14 @@ mod acceptance;
 pub mod assets;
 mod build_root;
 mod notes;
+mod runtimes;
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use image::assets::{STORAGE_LAYER, TRUST, UKI, cortenctl, of_board, write_checksums};
+use image::assets::{SBOM, STORAGE_LAYER, TRUST, UKI, cortenctl, of_board, write_checksums};
 use nix::sys::stat::{Mode, umask};
 
 use crate::{long_runs, setup};
@@ -78,7 +79,7 @@ pub fn run(options: &Options) -> Result<()> {
     let build = || -> Result<()> {
         let built = root.build(boards)?;
         image::run(Command::new("cp").arg("--recursive").arg(built.join(".")).arg(partial.path()))?;
-        fs::write(partial.path().join("NOTES.md"), notes)?;
+        fs::write(partial.path().join("NOTES.md"), notes + &runtime_notes(partial.path(), boards)?)?;
         sign(partial.path(), boards, key)?;
         write_checksums(partial.path())?;
         let candidate = folder.with_added_extension("candidate");
@@ -92,6 +93,13 @@ pub fn run(options: &Options) -> Result<()> {
     build().map_err(|error| anyhow!("{error:#}\nretry with --resume to reuse what has been compiled"))?;
     println!("{}", folder.display());
     Ok(())
+}
+
+fn runtime_notes(folder: &Path, boards: &[String]) -> Result<String> {
+    let read = |board: &String| Ok(serde_json::from_slice(&fs::read(folder.join(of_board(board, SBOM)))?)?);
+    let sboms: Vec<_> = boards.iter().map(read).collect::<Result<_>>()?;
+    // With the commit's date rather than today's, a second build gives the same notes.
+    runtimes::section(&sboms, git(&["log", "-1", "--format=%cs"])?.trim().parse()?)
 }
 
 fn check_key(key: &Path) -> Result<()> {
