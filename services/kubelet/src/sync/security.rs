@@ -98,6 +98,16 @@ fn apparmor(pod: &Pod, container: &Container) -> Option<v1::SecurityProfile> {
     })
 }
 
+/// Formats an AppArmor profile for the deprecated field of CRI. Without it, cri-dockerd applies its default profile.
+fn legacy_apparmor_name(profile: &v1::SecurityProfile) -> String {
+    use v1::security_profile::ProfileType;
+    match profile.profile_type() {
+        ProfileType::RuntimeDefault => "runtime/default".to_owned(),
+        ProfileType::Unconfined => "unconfined".to_owned(),
+        ProfileType::Localhost => format!("localhost/{}", profile.localhost_ref),
+    }
+}
+
 pub fn selinux(options: Option<&SeLinuxOptions>) -> Option<v1::SeLinuxOption> {
     options.map(|o| v1::SeLinuxOption {
         user: o.user.clone(),
@@ -169,6 +179,7 @@ pub fn context(
     // Fall back to the image's user, then root, because runtimes reject a group without a user.
     let named = own.run_as_user.or(shared.run_as_user);
     let user = named.or(image.uid).or(image.name.is_empty().then_some(0));
+    let apparmor = apparmor(pod, container);
     v1::LinuxContainerSecurityContext {
         capabilities: (own.capabilities != Capabilities::default()).then(|| v1::Capability {
             add_capabilities: own.capabilities.add.clone(),
@@ -187,7 +198,8 @@ pub fn context(
         masked_paths: list(MASKED, &node.throttle_counters),
         readonly_paths: list(READ_ONLY, &[]),
         seccomp: Some(seccomp(pod, container, node)),
-        apparmor: apparmor(pod, container),
+        apparmor_profile: apparmor.as_ref().map(legacy_apparmor_name).unwrap_or_default(),
+        apparmor,
         supplemental_groups_policy: groups_policy(pod).into(),
     }
 }
@@ -263,6 +275,20 @@ mod tests {
         assert_eq!(privileged.0, i32::from(ProfileType::Unconfined));
         let armor = json!({"appArmorProfile": {"type": "Localhost", "localhostProfile": "k8s-x"}});
         assert_eq!(pick(json!({}), armor).2, Some("k8s-x".to_owned()));
+    }
+
+    #[test]
+    fn the_apparmor_profile_is_also_sent_in_the_deprecated_field() {
+        for (profile, expected) in [
+            (json!(null), ""),
+            (json!({"type": "RuntimeDefault"}), "runtime/default"),
+            (json!({"type": "Unconfined"}), "unconfined"),
+            (json!({"type": "Localhost", "localhostProfile": "k8s-x"}), "localhost/k8s-x"),
+        ] {
+            let pod = pod(json!({"appArmorProfile": profile}), json!({}));
+            let context = context(&pod, &pod.spec.containers[0], &ImageUser::default(), &NodeSecurity::default(), None);
+            assert_eq!(context.apparmor_profile, expected);
+        }
     }
 
     #[test]
