@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cri_api::v1;
 use serde::Deserialize as _;
 use serde_json::json;
 
@@ -96,6 +97,11 @@ fn check_decreases(lowered: &[MemoryDecrease]) -> Result<(), ResizeError> {
     if all.is_empty() { Ok(()) } else { Err(ResizeError::MemoryInUse { violations: all }) }
 }
 
+/// Returns a container's memory usage in bytes. cri-dockerd reports it only in the field for the working set.
+fn memory_usage(memory: &v1::MemoryUsage) -> Option<i128> {
+    memory.usage_bytes.or(memory.working_set_bytes).map(|bytes| i128::from(bytes.value))
+}
+
 fn resized<'a>(
     pod: &'a Pod,
     observed: &'a RuntimePod,
@@ -180,7 +186,7 @@ impl PodSync {
         let stats = self.shared.cri.stats(None).await?;
         for (id, name, to) in containers {
             let of_it = stats.iter().find(|s| s.attributes.as_ref().is_some_and(|a| a.id == id));
-            let used = of_it.and_then(|s| s.memory.as_ref()?.usage_bytes).map(|bytes| i128::from(bytes.value));
+            let used = of_it.and_then(|s| memory_usage(s.memory.as_ref()?));
             lowered.push(MemoryDecrease { of: format!("container {name:?}"), to: to.into(), used });
         }
         Ok(lowered)
@@ -261,6 +267,21 @@ mod tests {
             Actuated::default().track(&pod, &mut observed);
             let policy = resources::CpuQuotaPolicy::default();
             assert_eq!(resources::changed(&pod, &pod.spec.containers[0], &observed.containers[0], policy), expected);
+        }
+    }
+
+    #[test]
+    fn the_working_set_stands_in_for_a_missing_memory_usage() {
+        let bytes = |value: Option<u64>| value.map(|value| v1::UInt64Value { value });
+        for (usage, working_set, expected) in
+            [(Some(9), Some(5), Some(9)), (None, Some(5), Some(5)), (None, None, None)]
+        {
+            let memory = v1::MemoryUsage {
+                usage_bytes: bytes(usage),
+                working_set_bytes: bytes(working_set),
+                ..Default::default()
+            };
+            assert_eq!(memory_usage(&memory), expected);
         }
     }
 
