@@ -27,6 +27,9 @@ const LONG_TIMEOUT: Duration = Duration::from_secs(240);
 /// Extra time, as upstream allows, for the runtime to kill a timed-out command and collect its output.
 const EXEC_TIMEOUT_MARGIN: Duration = Duration::from_secs(120);
 
+/// The runtime name that cri-dockerd reports.
+const DOCKER: &str = "docker";
+
 pub type CriResult<T> = Result<T, Error>;
 
 /// A failed gRPC call, formatted like gRPC-Go does.
@@ -116,6 +119,11 @@ pub struct Version {
 }
 
 impl Version {
+    /// CRI has no feature for this. cri-dockerd ignores a mount's image, and Docker then rejects its empty host path.
+    pub fn mounts_images(&self) -> bool {
+        self.name != DOCKER
+    }
+
     /// CRI has no feature for this, and a runtime that does not know the field mounts the whole image.
     pub fn mounts_image_sub_paths(&self) -> bool {
         let mut numbers = self.number.split(|c: char| !c.is_ascii_digit()).map(|part| part.parse::<u32>().ok());

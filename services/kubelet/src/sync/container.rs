@@ -140,6 +140,10 @@ fn mounts(
                 let host_path = host.to_string_lossy().into_owned();
                 v1::Mount { host_path, recursive_read_only: recursive, ..one_mount(pod, mount) }
             }
+            Source::Image(_) if !parts.runtime.mounts_images() => {
+                let runtime = parts.runtime.to_string();
+                return Err(ContainerConfigError::ImageVolumeUnsupported { name: mount.name.clone(), runtime });
+            }
             Source::Image(_) if !sub.is_empty() && !parts.runtime.mounts_image_sub_paths() => {
                 let runtime = parts.runtime.to_string();
                 return Err(ContainerConfigError::ImageSubPathUnsupported { name: mount.name.clone(), sub, runtime });
@@ -242,12 +246,13 @@ mod tests {
     use std::path::PathBuf;
 
     fn build(container: serde_json::Value) -> Result<v1::ContainerConfig, ContainerConfigError> {
-        build_for(container, false)
+        build_for(container, false, "containerd")
     }
 
     fn build_for(
         container: serde_json::Value,
         recursive_read_only: bool,
+        runtime: &str,
     ) -> Result<v1::ContainerConfig, ContainerConfigError> {
         let pod = Pod::from_value(&json!({
             "metadata": {"name": "p", "namespace": "n", "uid": "u"},
@@ -273,7 +278,7 @@ mod tests {
             security: &security::NodeSecurity::default(),
             target: None,
             recursive_read_only,
-            runtime: &Version { name: "containerd".into(), number: "2.2.0".into() },
+            runtime: &Version { name: runtime.into(), number: "2.2.0".into() },
             sub_paths: Path::new("/p/subpaths"),
         };
         config(&pod, &pod.spec.containers[0], &parts)
@@ -333,6 +338,14 @@ mod tests {
     }
 
     #[test]
+    fn an_image_volume_is_refused_on_docker() {
+        let container = json!({"name": "c", "volumeMounts": [{"name": "i", "mountPath": "/i"}]});
+        assert!(build_for(container.clone(), false, "another").is_ok());
+        let error = build_for(container, false, "docker").unwrap_err().to_string();
+        assert_eq!(error, r#"volumeMount "i": the runtime docker://2.2.0 does not support image volumes"#);
+    }
+
+    #[test]
     fn mounts_are_recursively_read_only_if_the_runtime_can() {
         for (how, can, expected) in [
             ("Enabled", true, Some(true)),
@@ -342,7 +355,7 @@ mod tests {
             ("Disabled", true, Some(false)),
         ] {
             let mounts = json!([{"name": "e", "mountPath": "/e", "readOnly": true, "recursiveReadOnly": how}]);
-            let config = build_for(json!({"name": "c", "volumeMounts": mounts}), can);
+            let config = build_for(json!({"name": "c", "volumeMounts": mounts}), can, "containerd");
             assert_eq!(config.ok().map(|config| config.mounts[0].recursive_read_only), expected, "{how}, {can}");
         }
     }

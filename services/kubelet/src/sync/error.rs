@@ -142,6 +142,8 @@ pub enum ContainerConfigError {
     MountOfBlockDevice { name: String, path: PathBuf },
     #[error("volumeMount {name:?}: recursiveReadOnly: the runtime does not support recursive read-only mounts")]
     RecursiveReadOnlyUnsupported { name: String },
+    #[error("volumeMount {name:?}: the runtime {runtime} does not support image volumes")]
+    ImageVolumeUnsupported { name: String, runtime: String },
     #[error(
         "volumeMount {name:?}: subPath {sub:?} of an image needs containerd 2.2 or CRI-O 1.33, \
          but the node has {runtime}"
