@@ -170,8 +170,11 @@ impl Cri {
         let mut observed = RuntimePod { runtime: name.clone(), ..RuntimePod::default() };
         for item in sandboxes {
             observed.handler = item.runtime_handler;
-            let ready = item.state == v1::PodSandboxState::SandboxReady as i32;
-            let ips = self.sandbox_ips(&item.id).await?;
+            let status = self.sandbox_status(&item.id).await?;
+            // The status is more recent than the list. Docker still lists a sandbox as ready just after stopping it.
+            let state = status.as_ref().map_or(item.state, |status| status.state);
+            let ready = state == v1::PodSandboxState::SandboxReady as i32;
+            let ips = self.pod_ips(status.and_then(|status| status.network).unwrap_or_default());
             let attempt = item.metadata.map(|m| m.attempt).unwrap_or_default();
             observed.sandboxes.push(Sandbox { id: item.id, attempt, ready, ips, created_at: item.created_at });
         }
@@ -200,18 +203,20 @@ impl Cri {
         Ok(call!(self.runtime.list_containers, "list_containers", list)?.containers)
     }
 
-    async fn sandbox_ips(&self, id: &str) -> CriResult<Vec<String>> {
+    async fn sandbox_status(&self, id: &str) -> CriResult<Option<v1::PodSandboxStatus>> {
         let call =
             request(v1::PodSandboxStatusRequest { pod_sandbox_id: id.to_owned(), verbose: false }, SHORT_TIMEOUT);
-        let response = match call!(self.runtime.pod_sandbox_status, "podsandbox_status", call) {
-            Ok(response) => response,
-            Err(error) if error.code() == Code::NotFound => return Ok(Vec::new()),
-            Err(error) => return Err(error.into()),
-        };
-        let network = response.status.and_then(|s| s.network).unwrap_or_default();
+        match call!(self.runtime.pod_sandbox_status, "podsandbox_status", call) {
+            Ok(response) => Ok(response.status),
+            Err(error) if error.code() == Code::NotFound => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    fn pod_ips(&self, network: v1::PodSandboxNetworkStatus) -> Vec<String> {
         let others = network.additional_ips.into_iter().map(|p| p.ip);
         let ips: Vec<String> = std::iter::once(network.ip).chain(others).collect();
-        Ok(crate::node_ip::sort_pod_ips(&ips, self.is_ipv6_first))
+        crate::node_ip::sort_pod_ips(&ips, self.is_ipv6_first)
     }
 
     /// Lists all pod sandboxes and containers by ID.
@@ -509,6 +514,28 @@ mod tests {
         let log_directory = dir.path().join("pod").display().to_string();
         let sandbox = v1::PodSandboxConfig { log_directory, ..Default::default() };
         assert_eq!(cri.create("sandbox", container, sandbox).await, Ok("id".into()));
+    }
+
+    #[tokio::test]
+    async fn the_status_of_a_sandbox_overrides_a_stale_list() {
+        use v1::PodSandboxState::{SandboxNotready, SandboxReady};
+        let listed = v1::PodSandbox { state: SandboxReady.into(), ..Default::default() };
+        let list = move |_: v1::ListPodSandboxRequest| Ok(v1::ListPodSandboxResponse { items: vec![listed.clone()] });
+        let status = |_: v1::PodSandboxStatusRequest| {
+            let mut response = v1::PodSandboxStatusResponse::default();
+            response.status.get_or_insert_default().set_state(SandboxNotready);
+            Ok(response)
+        };
+        let dir = tempfile::tempdir().unwrap();
+        let cri = FakeRuntime::default()
+            .on("RuntimeService/ListPodSandbox", list)
+            .on("RuntimeService/PodSandboxStatus", status)
+            .on("RuntimeService/ListContainers", |_: v1::ListContainersRequest| {
+                Ok(v1::ListContainersResponse::default())
+            })
+            .serve(dir.path());
+        cri.name.set(DOCKER.to_owned()).unwrap();
+        assert!(!cri.observe("uid").await.unwrap().sandboxes[0].ready);
     }
 
     #[test]
