@@ -465,7 +465,15 @@ impl Cri {
         call!(self.images.pull_image, "pull_image", call).map(drop).map_err(Error::from)
     }
 
+    /// Returns false for cri-dockerd. It measures writable layers in the background, and only those of the containers
+    /// in the latest request for statistics, so a filter would make it drop the figures of all others.
+    fn may_filter_stats(&self) -> bool {
+        self.name.get().is_none_or(|name| name != DOCKER)
+    }
+
+    /// Fetches the statistics of the containers that match the filter, and possibly of others.
     pub async fn stats(&self, filter: Option<v1::ContainerStatsFilter>) -> CriResult<Vec<v1::ContainerStats>> {
+        let filter = filter.filter(|_| self.may_filter_stats());
         let call = request(v1::ListContainerStatsRequest { filter }, SHORT_TIMEOUT);
         Ok(call!(self.runtime.list_container_stats, "list_container_stats", call)?.stats)
     }
@@ -473,6 +481,11 @@ impl Cri {
     /// Fetches the statistics of these containers only, and leaves out those for which the call fails. The calls are
     /// concurrent, so that a runtime that hangs costs one timeout.
     pub async fn stats_of(&self, ids: &[String]) -> Vec<v1::ContainerStats> {
+        if !ids.is_empty() && !self.may_filter_stats() {
+            let all = self.stats(None).await.inspect_err(|error| tracing::debug!(%error, "no container statistics"));
+            let is_wanted = |stats: &v1::ContainerStats| stats.attributes.as_ref().is_some_and(|a| ids.contains(&a.id));
+            return all.into_iter().flatten().filter(is_wanted).collect();
+        }
         let calls = ids.iter().map(|id| async move {
             let filter = v1::ContainerStatsFilter { id: id.clone(), ..Default::default() };
             self.stats(Some(filter)).await.inspect_err(|error| tracing::debug!(id, %error, "no container statistics"))
@@ -569,6 +582,23 @@ mod tests {
             let cri = FakeRuntime::default().on("RuntimeService/RuntimeConfig", answer).serve(dir.path());
             assert_eq!(cri.uses_systemd().await, driver == Some(Systemd), "{driver:?}");
         }
+    }
+
+    #[tokio::test]
+    async fn docker_is_always_asked_for_the_statistics_of_all_containers() {
+        let attributes = |id: &str| Some(v1::ContainerAttributes { id: id.into(), ..Default::default() });
+        let all = ["a", "b", "c"].map(|id| v1::ContainerStats { attributes: attributes(id), ..Default::default() });
+        let stats = all.to_vec();
+        let answer = move |request: v1::ListContainerStatsRequest| match request.filter {
+            None => Ok(v1::ListContainerStatsResponse { stats: stats.clone() }),
+            Some(_) => Err(Status::invalid_argument("the request has a filter")),
+        };
+        let dir = tempfile::tempdir().unwrap();
+        let cri = FakeRuntime::default().on("RuntimeService/ListContainerStats", answer).serve(dir.path());
+        cri.name.set(DOCKER.to_owned()).unwrap();
+        assert_eq!(cri.stats_of(&["a".into(), "b".into()]).await, all[..2]);
+        let filter = v1::ContainerStatsFilter { pod_sandbox_id: "sandbox".into(), ..Default::default() };
+        assert_eq!(cri.stats(Some(filter)).await.unwrap(), all);
     }
 
     #[test]
