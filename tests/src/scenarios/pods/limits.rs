@@ -1,5 +1,5 @@
-//! Pods at and beyond their limits: fifty volumes, hundreds of updates, a full node, endless logs, a full emptyDir and
-//! PID exhaustion.
+//! Pods at and beyond their limits: fifty volumes, hundreds of updates, a full node, endless logs, a full emptyDir, a
+//! full writable layer and PID exhaustion.
 //!
 //! `--rounds 110` fills a node; by default only a few small pods are started.
 
@@ -48,16 +48,34 @@ spec:
   containers: [{name: main, image: "corten.local/test-web:v1", args: [crowd]}]
 "#;
 
+/// The second container's limit keeps the pod below the sum of its limits, which is checked first.
+pub(super) const OVER_STORAGE_LIMIT: &str = r#"
+apiVersion: v1
+kind: Pod
+metadata: {name: writer}
+spec:
+  terminationGracePeriodSeconds: 0
+  securityContext: {runAsUser: 0}
+  containers:
+  - name: main
+    image: corten.local/test-web:v1
+    args: [hoard, /file, "4"]
+    resources: {limits: {ephemeral-storage: 1Mi}}
+  - {name: idle, image: "corten.local/test-web:v1", args: [sleep], resources: {limits: {ephemeral-storage: 64Mi}}}
+"#;
+
 pub fn run(context: &Context) -> Result<()> {
     // First, because only the kubelet's periodic checks notice these pods.
     context.apply(GREEDY)?;
+    context.apply(OVER_STORAGE_LIMIT)?;
     pid_limit(context)?;
     volumes(context)?;
     updates(context)?;
     many(context)?;
     full(context)?;
+    storage_limit(context)?;
     log_rotation(context)?;
-    context.kubectl("delete pod/loud pod/full pod/crowd pod/volumes --timeout=60s").map(drop)
+    context.kubectl("delete pod/loud pod/full pod/writer pod/crowd pod/volumes --timeout=60s").map(drop)
 }
 
 fn volumes(context: &Context) -> Result<()> {
@@ -161,6 +179,18 @@ fn full(context: &Context) -> Result<()> {
     })?;
     context.eventually("the removal of the evicted pod's container", || {
         ensure!(context.kubectl("logs full").is_err(), "it still has a log");
+        Ok(())
+    })?;
+    Ok(())
+}
+
+/// Waits for the eviction of the pod of [`OVER_STORAGE_LIMIT`].
+pub(super) fn storage_limit(context: &Context) -> Result<()> {
+    context.eventually("the eviction of the pod that filled its writable layer", || {
+        let status = context.get("pod writer")?["status"].take();
+        ensure!(status["phase"] == "Failed" && status["reason"] == "Evicted", "{status}");
+        let message = status["message"].as_str().unwrap_or_default();
+        ensure!(message.starts_with("Container main exceeded its local ephemeral storage limit"), "{message:?}");
         Ok(())
     })?;
     Ok(())
