@@ -26,6 +26,9 @@ pub struct Options {
     /// Published CustomResourceDefinitions for the check `corpus` or the scenario `gateway`.
     #[arg(long, global = true, value_name = "DIRECTORY")]
     pub crds: Option<PathBuf>,
+    /// The directory of cri-dockerd's unpacked release, which has the program cri-dockerd, for the scenario `docker`.
+    #[arg(long, global = true, value_name = "DIRECTORY")]
+    pub cri_dockerd: Option<PathBuf>,
     /// Take the images and cortenctl of the scenarios from this release.
     #[arg(long, global = true, value_name = "DIRECTORY|URL")]
     pub from_release: Option<String>,

@@ -234,6 +234,7 @@ pub const SCENARIOS: &[Scenario] = &[
         ..namespace_only("upstream_kubelet", "an image has one kubelet", devices::device_manager::upstream::run)
     },
     Scenario { needs_cluster: false, ..namespace_only("cri_twin", "an image has one kubelet", pods::cri_twin::run) },
+    Scenario { needs_cluster: false, ..namespace_only("docker", "an image has no Docker Engine", pods::docker::run) },
     Scenario {
         needs_cluster: false,
         ..namespace_only(
@@ -369,6 +370,7 @@ pub const ONLY_BY_NAME: &[&str] = &[
     "autoscaling_long",
     "bgp_long",
     "data_safety_long",
+    "docker",
     "sleep_long",
     "ipv6_first",
     "hostile_tenant_long",

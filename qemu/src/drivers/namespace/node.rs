@@ -153,7 +153,8 @@ fn devices(root: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Keeps upstream's kubelet from changing this host's kernel, and from needing a capability to read its log.
+/// Keeps upstream's kubelet from changing this host's kernel, and from needing a capability to read its log. A node
+/// with Docker Engine also relies on this, since dockerd raises the same limits on keys.
 fn shield_host(root: &Path) -> Result<()> {
     for (name, value) in KUBELET_SYSCTLS {
         let copy = format!("run/sysctls/{name}");

@@ -3,6 +3,7 @@
 pub mod certificates;
 pub mod cri_twin;
 pub mod data_safety;
+pub mod docker;
 mod generation;
 pub mod grace;
 pub mod host_paths;

@@ -64,8 +64,12 @@ fn commands(context: &Context, websockets: &str) -> Result<()> {
     ensure!(ended.stdout == b"to the end" && !log.contains("fallback"), "the end of the input: {ended:?}");
     let Err(failure) = exec(&["/test-web", "exit", "7"]) else { anyhow::bail!("exit 7 counts as success") };
     ensure!(format!("{failure:#}").contains("exit code 7"), "exec's exit code: {failure:#}");
-    let Err(failure) = exec(&["/no-such-program"]) else { anyhow::bail!("a missing program counts as success") };
-    ensure!(format!("{failure:#}").contains("no such file"), "a missing program: {failure:#}");
+    let mut missing = context.kubectl_command();
+    missing.envs(WEBSOCKETS.map(|name| (name, websockets))).args(["exec", "client", "--", "/no-such-program"]);
+    let ended = missing.output()?;
+    // Docker writes this error to the command's standard output.
+    let text = String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).to_lowercase();
+    ensure!(!ended.status.success() && text.contains("no such file"), "a missing program ({}): {text}", ended.status);
     Ok(())
 }
 
