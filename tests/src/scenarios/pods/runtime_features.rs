@@ -42,6 +42,19 @@ spec:
     args: [sleep]
     volumeMounts: [{name: words, mountPath: /words}, {name: scratch, mountPath: /scratch}, {name: image, mountPath: /image}]
 "#;
+const WITH_SUB_PATH: &str = r#"
+apiVersion: v1
+kind: Pod
+metadata: {name: part, labels: {app: runtime}}
+spec:
+  terminationGracePeriodSeconds: 0
+  volumes: [{name: image, image: {reference: "corten.local/parts:1", pullPolicy: Never}}]
+  containers:
+  - name: c
+    image: corten.local/test-web:v1
+    args: [sleep]
+    volumeMounts: [{name: image, mountPath: /part, subPath: inner}]
+"#;
 const OF_CLASS: &str = r#"
 apiVersion: v1
 kind: Pod
@@ -71,7 +84,31 @@ pub(super) fn in_pods(context: &Context) -> Result<()> {
     }
     owners.sort_unstable();
     ensure!(owners == [65_536, 131_072], "root of the pods is {owners:?} on the node");
+    image_sub_path(context)?;
+    run_under(context, &["runc"])?;
     context.kubectl("delete pod,configmap -l app=runtime --timeout=60s").map(drop)
+}
+
+/// A container gets only the named directory of an image volume, or else does not start.
+fn image_sub_path(context: &Context) -> Result<()> {
+    const IMAGE: &str = "corten.local/parts:1";
+    let files = [("inner/word", "inside"), ("word", "outside")].map(|(path, text)| (path.into(), 0o644, text.into()));
+    let archive = context.cluster.folder.join("parts.tar");
+    std::fs::write(&archive, image::oci::of_files(context.artifacts.image.board.arch, IMAGE, "/none", &[], &files)?)?;
+    context.cortenctl(&["images", "import", "--no-keep", &archive.to_string_lossy()])?;
+    context.apply(WITH_SUB_PATH)?;
+    let runtime = context.kubectl("get nodes -o jsonpath={.items[0].status.nodeInfo.containerRuntimeVersion}")?;
+    if runtime.starts_with("containerd://2.1.") {
+        context.eventually("the refusal of the subPath", || {
+            let waiting = &context.get("pod part")?["status"]["containerStatuses"][0]["state"]["waiting"];
+            contains(&waiting.to_string(), &runtime)
+        })?;
+    } else {
+        context.kubectl("wait --for=condition=Ready pod/part --timeout=120s")?;
+        contains(&context.kubectl("exec part -- /test-web cat /part/word")?, "inside")?;
+    }
+    context.kubectl("delete pod part --timeout=60s")?;
+    context.cortenctl(&["images", "remove", IMAGE]).map(drop)
 }
 
 /// A step of `layer_mounts`: handlers of the configuration and of a layer come to a running machine.
