@@ -18,6 +18,8 @@ metadata: {name: inspector, namespace: kube-system}
 spec:
   hostPID: true
   hostNetwork: true
+  # The node's /var/run links to /run, which the image lacks, and crun cannot create a mount point behind that link.
+  automountServiceAccountToken: false
   terminationGracePeriodSeconds: 0
   tolerations: [{operator: Exists}]
   containers:
