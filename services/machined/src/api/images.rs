@@ -50,10 +50,14 @@ pub(super) async fn remove(machine: &Arc<Machine>, reference: &str) -> Result<Im
 /// Streams the catalog of imported images after each change. The stream ends when machined stops, since an open call
 /// would delay the shutdown.
 pub(super) fn catalog(machine: &Machine) -> Catalogs {
+    WatchStream::new(machine.images.catalog.subscribe()).map(Ok).take_until(stopped(machine)).boxed()
+}
+
+/// Completes when machined shuts down.
+pub(super) fn stopped(machine: &Machine) -> impl Future<Output = ()> + Send + use<> {
     // The task that synchronizes revocations stops when machined shuts down, so its state serves as the signal.
     let mut revocation_sync = machine.revocation_sync.subscribe();
-    let stopped = async move { revocation_sync.wait_for(|state| *state == RevocationSync::Stopped).await.is_ok() };
-    WatchStream::new(machine.images.catalog.subscribe()).map(Ok).take_until(stopped).boxed()
+    async move { _ = revocation_sync.wait_for(|state| *state == RevocationSync::Stopped).await }
 }
 
 fn connect(machine: &Machine) -> ImageServiceClient<Channel> {

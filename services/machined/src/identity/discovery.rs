@@ -138,9 +138,18 @@ pub(crate) async fn through_endpoint(paths: &Paths, config: &Config, limit: Dura
 /// # Errors
 /// This machine has no certificate yet, or the host is unreachable or fails verification.
 pub(crate) async fn connect(paths: &Paths, host: &str) -> Result<machine_client::Client, daemon::Failure> {
+    connect_as(paths, host, CONTROL_PLANE_NAME).await
+}
+
+/// Like [`connect`], for any machine of this cluster whose certificate has `name`.
+pub(crate) async fn connect_as(
+    paths: &Paths,
+    host: &str,
+    name: &str,
+) -> Result<machine_client::Client, daemon::Failure> {
     let [ca, cert, key] = [MACHINE_CA, MACHINE_CRT, MACHINE_KEY].map(|path| paths.at(path));
     let tls = daemon::tls::client_config(&ca, Some((&cert, &key)))?;
-    Ok(machine_client::open_as(host, Some(CONTROL_PLANE_NAME), (*tls).clone()).await?)
+    Ok(machine_client::open_as(host, Some(name), (*tls).clone()).await?)
 }
 
 /// Returns the datagram that asks for the members of a cluster. It is longer than any answer, so it cannot be used to

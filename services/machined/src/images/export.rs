@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 
 use cri_api::containerd::services::content::v1::content_client::ContentClient;
-use cri_api::containerd::services::content::v1::{InfoRequest, ReadContentRequest};
+use cri_api::containerd::services::content::v1::{Info, InfoRequest, ReadContentRequest};
 use cri_api::in_namespace;
 use daemon::task;
-use machine_api::v1::{CatalogEntry, Data};
+use machine_api::v1::Data;
 use serde_json::json;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -21,42 +21,57 @@ use crate::machine::Machine;
 const BLOCK_BYTES: u64 = 512;
 
 /// Starts to stream the image with this digest. Only images in the catalog of imported images are served, because an
-/// image that a pod has pulled with its Secret must not reach other machines.
+/// image that a pod has pulled with its Secret must not reach other machines unless peers are enabled.
 ///
 /// # Errors
 /// `NotFound` if the catalog lacks the digest. Later errors are in the stream.
 pub(crate) fn export(machine: &Machine, digest: &str) -> Result<ReceiverStream<Result<Data, Status>>, Status> {
     let entry = machine.images.catalog.borrow().images.values().find(|entry| entry.digest == digest).cloned();
     let entry = entry.ok_or_else(|| Status::not_found(format!("no imported image has the digest {digest:?}")))?;
+    Ok(archive(machine, entry.digest, entry.media_type))
+}
+
+/// Starts to stream the image whose index or manifest has this digest and media type.
+pub(super) fn archive(machine: &Machine, digest: String, media_type: String) -> ReceiverStream<Result<Data, Status>> {
     let content = ContentClient::new(cri_api::connect_unix(machine.paths.containerd()));
     let (sender, receiver) = mpsc::channel(2);
     tokio::spawn(task::isolated(async move {
         let tar = Tar(sender);
-        if let Err(status) = write(content, entry, &tar).await {
+        if let Err(status) = write(content, &digest, &media_type, &tar).await {
             // Sending fails only if the client has disconnected.
             let _ = tar.0.send(Err(status)).await;
         }
     }));
-    Ok(ReceiverStream::new(receiver))
+    ReceiverStream::new(receiver)
 }
 
-/// Writes the image's blobs, which it finds through containerd's garbage collection labels, and then the index.
-async fn write(mut content: ContentClient<Channel>, image: CatalogEntry, tar: &Tar) -> Result<(), Status> {
-    let mut seen = BTreeSet::from([image.digest.clone()]);
-    let mut waiting = vec![image.digest.clone()];
-    let mut manifests = Vec::new();
+/// Lists the blobs of an image that containerd has, beginning with its index or manifest, `target`. They are found
+/// through containerd's garbage collection labels.
+pub(super) async fn blobs(content: &mut ContentClient<Channel>, target: &str) -> Result<Vec<Info>, Status> {
+    let mut seen = BTreeSet::from([target.to_owned()]);
+    let mut waiting = vec![target.to_owned()];
+    let mut blobs = Vec::new();
     while let Some(digest) = waiting.pop() {
         let info = match content.info(in_namespace(InfoRequest { digest: digest.clone() })).await {
-            // An index may list platforms that were never imported.
-            Err(status) if status.code() == Code::NotFound && digest != image.digest => continue,
+            // An index may list platforms that were never imported or pulled.
+            Err(status) if status.code() == Code::NotFound && digest != target => continue,
             found => found?.into_inner().info.unwrap_or_default(),
         };
-        let size = info.size.unsigned_abs();
-        if digest == image.digest {
-            manifests.push(json!({"mediaType": image.media_type, "digest": digest, "size": size}));
-        }
-        let children = info.labels.into_iter().filter(|(key, _)| key.starts_with(REFERS_TO)).map(|(_, child)| child);
+        let children = info.labels.iter().filter(|(key, _)| key.starts_with(REFERS_TO)).map(|(_, child)| child.clone());
         waiting.extend(children.filter(|child| seen.insert(child.clone())));
+        blobs.push(info);
+    }
+    Ok(blobs)
+}
+
+/// Writes the image's blobs, and then the index.
+async fn write(mut content: ContentClient<Channel>, target: &str, media_type: &str, tar: &Tar) -> Result<(), Status> {
+    let mut manifests = Vec::new();
+    for Info { digest, size, .. } in blobs(&mut content, target).await? {
+        let size = size.unsigned_abs();
+        if digest == target {
+            manifests.push(json!({"mediaType": media_type, "digest": digest, "size": size}));
+        }
         tar.begin(&blob_path(&digest), size).await?;
         let request = ReadContentRequest { digest, ..ReadContentRequest::default() };
         let mut chunks = content.read(in_namespace(request)).await?.into_inner();

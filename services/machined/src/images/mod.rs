@@ -22,6 +22,7 @@ mod shipped;
 mod store;
 #[cfg(test)]
 mod tests;
+mod tls;
 mod unpack;
 
 use std::collections::BTreeSet;
@@ -35,7 +36,7 @@ use machine_api::v1::ImageImportResponse;
 use tokio::io::AsyncWriteExt as _;
 use tonic::{Code, Status};
 
-use crate::host::blocking::DATA_DISK;
+use crate::host::blocking::{self, DATA_DISK};
 use crate::host::files::FileError;
 use crate::machine::Machine;
 use archive::Archive;
@@ -44,9 +45,13 @@ pub(crate) use export::export;
 use plan::{Image, Plan};
 pub(crate) use pull::pull;
 pub(crate) use remove::remove;
+pub(crate) use tls::registry_tls;
 
 /// The directory in which incoming archives are buffered, since importing needs random access.
 const SPOOL: &str = "/var/tmp";
+/// Free space that an image from another machine needs, in multiples of its size: for the archive, its blobs and their
+/// files.
+const SPACE_FACTOR: u64 = 4;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ImportError {
@@ -107,6 +112,12 @@ pub(crate) enum Origin {
 pub(crate) async fn run(machine: Arc<Machine>, peers: impl Fn() -> BTreeSet<String>) {
     shipped::import_shipped(&machine).await;
     replication::follow(&machine, peers).await;
+}
+
+/// Returns the size of the largest image for which the disk has space.
+async fn room_for_image(machine: &Machine) -> io::Result<u64> {
+    let disk = blocking::statvfs(machine.paths.at(SPOOL)).await?;
+    Ok(disk.blocks_available() * disk.fragment_size() / SPACE_FACTOR)
 }
 
 /// Writes an incoming archive to an unnamed temporary file, so that nothing is left behind even after a power cut.

@@ -17,8 +17,7 @@ use machine_client::Client;
 use tokio::time::sleep;
 
 use super::catalog::{self, Step};
-use super::{ImportError, Origin, SPOOL, exclusively, remove};
-use crate::host::blocking;
+use super::{ImportError, Origin, SPACE_FACTOR, exclusively, remove};
 use crate::identity::discovery;
 use crate::machine::Machine;
 use crate::machine::events::Kind;
@@ -26,18 +25,27 @@ use crate::machine::events::Kind;
 const RECONNECT: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
 /// The backoff after a failed fetch. It grows long, since each attempt may transfer gigabytes.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(600));
-/// Free space that a fetch needs, in multiples of the image's size: for the archive, its blobs and their files.
-const SPACE_FACTOR: u64 = 4;
 
 /// Catalog entries by image name.
 type Entries = HashMap<String, CatalogEntry>;
 
-/// Follows the catalogs of the hosts that `sources` returns. `sources` is called again whenever the API servers change.
+/// Follows the catalogs of the hosts that `sources` returns.
 pub(crate) async fn follow(machine: &Arc<Machine>, sources: impl Fn() -> BTreeSet<String>) {
+    with_each_host(machine, sources, "following images", |host| subscribe(machine, host)).await;
+}
+
+/// Runs a `session` with each host that `sources` returns, and repeats it whenever it ends. `sources` is called again
+/// whenever the API servers change.
+pub(super) async fn with_each_host<F: Future<Output = Result<(), Failure>>>(
+    machine: &Machine,
+    sources: impl Fn() -> BTreeSet<String>,
+    purpose: &str,
+    session: impl Fn(String) -> F,
+) {
     let mut api_servers = machine.membership.api_servers.subscribe();
     loop {
         let hosts = sources();
-        let streams = join_all(hosts.iter().map(|host| follow_one(machine, host)));
+        let streams = join_all(hosts.iter().map(|host| repeat(host, purpose, &session)));
         let hosts_changed = async {
             while api_servers.changed().await.is_ok() {
                 if sources() != hosts {
@@ -53,19 +61,19 @@ pub(crate) async fn follow(machine: &Arc<Machine>, sources: impl Fn() -> BTreeSe
     }
 }
 
-async fn follow_one(machine: &Arc<Machine>, host: &str) {
+async fn repeat<F: Future<Output = Result<(), Failure>>>(host: &str, purpose: &str, session: &impl Fn(String) -> F) {
     let mut backoff = RECONNECT;
     loop {
-        if let Err(error) = subscribe(machine, host).await {
-            tracing::debug!("images of {host}: {}", daemon::chain(&*error));
+        if let Err(error) = session(host.to_owned()).await {
+            tracing::debug!("{purpose} at {host}: {}", daemon::chain(&*error));
         }
         sleep(backoff.next_delay()).await;
     }
 }
 
 /// Applies each catalog that a host sends, and retries what fails. Returns when the stream ends.
-async fn subscribe(machine: &Arc<Machine>, host: &str) -> Result<(), Failure> {
-    let mut client = discovery::connect(&machine.paths, host).await?;
+async fn subscribe(machine: &Arc<Machine>, host: String) -> Result<(), Failure> {
+    let mut client = discovery::connect(&machine.paths, &host).await?;
     let mut stream = client.image_catalog(ImageCatalogRequest {}).await?.into_inner();
     let mut theirs = stream.message().await?;
     let mut backoff = RETRY;
@@ -142,10 +150,9 @@ async fn fetch(
     digest: String,
     entries: Entries,
 ) -> Result<(), ImportError> {
-    let needed = entries.values().map(|entry| entry.size_bytes).max().unwrap_or_default().saturating_mul(SPACE_FACTOR);
-    let disk = blocking::statvfs(machine.paths.at(SPOOL)).await?;
-    if disk.blocks_available() * disk.fragment_size() < needed {
-        return Err(ImportError::NoSpace(needed));
+    let size = entries.values().map(|entry| entry.size_bytes).max().unwrap_or_default();
+    if size > super::room_for_image(machine).await? {
+        return Err(ImportError::NoSpace(size.saturating_mul(SPACE_FACTOR)));
     }
     let chunks = client.image_export(ImageExportRequest { digest }).await.map_err(Box::new)?.into_inner();
     let file = super::spool(machine, chunks.map_ok(|data| data.bytes)).await?;

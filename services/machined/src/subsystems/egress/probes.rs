@@ -5,10 +5,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use daemon::Outcome;
 use daemon::destination::Monitor;
-use daemon::tls::{SYSTEM_CA_BUNDLE, roots_with};
 use daemon::web::{self, Client, Egress, ProxyUrl};
-use daemon::{Failure, Outcome};
 use futures_util::future::join_all;
 use http::{Request, StatusCode, Uri};
 use machine_config::{Config, MirrorEndpoint};
@@ -16,6 +15,7 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use crate::images::registry_tls;
 use crate::machine::{Machine, Paths};
 
 /// The delay before the first probe, and after a failed one.
@@ -74,29 +74,12 @@ async fn mirror(paths: &Paths, config: &Config, endpoint: &MirrorEndpoint) -> Ou
         return Err("containerd does not ask cluster DNS; add the name to machine.network.extraHostEntries".into());
     }
     let root = format!("{}://{}/v2/", url.scheme_str().unwrap_or_default(), endpoint.host);
-    let client = Client::new(tls(paths, config, &endpoint.host)?);
+    let client = Client::new(registry_tls(paths, config, &endpoint.host)?);
     let status = client.send(Request::get(root).body(web::body(""))?).await?.status();
     if status.is_server_error() || status == StatusCode::PROXY_AUTHENTICATION_REQUIRED {
         return Err(format!("it answers {status}").into());
     }
     Ok(())
-}
-
-/// Returns the TLS settings that containerd uses for a host.
-fn tls(paths: &Paths, config: &Config, host: &str) -> Result<rustls::ClientConfig, Failure> {
-    let settings = &config.machine.settings;
-    let own = settings.registries.config.get(host).and_then(|registry| registry.tls.as_ref());
-    let mut cas = settings.trusted_roots.clone();
-    cas.extend(own.and_then(|own| own.ca.clone()));
-    let mut tls = if own.is_some_and(|own| own.insecure_skip_verify) {
-        pki::unverified_client()
-    } else {
-        roots_with(&paths.at(SYSTEM_CA_BUNDLE), &cas.join("\n")).client()
-    };
-    if let Some(identity) = own.and_then(|own| own.client_identity.as_ref()) {
-        pki::present(&mut tls, pki::certified_key(identity.cert.as_bytes(), identity.key.as_bytes())?);
-    }
-    Ok(tls)
 }
 
 #[cfg(test)]
