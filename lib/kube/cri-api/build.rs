@@ -26,6 +26,9 @@ const PLUGINS: &[&str] = &[
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=proto");
+    // This also writes an incomplete file for the imported CRI, which the next step replaces.
+    let peer_pulls = protox::compile(["proto/corten/peer_pulls.proto"], ["proto"])?;
+    tonic_prost_build::configure().extern_path(".runtime.v1", "crate::v1").compile_fds(peer_pulls)?;
     let descriptors = protox::compile(PROTOS, ["proto"])?;
     tonic_prost_build::configure().build_server(false).compile_fds(descriptors)?;
     tonic_prost_build::configure().compile_fds(protox::compile(PLUGINS, ["proto"])?)?;

@@ -26,6 +26,15 @@ pub mod v1 {
     tonic::include_proto!("runtime.v1");
 }
 
+/// The pulls that the kubelet hands to machined while nodes share their images.
+#[allow(missing_docs, clippy::all, clippy::pedantic, clippy::unwrap_used, clippy::expect_used)]
+pub mod peer_pulls {
+    tonic::include_proto!("corten.peerpulls.v1");
+
+    /// Exists only while `machine.registries.peers.enabled` is set.
+    pub const SOCKET: &str = "/run/corten/peer-pulls.sock";
+}
+
 /// Device plugins, v1beta1; the kubelet serves the registration.
 #[allow(missing_docs, clippy::all, clippy::pedantic, clippy::unwrap_used, clippy::expect_used)]
 pub mod device_plugin {

@@ -35,6 +35,7 @@ pub const MACHINE_PORTS: &[MachinePort] = &[
     tcp(10257, "the controller manager"),
     tcp(10259, "the scheduler"),
     tcp(10261, "telemetry"),
+    tcp(10264, "the local registry"),
     tcp(10443, "the dashboard"),
     tcp(50000, "the machine API"),
     udp(68, "DHCP"),

@@ -23,6 +23,7 @@ mod machines;
 mod mounts;
 mod netstat;
 mod packet_capture;
+mod peers;
 mod power;
 mod processes;
 mod quorum;
@@ -220,6 +221,8 @@ impl MachineService for Api {
     type RevocationsStream = client_certificates::Stream;
     type ImageCatalogStream = images::Catalogs;
     type ImageExportStream = DataStream;
+    type PeerAnnounceStream = peers::Confirmations;
+    type PeerReadStream = DataStream;
     type InstallStream = disks::Progress;
     type DiskReplaceStream = disks::Progress;
     type VolumeBackUpStream = volumes::Progress;
@@ -346,6 +349,36 @@ impl MachineService for Api {
 
     async fn image_export(&self, request: Request<ImageExportRequest>) -> Result<Response<DataStream>, Status> {
         crate::images::export(&self.machine, &request.get_ref().digest).map(Response::new)
+    }
+
+    async fn peer_announce(
+        &self,
+        request: Request<Streaming<PeerAnnouncement>>,
+    ) -> Result<Response<peers::Confirmations>, Status> {
+        peers::announce(self, request).map(Response::new)
+    }
+
+    async fn peer_turn(&self, request: Request<PeerTurnRequest>) -> Result<Response<PeerTurnResponse>, Status> {
+        peers::turn(&self.machine, &request).map(Response::new)
+    }
+
+    async fn peer_locate(&self, request: Request<PeerLocateRequest>) -> Result<Response<PeerLocateResponse>, Status> {
+        peers::locate(&self.machine, &request).map(Response::new)
+    }
+
+    async fn peer_resolve(
+        &self,
+        request: Request<PeerResolveRequest>,
+    ) -> Result<Response<PeerResolveResponse>, Status> {
+        peers::resolve(&self.machine, &request).map(Response::new)
+    }
+
+    async fn peer_verify(&self, request: Request<PeerVerifyRequest>) -> Result<Response<PeerVerifyResponse>, Status> {
+        Ok(Response::new(peers::verify(&self.machine, request.get_ref())))
+    }
+
+    async fn peer_read(&self, request: Request<PeerReadRequest>) -> Result<Response<DataStream>, Status> {
+        peers::read(&self.machine, request).await.map(Response::new)
     }
 
     async fn image_list(&self, _: Request<ImageListRequest>) -> Result<Response<ImageListResponse>, Status> {

@@ -182,6 +182,16 @@ pub(super) fn blob_path(digest: &str) -> String {
     format!("blobs/{}", digest.replace(':', "/"))
 }
 
+/// Reads a blob to its end, and fails unless it has this digest. This does blocking I/O.
+pub(super) fn verify(blob: &mut dyn std::io::Read, digest: &str) -> Result<(), ImportError> {
+    let mut hash = digest_io::IoWrapper(Sha256::new());
+    std::io::copy(blob, &mut hash)?;
+    if format!("sha256:{}", hex::encode(hash.0.finalize())) != digest {
+        return Err(ImportError::Corrupt(digest.to_owned()));
+    }
+    Ok(())
+}
+
 pub(super) fn digest(bytes: &[u8]) -> String {
     format!("sha256:{}", hex::encode(Sha256::digest(bytes)))
 }

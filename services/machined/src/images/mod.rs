@@ -6,6 +6,8 @@
 //! snapshots to the disk. `catalog.rs` records the result in the *catalog*, the machine's versioned list of image names
 //! to keep. In `replication.rs`, each machine follows the catalogs of the control-plane machines, and fetches the
 //! images that it lacks. `export.rs` serves those images.
+//!
+//! The module `peers` shares the images that were pulled from registries.
 
 mod archive;
 mod catalog;
@@ -13,9 +15,11 @@ mod content;
 mod docker;
 mod export;
 mod name;
+pub(crate) mod peers;
 mod plan;
 mod platform;
 mod pull;
+pub(crate) mod registry;
 mod remove;
 mod replication;
 mod shipped;
@@ -65,6 +69,8 @@ pub(crate) enum ImportError {
     NoSpace(u64),
     #[error("not an image archive: {0}")]
     Format(String),
+    #[error("the data does not have the digest {0}")]
+    Corrupt(String),
     #[error("{0:?} is not a name that a pod can use")]
     Name(String),
     #[error("{0}")]

@@ -47,6 +47,11 @@ impl Reference {
         names
     }
 
+    /// Returns the name that containerd resolves in a pull, in which a digest overrides a tag.
+    pub(super) fn pulled_name(&self) -> String {
+        self.names().pop().unwrap_or_default()
+    }
+
     /// Returns the name of `digest` in this reference's repository.
     pub(super) fn at(&self, digest: &str) -> String {
         format!("{}@{digest}", self.repository)

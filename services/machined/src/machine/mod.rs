@@ -4,8 +4,10 @@ pub(crate) mod callers;
 pub(crate) mod ending;
 pub(crate) mod events;
 pub(crate) mod init;
+pub(crate) mod peers;
 pub(crate) mod reports;
 mod stages;
+mod tracker;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -46,6 +48,7 @@ pub(crate) struct Machine {
     pub(crate) membership: Membership,
     pub(crate) callers: callers::Callers,
     pub(crate) images: Images,
+    pub(crate) peers: peers::Peers,
     /// The state of the NTP client.
     pub(crate) time: watch::Sender<TimeResponse>,
     pub(crate) clock_jump: watch::Sender<Option<ClockJump>>,
@@ -243,6 +246,7 @@ impl Machine {
             membership: Membership::default(),
             callers: callers::Callers::default(),
             images: Images::default(),
+            peers: peers::Peers::default(),
             time: watch::Sender::default(),
             clock_jump: watch::Sender::default(),
             trial,

@@ -271,6 +271,12 @@ pub(super) static SUBSYSTEMS: &[Subsystem] = &[
         checks: &[],
         tasks: &[
             lasting("images", Stage::Target, |inputs| run(images::run(inputs.machine(), inputs.peers()?))),
+            lasting("local registry", Stage::Target, |inputs| {
+                run(images::registry::run(inputs.machine(), inputs.publisher.watch()))
+            }),
+            lasting("image peers", Stage::Target, |inputs| {
+                run(images::peers::run(inputs.machine(), inputs.running()?))
+            }),
             lasting("runtime GC", Stage::Target, |inputs| run(runtime_gc::run(inputs.machine()))),
         ],
     },

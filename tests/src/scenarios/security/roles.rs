@@ -25,7 +25,8 @@ const PROTO: &str = include_str!("../../../../lib/machine/machine-api/proto/mach
 
 /// The expectation, written apart from machined's table. Only administrators may make a call that is not named here.
 const ANYONE: &str = "Version Join";
-const MACHINE: &str = "Revocations ImageCatalog ImageExport";
+const MACHINE: &str = "Revocations ImageCatalog ImageExport PeerAnnounce PeerTurn PeerLocate PeerResolve PeerVerify \
+                       PeerRead";
 const EVERY_ROLE: &str = "Machines CredentialsRenew StoreMembers StoreStatus";
 const BACKUP: &str = "StoreSnapshot StoreBackups StoreFetch";
 const READER: &str = "Summary ServiceList Logs Dmesg Events BootReport Time Disks Links Mounts Memory Netstat Bgp \

@@ -86,6 +86,13 @@ pub(super) const REGISTRIES: &[Row] = &[
          - `tls.insecureSkipVerify`: accept any server certificate.",
         "{mirror.example.com: {auth: {username: nodes, password: secret}}}",
     ),
+    row(
+        "machine.registries.peers.enabled",
+        "boolean",
+        Some("`false`"),
+        "[Pull images from other nodes](image-peers.md) that have this setting, and serve this node's images to them.",
+        "true",
+    ),
 ];
 
 pub(super) const RUNTIMES: &[Row] = &[

@@ -1,4 +1,4 @@
-//! `machine.registries`: mirrors, credentials and TLS settings for pulling images.
+//! `machine.registries`: mirrors, peers, credentials and TLS settings for pulling images.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,6 +13,8 @@ pub struct Registries {
     pub mirrors: BTreeMap<String, Mirror>,
     /// Keyed by the `host` or `host:port` that is contacted.
     pub config: BTreeMap<String, Registry>,
+    /// Lets this node pull from other nodes that have the setting, and serve them.
+    pub peers_enabled: bool,
 }
 
 impl Registries {
@@ -96,6 +98,10 @@ pub(super) fn read(map: Map<'_>) -> Registries {
         if registries.config.insert(Registries::host_of(name).to_owned(), registry(field.map())).is_some() {
             field.reject("is listed twice: docker.io is another name for registry-1.docker.io");
         }
+    }
+    if let Some(peers) = map.optional("peers").map(|f| f.map()) {
+        registries.peers_enabled = flag(&peers, "enabled");
+        peers.finish();
     }
     map.finish();
     registries

@@ -164,9 +164,9 @@ impl Call {
     }
 
     /// Rejects calls from other machines if this machine is a worker, because workers do not learn which machines are
-    /// revoked.
+    /// revoked. The exception is an RPC whose handler asks the control plane.
     fn require_revocation_data(&self) -> Result<(), Status> {
-        if self.machine().is_some() && !is_control_plane(&self.api) {
+        if self.machine().is_some() && !self.rule.verifies_machines && !is_control_plane(&self.api) {
             return Err(Status::permission_denied("only control-plane machines serve other machines"));
         }
         Ok(())

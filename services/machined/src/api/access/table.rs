@@ -51,16 +51,19 @@ pub(super) struct Rule {
     pub(super) who: Callers,
     pub(super) when: &'static [Stage],
     pub(super) is_logged: bool,
+    /// True if the handler asks the control plane whether a calling machine is revoked. Workers serve other machines
+    /// only such calls.
+    pub(super) verifies_machines: bool,
 }
 
 /// Describes a call whose caller is not logged.
 const fn quiet(rpc: &'static str, who: Callers, when: &'static [Stage]) -> Rule {
-    Rule { rpc, who, when, is_logged: false }
+    Rule { rpc, who, when, is_logged: false, verifies_machines: false }
 }
 
 /// Describes a call that changes something or reveals a secret, so that its caller is logged.
 const fn logged(rpc: &'static str, who: Callers, when: &'static [Stage]) -> Rule {
-    Rule { rpc, who, when, is_logged: true }
+    Rule { rpc, who, when, is_logged: true, verifies_machines: false }
 }
 
 pub(super) const RULES: &[Rule] = &[
@@ -121,6 +124,13 @@ pub(super) const RULES: &[Rule] = &[
     logged("ImageImport", ADMINS, RUNNING),
     quiet("ImageCatalog", MACHINES, RUNNING),
     logged("ImageExport", MACHINES, RUNNING),
+    // Images from peers. PeerRead logs each transfer itself.
+    quiet("PeerAnnounce", MACHINES, RUNNING),
+    quiet("PeerTurn", MACHINES, RUNNING),
+    quiet("PeerLocate", MACHINES, RUNNING),
+    quiet("PeerResolve", MACHINES, RUNNING),
+    quiet("PeerVerify", MACHINES, RUNNING),
+    Rule { verifies_machines: true, ..quiet("PeerRead", MACHINES, RUNNING) },
     // Membership. Join authenticates its caller itself, by a token or a machine certificate, and logs the result.
     quiet("Join", ANYONE, RUNNING),
     logged("Leave", ADMINS, RUNNING),

@@ -15,6 +15,7 @@ use machine_config::{Credentials, Mirror, MirrorEndpoint, Registries, RegistryTl
 use serde_json::Value;
 
 use crate::host::files::Entry;
+use crate::images::registry;
 
 pub(crate) const CONFIG: &str = "/run/corten/containerd.toml";
 /// The `config_path` of config.toml.
@@ -33,8 +34,9 @@ pub(crate) fn files(registries: &Registries, handlers: &RuntimeHandlers, nri_ena
     config += &format!("\n[{NRI}]\ndisable = {}\n", !nri_enabled);
     let mut files =
         vec![Entry::secret(CONFIG, config), Entry::secret(logins::FILE, logins::encode(&logins(registries)))];
-    // A registry needs a hosts.toml if it has mirrors or TLS settings.
+    // A registry needs a hosts.toml if it has mirrors or TLS settings. Peers are a mirror for all registries.
     let mut names: BTreeSet<&str> = registries.mirrors.keys().map(String::as_str).collect();
+    names.extend(registries.peers_enabled.then_some(Registries::ANY));
     for (host, registry) in &registries.config {
         let Some(tls) = &registry.tls else { continue };
         files.extend(certificate_files(host, tls));
@@ -101,7 +103,7 @@ fn hosts(registries: &Registries, name: &str) -> String {
     // containerd ignores `_default` for a registry that has its own directory, even if that directory exists only for
     // TLS settings. The mirror for all registries must therefore be repeated in this registry's hosts.toml.
     let Some(mirror) = mirror_of(registries, name) else {
-        return registry_fields + HOST_TABLE;
+        return registry_fields + HOST_TABLE + &peers_table(registries);
     };
     // With `skip_fallback`, the last mirror takes the place of the registry as the top-level server.
     let (mut text, tried_first) = match mirror.endpoints.split_last() {
@@ -111,12 +113,22 @@ fn hosts(registries: &Registries, name: &str) -> String {
         _ => (registry_fields, mirror.endpoints.as_slice()),
     };
     text += HOST_TABLE;
+    text += &peers_table(registries);
     for endpoint in tried_first {
         text += &format!("\n[host.{}]\n{}", quote(&endpoint.url), endpoint_fields(registries, mirror, endpoint));
         // The top-level server keeps containerd's default of 30 seconds, because no other host is left to try.
         text += &format!("dial_timeout = \"{}ms\"\n", mirror.dial_timeout.as_millis());
     }
     text
+}
+
+/// Renders the host through which other nodes supply blobs. It lacks `resolve`, so that the registry resolves tags.
+fn peers_table(registries: &Registries) -> String {
+    if !registries.peers_enabled {
+        return String::new();
+    }
+    let header = format!("{{ {} = {} }}", registry::SECRET_HEADER, quote(&registry::SECRET));
+    format!("\n[host.\"http://{}\"]\ncapabilities = [\"pull\"]\nheader = {header}\n", registry::ADDRESS)
 }
 
 fn endpoint_fields(registries: &Registries, mirror: &Mirror, endpoint: &MirrorEndpoint) -> String {

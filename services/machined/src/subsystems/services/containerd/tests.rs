@@ -36,6 +36,7 @@ fn registries() -> Registries {
         ]
         .into(),
         config: [("two:5000".into(), private), ("registry-1.docker.io".into(), hub)].into(),
+        peers_enabled: false,
     }
 }
 
@@ -67,6 +68,20 @@ fn tls_settings_do_not_hide_the_mirror_for_all_registries() {
         "\n[host]\n\n[host.\"https://all/x\"]\ncapabilities = [\"pull\", \"resolve\"]\ndial_timeout = \"1500ms\"\n";
     assert_eq!(file("/run/containerd/certs.d/_default/hosts.toml").content, all);
     assert_eq!(file("/run/containerd/certs.d/docker.io/hosts.toml").content, format!("skip_verify = true\n{all}"));
+}
+
+#[test]
+fn peers_come_before_all_mirrors_and_never_resolve_tags() {
+    let peers = format!(
+        "\n[host]\n\n[host.\"http://127.0.0.1:10264\"]\ncapabilities = [\"pull\"]\nheader = {{ x-corten-secret = \"{}\" }}\n",
+        *registry::SECRET
+    );
+    let with_mirrors = Registries { peers_enabled: true, ..registries() };
+    for name in ["a.io", "docker.io", Registries::ANY] {
+        assert_eq!(hosts(&with_mirrors, name), hosts(&registries(), name).replace(HOST_TABLE, &peers), "{name}");
+    }
+    let alone = files(&Registries { peers_enabled: true, ..Registries::default() }, &RuntimeHandlers::default(), false);
+    assert!(alone.contains(&Entry::secret(format!("{HOSTS}/_default/hosts.toml"), peers)));
 }
 
 #[test]

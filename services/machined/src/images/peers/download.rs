@@ -1,0 +1,152 @@
+//! Downloads a blob or an image from the nodes that hold it.
+//!
+//! The data goes to a temporary file and is verified before containerd sees any of it, because containerd fails the
+//! whole pull if a host sends wrong bytes.
+
+use std::fs::File;
+use std::io::Seek as _;
+use std::sync::Arc;
+use std::time::Duration;
+
+use daemon::backoff::Backoff;
+use daemon::task;
+use futures_util::{StreamExt as _, stream};
+use machine_api::v1::{ImagePeer, PeerLocateRequest, PeerReadRequest};
+use rand::seq::SliceRandom as _;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tonic::{Code, Status};
+
+use super::inventory::blob_key;
+use super::trackers;
+use crate::identity::discovery;
+use crate::images::{self, ImportError, content};
+use crate::machine::Machine;
+use crate::machine::peers::Suspect;
+
+/// The timeout for a connection, including the TLS handshake, which a frozen machine never completes.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The timeout for each further message of a holder.
+const STALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time for all attempts at a blob. containerd cancels a pull that has received nothing for five minutes.
+const BLOB_TIMEOUT: Duration = Duration::from_secs(240);
+/// For how long a holder or a blob is skipped after a failure.
+const AVOID_FOR: Duration = Duration::from_secs(60);
+/// The delay before holders that were busy are asked again.
+const BUSY_RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(5));
+
+/// Bounds the temporary files, and the blocking threads that write and hash them.
+static DOWNLOADS: Semaphore = Semaphore::const_new(6);
+
+/// Lists the nodes from which a blob is worth downloading.
+pub(crate) async fn locate(machine: &Machine, repository: &str, digest: &str) -> Vec<ImagePeer> {
+    let blob = blob_key(repository, digest);
+    if machine.peers.is_avoided(&Suspect::Blob(blob)) {
+        return Vec::new();
+    }
+    let found =
+        trackers::call(machine, |mut client| async move { client.peer_locate(PeerLocateRequest { blob }).await });
+    let mut holders = found.await.unwrap_or_default().holders;
+    holders.retain(|holder| !machine.peers.is_avoided(&Suspect::Holder(holder.name.clone())));
+    holders
+}
+
+/// Returns a file with the verified blob. After a failure, [`locate`] finds no holders of the blob for a while, so that
+/// containerd's next attempt goes to the registry.
+pub(crate) async fn download_blob(
+    machine: &Machine,
+    holders: Vec<ImagePeer>,
+    repository: &str,
+    digest: &str,
+) -> Result<File, ImportError> {
+    let verify = |file: Arc<File>| {
+        let digest = digest.to_owned();
+        task::blocking(move || -> Result<File, ImportError> {
+            let mut file = file.try_clone()?;
+            file.rewind()?;
+            content::verify(&mut file, &digest)?;
+            file.rewind()?;
+            Ok(file)
+        })
+    };
+    let request = PeerReadRequest { repository: repository.to_owned(), digest: digest.to_owned(), is_image: false };
+    let outcome = download(machine, holders, &request, BLOB_TIMEOUT, verify).await;
+    if outcome.is_err() {
+        machine.peers.avoid(Suspect::Blob(blob_key(repository, digest)), AVOID_FOR);
+    }
+    outcome
+}
+
+/// Tries the holders until `verify` accepts what one of them has sent, or the time `limit` is over.
+pub(super) async fn download<T, F: Future<Output = Result<T, ImportError>>>(
+    machine: &Machine,
+    mut holders: Vec<ImagePeer>,
+    request: &PeerReadRequest,
+    limit: Duration,
+    verify: impl Fn(Arc<File>) -> F,
+) -> Result<T, ImportError> {
+    let deadline = Instant::now() + limit;
+    let mut backoff = BUSY_RETRY;
+    let mut last_error = failed(Status::not_found("no other node holds it"));
+    holders.shuffle(&mut rand::rng());
+    while !holders.is_empty() {
+        for holder in std::mem::take(&mut holders) {
+            let _permit = timeout_at(deadline, DOWNLOADS.acquire()).await.map_err(|_| timed_out())?;
+            let attempt = async { verify(receive(machine, &holder, request).await?).await };
+            let error = match timeout_at(deadline, attempt).await.unwrap_or_else(|_| Err(timed_out())) {
+                Ok(verified) => return Ok(verified),
+                Err(error) => error,
+            };
+            match &error {
+                ImportError::Transfer(status) if status.code() == Code::ResourceExhausted => {
+                    holders.push(holder);
+                    continue;
+                }
+                // The holder has removed the image, which says nothing about its other ones.
+                ImportError::Transfer(status) if status.code() == Code::NotFound => {}
+                // This machine's own disk is at fault.
+                ImportError::Io(_) | ImportError::NoSpace(_) => {}
+                _ => machine.peers.avoid(Suspect::Holder(holder.name.clone()), AVOID_FOR),
+            }
+            tracing::info!("failed to get {}@{} from {}: {error}", request.repository, request.digest, holder.name);
+            if Instant::now() >= deadline || matches!(error, ImportError::Io(_) | ImportError::NoSpace(_)) {
+                return Err(error);
+            }
+            last_error = error;
+        }
+        if !holders.is_empty() {
+            timeout_at(deadline, sleep(backoff.next_delay())).await.map_err(|_| timed_out())?;
+        }
+    }
+    Err(last_error)
+}
+
+/// Writes a holder's answer to a temporary file. The size is not known beforehand, so it is limited by the free space.
+async fn receive(machine: &Machine, holder: &ImagePeer, request: &PeerReadRequest) -> Result<Arc<File>, ImportError> {
+    let room = images::room_for_image(machine).await?;
+    let connecting = timeout(CONNECT_TIMEOUT, discovery::connect_as(&machine.paths, &holder.address, &holder.name));
+    let connected = connecting.await.map_err(|_| timed_out())?;
+    let mut client = connected.map_err(|error| failed(Status::unavailable(daemon::chain(&*error))))?;
+    let response = timeout(STALL_TIMEOUT, client.peer_read(request.clone())).await.map_err(|_| timed_out())?;
+    let messages = stream::try_unfold(response.map_err(failed)?.into_inner(), |mut messages| async move {
+        let next = timeout(STALL_TIMEOUT, messages.message()).await;
+        let data = next.map_err(|_| Status::deadline_exceeded("the peer has stopped sending"))??;
+        Ok::<_, Status>(data.map(|data| (data.bytes, messages)))
+    });
+    let mut size = 0;
+    let chunks = messages.map(|message| {
+        let bytes = message?;
+        size += bytes.len() as u64;
+        if size > room { Err(Status::out_of_range("too large")) } else { Ok(bytes) }
+    });
+    let file = images::spool(machine, Box::pin(chunks)).await;
+    if size > room { Err(ImportError::NoSpace(size.saturating_mul(images::SPACE_FACTOR))) } else { file }
+}
+
+fn failed(status: Status) -> ImportError {
+    ImportError::Transfer(Box::new(status))
+}
+
+fn timed_out() -> ImportError {
+    failed(Status::deadline_exceeded("timed out"))
+}
