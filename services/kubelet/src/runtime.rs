@@ -5,8 +5,10 @@ use std::fmt;
 use std::iter::successors;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use cri_api::peer_pulls::peer_pulls_client::PeerPullsClient;
+use cri_api::peer_pulls::{self, PullRequest, PullResponse};
 use cri_api::{Runtime, v1};
 use daemon::task;
 use futures_util::future::join_all;
@@ -14,7 +16,6 @@ use tokio::sync::OnceCell;
 use tonic::{Code, Status, TimeoutExpired};
 
 use crate::exec_exits::ExecExits;
-use crate::image_reference::with_default_tag;
 use crate::observed::{ContainerState, RuntimeContainer, RuntimePod, Sandbox, labels, state};
 use crate::runtime_metrics::RuntimeMetrics;
 use crate::signal;
@@ -454,15 +455,39 @@ impl Cri {
         Ok(call!(self.images.image_status, "image_status", call)?.image)
     }
 
-    /// Pulls an image without a timeout, since the duration depends on the registry.
-    pub async fn pull(&self, name: &str, auth: Option<v1::AuthConfig>, sandbox: v1::PodSandboxConfig) -> CriResult<()> {
-        let image = Some(v1::ImageSpec {
-            image: with_default_tag(name),
-            annotations: sandbox.annotations.clone(),
-            ..Default::default()
-        });
-        let call = v1::PullImageRequest { image, auth, sandbox_config: Some(sandbox) };
-        call!(self.images.pull_image, "pull_image", call).map(drop).map_err(Error::from)
+    /// Makes the attempts to pull an image in order, without a timeout, since the duration depends on the registry.
+    /// Returns the position of the one that succeeded, or the error of the first. With `is_registry_optional`, other
+    /// nodes may supply the image while its registry is down.
+    pub async fn pull(&self, attempts: Vec<v1::PullImageRequest>, is_registry_optional: bool) -> CriResult<usize> {
+        if self.name.get().is_some_and(|name| name == "containerd")
+            && let Some(outcome) = self.pull_with_peers(&attempts, is_registry_optional).await
+        {
+            return outcome;
+        }
+        let mut first_error = None;
+        for (position, attempt) in attempts.into_iter().enumerate() {
+            match call!(self.images.pull_image, "pull_image", attempt) {
+                Ok(_) => return Ok(position),
+                Err(status) => first_error = first_error.or(Some(status)),
+            }
+        }
+        Err(first_error.unwrap_or_else(|| Status::unknown("no attempt was made")).into())
+    }
+
+    /// Lets machined make the pull, in turn with other nodes. Returns `None` if peers are not enabled, or if machined
+    /// stops before the end.
+    async fn pull_with_peers(
+        &self,
+        attempts: &[v1::PullImageRequest],
+        is_registry_optional: bool,
+    ) -> Option<CriResult<usize>> {
+        let start = Instant::now();
+        let request = PullRequest { attempts: attempts.to_vec(), is_registry_optional };
+        let answer = PeerPullsClient::new(cri_api::connect_unix(peer_pulls::SOCKET)).pull(request).await;
+        let PullResponse { attempt, code, message } = answer.ok()?.into_inner();
+        let code = Code::from(code);
+        self.calls.add("pull_image", start.elapsed(), code != Code::Ok);
+        Some(if code == Code::Ok { Ok(attempt as usize) } else { Err(Error { code, message }) })
     }
 
     /// Returns false for cri-dockerd. It measures writable layers in the background, and only those of the containers

@@ -32,7 +32,7 @@ impl RuntimeMetrics {
         outcome
     }
 
-    fn add(&self, operation: &'static str, time: Duration, failed: bool) {
+    pub fn add(&self, operation: &'static str, time: Duration, failed: bool) {
         let mut all = self.0.lock();
         let calls = all.entry(operation).or_default();
         calls.errors += u64::from(failed);

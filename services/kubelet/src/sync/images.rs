@@ -112,7 +112,7 @@ pub async fn ensure(
         let message = format!("Failed to record image pull intent for container image {image:?}: {e}");
         unavailable("ErrImagePull", message, None)
     })?;
-    let (took, secret) = pull(shared, target, image, credentials, sandbox).await?;
+    let (took, secret) = pull(shared, target, image, policy, credentials, sandbox).await?;
     // The pod may be deleted while the record waits for its turn.
     intent.arrived();
     match shared.cri.image(image).await {
@@ -152,6 +152,7 @@ async fn pull(
     shared: &Arc<Shared>,
     target: EventTarget<'_>,
     image: &str,
+    policy: &str,
     credentials: Vec<Credential>,
     sandbox: &v1::PodSandboxConfig,
 ) -> Result<(PullTimes, Option<Secret>), ImageUnavailable> {
@@ -170,7 +171,7 @@ async fn pull(
     // The semaphore is never closed, so this cannot fail.
     let _slot = images.slots.acquire().await.ok();
     let clock = Instant::now();
-    match pull_with_any(shared, image, credentials, sandbox).await {
+    match pull_with_any(shared, image, policy, credentials, sandbox).await {
         Ok(secret) => {
             images.backoffs.lock().reset(&key);
             Ok(((clock.elapsed(), waiting.elapsed()), secret))
@@ -226,6 +227,7 @@ fn credentials(shared: &Arc<Shared>, pod: &Pod, image: &str) -> Vec<Credential> 
 async fn pull_with_any(
     shared: &Arc<Shared>,
     image: &str,
+    policy: &str,
     credentials: Vec<Credential>,
     sandbox: &v1::PodSandboxConfig,
 ) -> Result<Option<Secret>, Error> {
@@ -233,14 +235,13 @@ async fn pull_with_any(
     let machine = logins::attempts(Path::new(logins::FILE), image);
     let machine = machine.map_err(|error| failure(format!("{}: {error}", logins::FILE)))?;
     let own = credentials.into_iter().map(|Credential { auth, secret, .. }| (Some(auth), secret));
-    let mut first = None;
-    for (auth, secret) in own.chain(machine.into_iter().map(|auth| (auth, None))) {
-        match shared.cri.pull(image, auth, sandbox.clone()).await {
-            Ok(()) => return Ok(secret),
-            Err(error) => first = first.or(Some(error)),
-        }
-    }
-    Err(first.unwrap_or_else(|| failure("no attempt was made".to_owned())))
+    let (auths, secrets): (Vec<_>, Vec<_>) = own.chain(machine.into_iter().map(|auth| (auth, None))).unzip();
+    let annotations = sandbox.annotations.clone();
+    let spec = v1::ImageSpec { image: image_reference::with_default_tag(image), annotations, ..Default::default() };
+    let attempt =
+        |auth| v1::PullImageRequest { image: Some(spec.clone()), auth, sandbox_config: Some(sandbox.clone()) };
+    let position = shared.cri.pull(auths.into_iter().map(attempt).collect(), policy != "Always").await?;
+    secrets.into_iter().nth(position).ok_or_else(|| failure("the pull has used unknown credentials".to_owned()))
 }
 
 /// The runtime does not record pull failures, so the back-off counts from its last update.
