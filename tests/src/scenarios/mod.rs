@@ -243,6 +243,10 @@ pub const SCENARIOS: &[Scenario] = &[
             pods::pull_secrets::run,
         )
     },
+    Scenario {
+        needs_cluster: false,
+        ..namespace_only("image_peers", "its registries listen on the bridge of the namespaces", pods::image_peers::run)
+    },
     namespace_only("settings", "its servers listen on the bridge of the namespaces", config::settings::run),
     Scenario {
         needs_cluster: false,

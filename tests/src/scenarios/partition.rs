@@ -69,7 +69,8 @@ const ALONE: &[&str] = &["apply", "bgp", "repair", "load_balancer", "pair", "vir
 const ALONE_IN_QEMU: &[&str] = &["flash", "up", "machine", "full_conntrack", "power", "full_disk"];
 
 /// Long runs in namespaces that need a quiet host, or load it on purpose. Those in QEMU always run alone.
-const LONG_ALONE: &[&str] = &["autoscaling_long", "bgp_long", "hostile_tenant_long", "ui_long", "up_concurrently"];
+const LONG_ALONE: &[&str] =
+    &["autoscaling_long", "bgp_long", "hostile_tenant_long", "image_peers", "ui_long", "up_concurrently"];
 
 /// Scenarios for both drivers that depend on the image's kernel, on disks or on power, so that running them in QEMU
 /// shows something new.

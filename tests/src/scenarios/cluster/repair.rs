@@ -183,7 +183,7 @@ fn instances() -> Vec<Pid> {
 }
 
 /// Signals the node's own processes whose names begin with `prefix`. Its pods have other namespaces, and run on.
-pub(super) fn signal(context: &Context, node: &Node, prefix: &str, signal: Signal) -> Result<()> {
+pub(crate) fn signal(context: &Context, node: &Node, prefix: &str, signal: Signal) -> Result<()> {
     let namespace = fs::metadata(node_namespace(&context.cluster, node))?.ino();
     for (pid, path) in processes() {
         let is_inside = fs::metadata(path.join("ns/net")).is_ok_and(|file| file.ino() == namespace);

@@ -7,6 +7,7 @@ pub mod docker;
 mod generation;
 pub mod grace;
 pub mod host_paths;
+pub mod image_peers;
 pub mod images;
 pub mod kubelet;
 pub mod leftovers;

@@ -64,7 +64,7 @@ impl Keys {
         context.within(LIMIT, &format!("{status} for a node's keys"), || runtime.block_on(look())).map(drop)
     }
 
-    async fn machine_api(&self, node: &Node) -> Result<machine_client::Client> {
+    pub async fn machine_api(&self, node: &Node) -> Result<machine_client::Client> {
         Ok(machine_client::open(&node.machine_endpoint(), self.machine.clone()).await?)
     }
 }
