@@ -54,9 +54,12 @@ struct State {
 
 impl State {
     fn request(mut self, unit: &str) -> Request {
+        // CRI-O names the pod with the first prefix, and containerd with the second. The order matters: CRI-O also
+        // passes on the pod's own annotations, so a pod could name another one with containerd's prefix.
+        let is_crio = self.annotations.contains_key("io.kubernetes.pod.uid");
+        let prefix = if is_crio { "io.kubernetes.pod." } else { "io.kubernetes.cri.sandbox-" };
         let mut take = |key: &str| self.annotations.remove(key).unwrap_or_default();
-        let [namespace, name, uid] =
-            ["namespace", "name", "uid"].map(|field| take(&format!("io.kubernetes.cri.sandbox-{field}")));
+        let [namespace, name, uid] = ["namespace", "name", "uid"].map(|field| take(&format!("{prefix}{field}")));
         Request {
             unit: unit.to_owned(),
             pod: PodReference { namespace, name, uid },
@@ -147,6 +150,17 @@ mod tests {
     use tokio::io::AsyncWriteExt;
 
     use super::*;
+
+    #[test]
+    fn under_crio_a_pod_cannot_name_another() {
+        let annotations = json!({
+            "io.kubernetes.pod.namespace": "default", "io.kubernetes.pod.name": "web", "io.kubernetes.pod.uid": "1",
+            "io.kubernetes.cri.sandbox-uid": "2",
+        });
+        let state: State = serde_json::from_value(json!({"pid": 1, "annotations": annotations})).unwrap();
+        let pod = PodReference { namespace: "default".into(), name: "web".into(), uid: "1".into() };
+        assert_eq!(state.request("card").pod, pod);
+    }
 
     #[tokio::test]
     async fn the_pod_and_its_namespace_reach_the_server() {
