@@ -67,6 +67,8 @@ pub struct Request {
     pub corten: Option<PathBuf>,
     /// Take containerd from this archive instead of Debian's package.
     pub containerd: Option<ContainerdArchive>,
+    /// The directory with the files that a layer's recipe lists as `supplied`.
+    pub supplied: Option<PathBuf>,
     /// Fetch the packages again even if they are cached.
     pub refresh: bool,
     /// Sign the loader and the UKI, or the compiled modules of a layer, with these keys.

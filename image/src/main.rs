@@ -33,6 +33,9 @@ struct Args {
     /// Instead of building an image, build a driver layer for it; --secure-boot signs the modules that are compiled.
     #[arg(long, value_name = "RECIPE", conflicts_with_all = ["release", "corten", "generate_keys"])]
     layer: Option<PathBuf>,
+    /// The directory with the files that the recipe lists as `supplied`, such as the unpacked bundle of CRI-O.
+    #[arg(long, value_name = "DIRECTORY", requires = "layer")]
+    supplied: Option<PathBuf>,
     /// Instead of building an image, make this directory with new Secure Boot keys.
     #[arg(long, value_name = "DIRECTORY", conflicts_with_all = ["board", "release", "corten", "refresh", "secure_boot"])]
     generate_keys: Option<PathBuf>,
@@ -59,10 +62,10 @@ fn build(args: Args) -> Result<()> {
         return Ok(());
     }
     let secure_boot = args.secure_boot.as_deref().map(image::Keys::open).transpose()?;
-    let Args { board, release, corten, containerd, containerd_sha256, refresh, .. } = args;
+    let Args { board, release, corten, containerd, containerd_sha256, supplied, refresh, .. } = args;
     let containerd = containerd.zip(containerd_sha256).map(|(file, sha256)| image::ContainerdArchive { file, sha256 });
     let release = release || boards::board(&board)?.release;
-    let request = image::Request { board, release, corten, containerd, refresh, secure_boot };
+    let request = image::Request { board, release, corten, containerd, supplied, refresh, secure_boot };
     if let Some(recipe) = &args.layer {
         println!("{}", image::build_layer(&request, recipe)?.display());
         return Ok(());

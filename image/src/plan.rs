@@ -162,6 +162,9 @@ pub fn root(parts: &Parts) -> Result<Tree> {
     libraries(&mut tree, parts.packages, &programs)?;
     crate::layer::storage::add_links(&mut tree, parts.packages.arch)?;
     tree.link("usr/bin/victoria-metrics", "../../run/corten/layers/victoria-metrics/usr/bin/victoria-metrics");
+    for program in ["usr/bin/crio", "usr/bin/nsenter"] {
+        tree.link(program, &format!("../../run/corten/layers/cri-o/{program}"));
+    }
     tree.extend(parts.modules);
     tree.bytes("etc/ssl/certs/ca-certificates.crt", 0o644, certificates(parts.packages)?);
     let names = crate::read(&parts.packages.file(pci_ids::PATH)?)?;

@@ -57,6 +57,7 @@ fn build_with_packages(request: &Request, file: &Path) -> Result<BuiltLayer> {
 
     let packages = fetch(&board, &recipe.packages, request.refresh)?;
     let mut tree = files(&recipe, &packages)?;
+    add_supplied(&mut tree, &recipe, request.supplied.as_deref())?;
     let mut release = None;
     if recipe.has_modules() {
         // From the image's cache, so that both have the same kernel.
@@ -132,6 +133,15 @@ fn files(recipe: &Recipe, packages: &Packages) -> Result<Tree> {
         found.iter().try_for_each(|(path, file)| add(&mut tree, path, file))?;
     }
     Ok(tree)
+}
+
+fn add_supplied(tree: &mut Tree, recipe: &Recipe, directory: Option<&Path>) -> Result<()> {
+    for (from, to) in &recipe.supplied {
+        let directory = directory.with_context(|| format!("name the directory that has {from} with --supplied"))?;
+        let file = directory.join(from);
+        add(tree, to, &file.canonicalize().with_context(|| file.display().to_string())?)?;
+    }
+    Ok(())
 }
 
 /// Collects the recipe's programs and libraries, and checks that no library is missing.

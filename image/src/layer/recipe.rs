@@ -25,6 +25,8 @@ pub struct Recipe {
     pub tree: Option<PathBuf>,
     /// The path in the layer for each path in the packages. Directories end with a slash.
     pub files: BTreeMap<String, String>,
+    /// The path in the layer for each file of a directory that the builder supplies, for software that Debian lacks.
+    pub supplied: BTreeMap<String, String>,
     /// Programs of the packages, each with the paths of links to it.
     pub programs: BTreeMap<String, Vec<String>>,
     /// Shared libraries of the packages by name. They must be all that `programs` need besides the C library.
@@ -79,6 +81,9 @@ impl Recipe {
             ensure!(is_inside(from) && is_inside(to), "files: {from}: paths have neither a leading slash nor `..`");
             ensure!(from.ends_with('/') == to.ends_with('/'), "files: {from}: both or neither must end with a slash");
         }
+        for (from, to) in &recipe.supplied {
+            ensure!(is_inside(from) && is_inside(to), "supplied: {from}: paths have neither a leading slash nor `..`");
+        }
         ensure!(recipe.softdeps.is_empty() || recipe.has_modules(), "softdeps needs modules or dkms");
         for folder in recipe.tree.iter_mut().chain(&mut recipe.dkms.sources) {
             *folder = file.parent().unwrap_or(file).join(&folder);
@@ -115,6 +120,7 @@ mod tests {
             ("a.toml", "module = []", "unknown field `module`"),
             ("a.toml", "dkms.edits = [{file = 'a.c', old = 'a'}]", "missing field `new`"),
             ("a.toml", "programs = {'usr/a' = ['/b']}", "leading slash"),
+            ("a.toml", "supplied = {'../a' = 'usr/a'}", "leading slash"),
             ("a.toml", "softdeps = ['a post: b']", "needs modules"),
             ("a.toml", "files = {'usr/a/' = 'usr/b'}", "both or neither"),
             ("a.toml", "files = {'/usr/a' = 'usr/b'}", "leading slash"),
