@@ -32,6 +32,8 @@ const DIRECTORIES: &[(&str, u32, Contents)] = &[
     ("lib/containerd", 0o711, Contents::Exempt),
     ("lib/containerd/io.containerd.content.v1.content", 0o755, Contents::Limited),
     ("lib/containerd/io.containerd.snapshotter.v1.overlayfs", 0o700, Contents::Limited),
+    // All of it must be exempt: CRI-O lifts the limit of the project in which it finds the directory of its layers.
+    ("lib/crio", 0o711, Contents::Exempt),
     ("lib/cni", 0o755, Contents::Exempt),
     // The kubelet makes its sockets anew at each start.
     ("lib/kubelet", 0o755, Contents::Limited),
@@ -92,6 +94,12 @@ fn limit(total: u64, free: u64, used: u64) -> u64 {
 mod tests {
     use super::*;
     use disk_layout::MIB;
+
+    #[test]
+    fn no_directory_of_crio_is_in_the_project() {
+        let mut of_crio = DIRECTORIES.iter().filter(|(name, ..)| name.starts_with("lib/crio")).peekable();
+        assert!(of_crio.peek().is_some() && of_crio.all(|(.., contents)| matches!(contents, Contents::Exempt)));
+    }
 
     #[test]
     fn the_limit_leaves_the_reserve_free() {

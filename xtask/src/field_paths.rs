@@ -81,7 +81,7 @@ const LOCAL_EXCEPTIONS: &[(&str, &str, &str)] = &[
     ),
     ("services/machined/src/boot/guest_agent", "requests to the QEMU guest agent", "arguments execute"),
     ("services/machined/src/subsystems/provisioning", "Machines and MachinePools", "inventory uuid"),
-    ("services/machined", "OCI manifests and configurations", "Labels digest layers rootfs"),
+    ("services/machined", "OCI manifests and configurations", "Labels digest layers manifests mediaType rootfs"),
     ("services/machined", "data of bootstrap tokens and LUKS2 tokens", "blob expiration"),
     ("services/machined", "values for a function that is also called `set`", "0 1"),
     ("services/device-manager/src/cdi.rs", "CDI specifications", "deviceNodes"),

@@ -18,6 +18,7 @@
 //! | `status/` | health checks, metrics and the dashboard |
 //! | `subsystems/` | network, time, services and whatever else follows the configuration |
 //! | `upgrade/`, `images/` | system images and their trial boot; container images |
+//! | `crio/` | the files of CRI-O |
 //! | `storage/` | listing, backing up, restoring and moving the volumes of `local-storage` |
 //! | `config/` | the stored configuration and its changes: try mode, staging, fallback |
 //! | `identity/`, `disks/` | certificates and joining; partitions, encryption and the ESP |
@@ -26,6 +27,7 @@
 mod api;
 mod boot;
 mod config;
+mod crio;
 mod disks;
 mod host;
 mod identity;

@@ -45,6 +45,8 @@ const EFFECTS: &[(&str, Effect)] = &[
     ("machine.time", Effect::Live),
     ("machine.proxy", Effect::Live),
     ("machine.trustedRoots", Effect::Live),
+    // Running pods belong to the former runtime.
+    ("machine.runtime", Effect::Reboot),
     ("machine.registries", Effect::Live),
     ("machine.runtimes", Effect::Live),
     ("machine.defaultRuntimeHandler", Effect::Live),

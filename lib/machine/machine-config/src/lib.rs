@@ -70,9 +70,9 @@ pub use reference::{json_schema, reference};
 pub use rotation::{RotationPhase, pem_bundle};
 pub use secrets::Secrets;
 pub use settings::{
-    ClientIdentity, Credentials, HostPort, HttpProxy, Kernel, KernelArgs, Layer, Mirror, MirrorEndpoint, Module,
-    Registries, Registry, RegistryTls, Runtime, RuntimeHandlers, Settings, Swap, SwapKind, Time, Trim, Watchdog,
-    WatchdogSource,
+    ClientIdentity, ContainerRuntime, Credentials, HostPort, HttpProxy, Kernel, KernelArgs, Layer, Mirror,
+    MirrorEndpoint, Module, Registries, Registry, RegistryTls, Runtime, RuntimeHandlers, Settings, Swap, SwapKind,
+    Time, Trim, Watchdog, WatchdogSource,
 };
 pub use snapshots::Snapshots;
 pub use storage::Storage;

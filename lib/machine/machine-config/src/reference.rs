@@ -146,6 +146,7 @@ const SECTIONS: &[(&str, &str, &[Row])] = &[
     ("Time", "See [operations](operations.md#time).", settings::TIME),
     ("HTTP proxy and private CAs", "See [outgoing connections](outgoing-connections.md).", settings::PROXY),
     ("Registries", "", settings::REGISTRIES),
+    ("Container runtime", "See [CRI-O](runtimes.md#cri-o).", settings::RUNTIME),
     ("Runtime handlers", "See [container runtimes](runtimes.md).", settings::RUNTIMES),
     ("NRI", "See [NRI plugins](runtimes.md#nri-plugins).", settings::NRI),
     (

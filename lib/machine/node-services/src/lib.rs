@@ -135,6 +135,8 @@ pub enum Switch {
     Gateway,
     Bgp,
     Netboot,
+    /// On if `machine.runtime` is `cri-o`.
+    Crio,
     /// On once the layer `storage` is mounted. A layer is an optional image with extra programs or drivers.
     StorageLayer,
     /// On while the configuration enables VictoriaMetrics and the layer with its program is mounted.
@@ -145,7 +147,12 @@ impl Switch {
     pub fn is_on_by_default(self) -> bool {
         !matches!(
             self,
-            Switch::Gateway | Switch::Bgp | Switch::Netboot | Switch::StorageLayer | Switch::VictoriaMetrics
+            Switch::Gateway
+                | Switch::Bgp
+                | Switch::Netboot
+                | Switch::Crio
+                | Switch::StorageLayer
+                | Switch::VictoriaMetrics
         )
     }
 }

@@ -192,6 +192,19 @@ pub const SERVICES: &[Spec] = &[
         args: Args::Computed,
         ..Spec::new("containerd")
     },
+    // With CRI-O, containerd runs no pods, and only stores imported images and pulls upgrades and layers.
+    Spec {
+        is_applet: false,
+        cpu_weight: 400,
+        // It syncs its storage when it stops. If it is killed before that, machined discards the storage.
+        grace_ms: 30_000,
+        privileges: Privileges::All,
+        memory_percent: None,
+        args: Args::Computed,
+        switch: Some(Switch::Crio),
+        outlives: &["kubelet"],
+        ..Spec::new("crio")
+    },
     Spec {
         threads: Scale { per: 4, min: 4, max: 16 },
         cpu_weight: 400,
@@ -375,7 +388,7 @@ pub const SERVICES: &[Spec] = &[
         privileges: Privileges::Only(ISCSID),
         args: Args::Computed,
         switch: Some(Switch::StorageLayer),
-        outlives: &["kubelet", "containerd"],
+        outlives: &["kubelet", "containerd", "crio"],
         ..Spec::new("iscsid")
     },
     Spec {

@@ -61,7 +61,7 @@ pub(super) fn stopped(machine: &Machine) -> impl Future<Output = ()> + Send + us
 }
 
 fn connect(machine: &Machine) -> ImageServiceClient<Channel> {
-    cri_api::Runtime::connect(machine.paths.containerd()).images
+    cri_api::Runtime::connect(crate::crio::cri_socket(&machine.paths)).images
 }
 
 async fn find(runtime: &mut ImageServiceClient<Channel>, reference: &str) -> Result<Image, Status> {

@@ -20,8 +20,19 @@ use crate::host::blocking::SYSTEM;
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Directories below which the kubelet and the runtime mount volumes, root file systems and namespaces.
-const POD_DIRECTORIES: [&str; 5] =
-    ["/var/lib/kubelet", "/var/lib/containerd", "/run/containerd", "/run/netns", "/var/run/netns"];
+const POD_DIRECTORIES: [&str; 11] = [
+    "/var/lib/kubelet",
+    "/var/lib/containerd",
+    "/var/lib/crio",
+    "/run/containerd",
+    "/run/crio",
+    "/run/netns",
+    "/var/run/netns",
+    "/run/ipcns",
+    "/run/pidns",
+    "/run/userns",
+    "/run/utsns",
+];
 
 type Measurement = oneshot::Receiver<io::Result<MountUsage>>;
 
@@ -113,6 +124,8 @@ mod tests {
             ("/var/lib/kubelet-data/x", true),
             ("/var/lib/kubelet/pods/1/volumes/kubernetes.io~nfs/a", false),
             ("/run/containerd/io.containerd.runtime.v2.task/k8s.io/1/rootfs", false),
+            ("/var/lib/crio/storage/overlay/1/merged", false),
+            ("/run/utsns/1", false),
             ("/run/netns/cni-1", false),
         ] {
             let both = vec![mounted(target, "below"), mounted(target, "above")];

@@ -5,13 +5,14 @@
 //! `unpack.rs` unpacks the layers into snapshots. containerd's own import is not used, because it would not sync the
 //! snapshots to the disk. `catalog.rs` records the result in the *catalog*, the machine's versioned list of image names
 //! to keep. In `replication.rs`, each machine follows the catalogs of the control-plane machines, and fetches the
-//! images that it lacks. `export.rs` serves those images.
+//! images that it lacks. `export.rs` serves those images. If CRI-O runs the pods, `crio.rs` copies the images to it.
 //!
 //! The module `peers` shares the images that were pulled from registries.
 
 mod archive;
 mod catalog;
 mod content;
+pub(crate) mod crio;
 mod docker;
 mod export;
 mod name;
@@ -47,7 +48,7 @@ use archive::Archive;
 pub(crate) use catalog::load;
 pub(crate) use export::export;
 use plan::{Image, Plan};
-pub(crate) use pull::pull;
+pub(crate) use pull::{pull, pull_content};
 pub(crate) use remove::remove;
 pub(crate) use tls::registry_tls;
 
@@ -185,6 +186,9 @@ async fn keep(machine: Arc<Machine>, archive: Archive, images: Vec<Image>, origi
         let entries = kept.iter().map(|name| (name.clone(), catalog::describe(&image, version(name)))).collect();
         catalog::record(&machine, entries).await?;
         store.wait_until_found(&image, !pinned.is_empty()).await?;
+        if crate::crio::is_selected(&machine.paths) {
+            crio::adopt(&machine, &image.names()).await?;
+        }
     }
     Ok(())
 }

@@ -7,13 +7,28 @@ use cri_api::logins;
 use cri_api::v1::{ImageSpec, PullImageRequest};
 use tonic::Status;
 
+use crate::crio;
 use crate::machine::Machine;
 
-/// Tries each of the configured credentials in order. Returns the image's ID, or the error of the first attempt.
+/// Pulls an image for pods, and returns its ID.
 pub(crate) async fn pull(machine: &Machine, reference: &str) -> Result<String, Status> {
-    let attempts = attempts(&machine.paths.at(logins::FILE), reference)?;
-    let is_registry_optional = false;
-    Ok(super::peers::pull(machine, &attempts, is_registry_optional).await?.id)
+    if machine.peers.config.borrow().is_some() {
+        let attempts = attempts(&machine.paths.at(logins::FILE), reference)?;
+        let is_registry_optional = false;
+        return Ok(super::peers::pull(machine, &attempts, is_registry_optional).await?.id);
+    }
+    pull_with(&crio::cri_socket(&machine.paths), &machine.paths.at(logins::FILE), reference).await
+}
+
+/// Pulls an image into containerd's content store, whichever runtime runs the pods, and returns its ID.
+pub(crate) async fn pull_content(machine: &Machine, reference: &str) -> Result<String, Status> {
+    let file = if crio::is_selected(&machine.paths) { crio::CONTAINERD_LOGINS } else { logins::FILE };
+    pull_with(&machine.paths.containerd(), &machine.paths.at(file), reference).await
+}
+
+/// Tries each of the credentials in `logins_file` in order. If all fail, returns the error of the first attempt.
+async fn pull_with(socket: &Path, logins_file: &Path, reference: &str) -> Result<String, Status> {
+    Ok(try_each(socket, &attempts(logins_file, reference)?).await?.id)
 }
 
 fn attempts(logins_file: &Path, reference: &str) -> std::io::Result<Vec<PullImageRequest>> {

@@ -1,4 +1,4 @@
-//! Removes images from containerd and from the catalog of imported images. The images that ship with the operating
+//! Removes images from the runtime and from the catalog of imported images. The images that ship with the operating
 //! system cannot be removed.
 
 use std::sync::Arc;
@@ -8,6 +8,7 @@ use machine_api::v1::CatalogEntry;
 
 use super::store::Store;
 use super::{ImportError, catalog, exclusively, shipped};
+use crate::crio;
 use crate::machine::Machine;
 
 /// Removes an image with all its names. The removal is recorded in the catalog, so that other machines replicate it.
@@ -16,7 +17,8 @@ pub(crate) async fn remove(machine: &Arc<Machine>, reference: &str) -> Result<Im
 }
 
 async fn remove_with_all_names(machine: Arc<Machine>, reference: String) -> Result<Image, ImportError> {
-    let mut store = Store::connect(&machine.paths.containerd());
+    // On a machine with CRI-O, containerd's original of an imported image has to go too.
+    let mut store = Store::connect(&crio::cri_socket(&machine.paths));
     let image = store.find(&reference).await?.ok_or_else(|| ImportError::NotFound(reference.clone()))?;
     let shipped_names = shipped::names(&machine).await?;
     if names(&image).any(|name| shipped_names.contains(name)) {
@@ -29,6 +31,9 @@ async fn remove_with_all_names(machine: Arc<Machine>, reference: String) -> Resu
     let entries = imported.map(|name| (name.clone(), tombstone(name))).collect();
     // The catalog is changed first, because the user can repeat a failed command only while the image still exists.
     catalog::record(&machine, entries).await?;
+    if crio::is_selected(&machine.paths) {
+        Store::connect(&machine.paths.containerd()).remove(&format!("sha256:{}", image.id)).await?;
+    }
     store.remove(&image.id).await?;
     Ok(image)
 }
@@ -42,6 +47,13 @@ pub(super) async fn remove_name(machine: &Machine, name: &str) -> Result<(), Imp
         |other: &String| other != name && (shipped_names.contains(other) || catalog::is_kept(machine, other));
     if shipped_names.contains(name) {
         return Ok(());
+    }
+    // CRI-O removes only the name if the image has others. It refuses if a container has the image, which is then left
+    // to the kubelet's garbage collection.
+    if crio::is_selected(&machine.paths)
+        && let Err(error) = Store::connect(&crio::cri_socket(&machine.paths)).remove(name).await
+    {
+        tracing::info!("{error}");
     }
     match store.find(name).await? {
         Some(image) if names(&image).any(is_needed) => store.remove_name(name).await,

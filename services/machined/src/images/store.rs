@@ -281,6 +281,6 @@ fn spec(reference: &str) -> Option<ImageSpec> {
 }
 
 /// Builds an error that reads "the container runtime WHAT: MESSAGE".
-fn failed(what: &str, status: Status) -> ImportError {
+pub(super) fn failed(what: &str, status: Status) -> ImportError {
     ImportError::Runtime { what: what.to_owned(), status: Box::new(status) }
 }

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use machine_api::v1::{ImageCatalogResponse, NetworkSummary, TimeResponse};
-use machine_config::InitialNetwork;
+use machine_config::{InitialNetwork, Registries};
 use node_services::tenure::Tenure;
 use tokio::sync::{Mutex, Notify, RwLock, watch};
 
@@ -169,6 +169,17 @@ pub(crate) struct Images {
     pub(crate) replicating: Mutex<()>,
     /// Each upload by an administrator holds a receiver, so `closed()` waits until no upload is in progress.
     pub(crate) uploads: watch::Sender<()>,
+    /// Held for reading from the pull of an upgrade or a layer until its blob is open, so that it is not removed.
+    pub(crate) downloads: RwLock<()>,
+    pub(crate) offer: watch::Sender<Offer>,
+}
+
+/// The images that machined's registry offers to CRI-O.
+#[derive(Debug, Default)]
+pub(crate) struct Offer {
+    pub(crate) names: BTreeSet<String>,
+    /// The other sources of their repositories.
+    pub(crate) registries: Registries,
 }
 
 /// The machine's membership in the control plane.
@@ -336,6 +347,6 @@ impl Paths {
     }
 
     pub(crate) fn containerd(&self) -> PathBuf {
-        self.at("/run/containerd/containerd.sock")
+        self.at(machine_config::ContainerRuntime::Containerd.socket())
     }
 }

@@ -274,6 +274,9 @@ pub(super) static SUBSYSTEMS: &[Subsystem] = &[
             lasting("local registry", Stage::Target, |inputs| {
                 run(images::registry::run(inputs.machine(), inputs.publisher.watch()))
             }),
+            finite("images for CRI-O", Stage::Target, |inputs| {
+                run(images::crio::run(inputs.machine(), inputs.publisher.watch()))
+            }),
             lasting("image peers", Stage::Target, |inputs| {
                 run(images::peers::run(inputs.machine(), inputs.running()?))
             }),

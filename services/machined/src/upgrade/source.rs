@@ -97,7 +97,8 @@ pub(crate) async fn from_url(machine: &Machine, url: &str) -> Result<(String, Do
 
 /// Has the container runtime pull an image, with the machine's registry settings.
 pub(crate) async fn from_registry(machine: &Machine, reference: &str) -> Result<(String, Download), Failure> {
-    let pulled = timeout(PULL_TIMEOUT, crate::images::pull(machine, reference)).await?;
+    let _guard = machine.images.downloads.read().await;
+    let pulled = timeout(PULL_TIMEOUT, crate::images::pull_content(machine, reference)).await?;
     from_runtime(machine, &pulled.map_err(|status| format!("the container runtime: {}", status.message()))?).await
 }
 

@@ -23,7 +23,8 @@ const KERNEL_PATHS: &[&str] = &["/dev", "/proc", "/sys"];
 /// machined mounts a boot medium or an ESP here for a moment, and cannot unmount it while it is being measured.
 const TEMPORARY_MOUNTS: &str = "/run/corten/install";
 /// The mounts below these directories come and go with pods. The kubelet reports the metrics of volumes.
-const POD_PATHS: &[&str] = &["/run/containerd", "/run/netns", "/var/lib/containerd", "/var/lib/kubelet"];
+const POD_PATHS: &[&str] =
+    &["/run/containerd", "/run/crio", "/run/netns", "/var/lib/containerd", "/var/lib/crio", "/var/lib/kubelet"];
 /// File system types that have no capacity, or that are always full.
 const EXCLUDED_TYPES: &str = "autofs binfmt_misc bpf cgroup cgroup2 configfs debugfs devpts devtmpfs erofs fusectl \
     hugetlbfs iso9660 mqueue nsfs overlay proc pstore rpc_pipefs securityfs selinuxfs squashfs sysfs tracefs";
@@ -117,6 +118,8 @@ mod tests {
             ("/dev/shm", "tmpfs"),
             ("/devices", "xfs"),
             ("/run/containerd/sandboxes/a/shm", "tmpfs"),
+            ("/run/crio/storage/overlay-containers/a/userdata/shm", "tmpfs"),
+            ("/var/lib/crio/storage/overlay", "xfs"),
             ("/var", "tmpfs"),
             ("/var", "ext4"),
             ("/var/lib/kubelet", "xfs"),
@@ -130,6 +133,6 @@ mod tests {
             root: "/".into(),
         };
         // /devices is not below /dev, ext4 is the topmost mount on /var, and /var/lib/kubelet itself belongs to no pod.
-        assert_eq!(select(mounts.map(mount).into()), [mounts[2], mounts[5], mounts[6]].map(mount));
+        assert_eq!(select(mounts.map(mount).into()), [mounts[2], mounts[7], mounts[8]].map(mount));
     }
 }

@@ -28,7 +28,7 @@ const KEPT: &str = "version machine.type machine.install.disk machine.install.di
     cluster.telemetry.history.* cluster.telemetry.victoriaMetrics.enabled cluster.telemetry.alerts.disabled
     cluster.telemetry.logs.* cluster.dashboard.disabled cluster.dashboard.oidc.* machine.proxy.* machine.trustedRoots
     cluster.runtimeClasses.disabled machine.trim.* machine.swap.* machine.sysfs machine.network.ethtool*
-    machine.nri.enabled machine.defaultRuntimeHandler";
+    machine.runtime machine.nri.enabled machine.defaultRuntimeHandler";
 
 fn secrets() -> Secrets {
     let pem = |label: &str, body: &str| format!("-----BEGIN {label}-----\n{body}\n-----END {label}-----\n");

@@ -95,6 +95,14 @@ pub(super) const REGISTRIES: &[Row] = &[
     ),
 ];
 
+pub(super) const RUNTIME: &[Row] = &[row(
+    "machine.runtime",
+    "`containerd` or `cri-o`",
+    Some("`containerd`"),
+    "The program that runs pods. `cri-o` needs the layer of that name. A change needs a reboot.",
+    "containerd",
+)];
+
 pub(super) const RUNTIMES: &[Row] = &[
     row(
         "machine.defaultRuntimeHandler",

@@ -1,6 +1,7 @@
 //! The sections of `machine` that configure the host, such as time, registries, kernel, layers and logging.
 
 mod address;
+mod container_runtime;
 mod kernel;
 mod kernel_args;
 mod layers;
@@ -28,6 +29,7 @@ use node_services::sizing::Overrides;
 use telemetry_api::settings::LogDestination;
 
 pub use address::HostPort;
+pub use container_runtime::ContainerRuntime;
 pub use kernel::{Kernel, Module};
 pub use kernel_args::KernelArgs;
 pub use layers::Layer;
@@ -48,6 +50,7 @@ pub struct Settings {
     pub proxy: Option<HttpProxy>,
     /// PEM-encoded CAs that are trusted for servers outside the cluster, in addition to the public ones.
     pub trusted_roots: Vec<String>,
+    pub runtime: ContainerRuntime,
     pub registries: Registries,
     pub handlers: RuntimeHandlers,
     /// True if the container runtime accepts plugins of the Node Resource Interface.
@@ -68,10 +71,11 @@ pub struct Settings {
 
 pub(crate) fn read(machine: &Map<'_>, is_control_plane: bool) -> Settings {
     let section = |name| machine.optional(name).map(|field| field.map());
-    Settings {
+    let settings = Settings {
         time: section("time").map(time::read).unwrap_or_default(),
         proxy: proxy::read(machine),
         trusted_roots: trusted_roots(machine),
+        runtime: container_runtime::read(machine),
         registries: section("registries").map(registries::read).unwrap_or_default(),
         handlers: runtimes::read_handlers(machine),
         nri_enabled: section("nri").is_some_and(runtimes::read_nri),
@@ -84,7 +88,9 @@ pub(crate) fn read(machine: &Map<'_>, is_control_plane: bool) -> Settings {
         watchdog: section("watchdog").map(watchdog::read).unwrap_or_default(),
         upgrade_keys: section("upgrade").map(upgrade::trusted_keys).unwrap_or_default(),
         log_destinations: section("logging").map(logging::read).unwrap_or_default(),
-    }
+    };
+    container_runtime::check(machine, &settings);
+    settings
 }
 
 /// Reads a duration such as `90s` whose seconds lie in `range`.

@@ -3,6 +3,8 @@
 //! The port is open only while the configuration needs it. Pods on the host network can reach it too, so a route that
 //! serves more than every pod may read must check a secret.
 
+mod blob;
+mod imported;
 mod path;
 mod peers;
 
@@ -21,7 +23,7 @@ use http::{Method, Response, StatusCode};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
 use hyper::server::conn::http1;
-use machine_config::Config;
+use machine_config::{Config, ContainerRuntime};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -33,7 +35,8 @@ pub(crate) use peers::{SECRET, SECRET_HEADER};
 pub(crate) const ADDRESS: SocketAddr = SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 10264));
 
 fn is_needed(config: &Config) -> bool {
-    config.machine.settings.registries.peers_enabled
+    let settings = &config.machine.settings;
+    settings.registries.peers_enabled || settings.runtime == ContainerRuntime::Crio
 }
 
 pub(crate) async fn run(machine: Arc<Machine>, mut configs: watch::Receiver<Arc<Config>>) {
@@ -83,6 +86,9 @@ async fn serve(machine: Arc<Machine>, socket: Socket) {
 async fn route(machine: &Arc<Machine>, request: &Parts) -> Response<Body> {
     if ![Method::GET, Method::HEAD].contains(&request.method) {
         return status(StatusCode::METHOD_NOT_ALLOWED);
+    }
+    if crate::crio::is_selected(&machine.paths) {
+        return imported::serve(machine, request).await;
     }
     match Target::parse(&request.uri) {
         Some(target) => peers::serve(machine, request, target).await,

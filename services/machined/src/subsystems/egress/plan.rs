@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use daemon::web::{ClusterDns, Egress, Proxy, ProxyUrl};
-use machine_config::{Config, HttpProxy};
+use machine_config::{Config, ContainerRuntime, HttpProxy};
 use node_services::SERVICES;
 
+use crate::crio;
 use crate::host::files::Entry;
 use crate::identity::credentials::Node;
 
@@ -59,7 +60,7 @@ fn no_proxy(config: &Config, proxy: &HttpProxy) -> Vec<String> {
 /// Returns containerd's environment, and the file with the private CAs. A change of either restarts containerd, which
 /// reads them only once. That is why the addresses of the other machines, which change often, are left out.
 ///
-/// Containers do not inherit this environment: theirs comes from the image and the pod alone.
+/// CRI-O gets the same environment. Containers do not inherit it: theirs comes from the image and the pod alone.
 pub(crate) fn containerd_files(config: &Config, node: &Node) -> Vec<Entry> {
     let settings = &config.machine.settings;
     let mut lines = Vec::new();
@@ -82,8 +83,9 @@ pub(crate) fn containerd_files(config: &Config, node: &Node) -> Vec<Entry> {
         files.push(Entry::public(TRUSTED_ROOTS, trusted_roots(config)));
     }
     // The file exists even if it is empty, because only a changed file causes a restart, and a removed one does not.
-    let containerd = SERVICES.iter().filter(|spec| spec.name == "containerd");
-    files.extend(containerd.map(|spec| Entry::secret(spec.environment_file(), lines.concat())));
+    let has_crio = settings.runtime == ContainerRuntime::Crio;
+    let runtimes = SERVICES.iter().filter(|spec| spec.name == "containerd" || (has_crio && spec.name == crio::SERVICE));
+    files.extend(runtimes.map(|spec| Entry::secret(spec.environment_file(), lines.concat())));
     files
 }
 

@@ -6,6 +6,7 @@
 //! for a kernel, the last image for that kernel is used as a fallback. [`store`] keeps the images, and [`plan`] makes
 //! the decisions.
 
+mod crio;
 mod mount;
 mod plan;
 mod runtimes;
@@ -21,7 +22,7 @@ use daemon::Failure;
 use daemon::backoff::Backoff;
 use futures_util::future::join_all;
 use machine_api::v1::{self, LayerState};
-use machine_config::{Config, Layer};
+use machine_config::{Config, ContainerRuntime, Layer};
 use release::{LayerManifest, Release};
 use tokio::sync::watch;
 
@@ -166,6 +167,9 @@ async fn converge(machine: &Machine, config: &Config, layer: &Layer, may_fetch: 
 /// Puts a mounted layer to use.
 async fn activate(machine: &Machine, config: &Config, layer: &Layer) -> Result<(), Failure> {
     runtimes::restart_containerd_if_needed(machine, &layer.name).await?;
+    if layer.name == ContainerRuntime::CRIO_LAYER {
+        crio::start_if_failed(machine).await?;
+    }
     if layer.name == victoria_metrics::NAME {
         victoria_metrics::start(machine, config).await?;
     }

@@ -3,10 +3,11 @@
 
 use apimachinery::config_file::without_nulls;
 use init_api::Target;
-use machine_config::{ApiServer, Cni, Config, ControlPlane, ExtraArgs, Role, Scheduler};
+use machine_config::{ApiServer, Cni, Config, ContainerRuntime, ControlPlane, ExtraArgs, Role, Scheduler, Settings};
 use node_services::{Arg, Args, SERVICES, Spec, Switch};
 use serde_json::{Value, json};
 
+use crate::crio;
 use crate::host::files::Entry;
 use crate::identity::credentials::{FRONT_PROXY_CLIENT, GATEWAY_PROXY_FILE, Node};
 use crate::subsystems::egress;
@@ -47,8 +48,7 @@ pub(crate) fn files(config: &Config, node: &Node, cgroup_v2: bool) -> Vec<Entry>
     let services = SERVICES.iter().filter(|spec| spec.target <= target(config) && is_enabled(spec, config));
     let mut files: Vec<Entry> = services.filter_map(|spec| args_file(spec, config, node)).collect();
     files.push(Entry::secret(KUBELET, kubelet_configuration(config, node, cgroup_v2)));
-    let settings = &config.machine.settings;
-    files.extend(containerd::files(&settings.registries, &settings.handlers, settings.nri_enabled));
+    files.extend(runtime_files(&config.machine.settings));
     files.extend(egress::containerd_files(config, node));
     files.extend(proxy_configuration(config, node));
     let devices = &config.machine.devices;
@@ -65,6 +65,19 @@ pub(crate) fn files(config: &Config, node: &Node, cgroup_v2: bool) -> Vec<Entry>
             let document = typed("kubescheduler.config.k8s.io/v1", "KubeSchedulerConfiguration", fields);
             files.push(Entry::secret(SCHEDULER, document));
         }
+    }
+    files
+}
+
+fn runtime_files(settings: &Settings) -> Vec<Entry> {
+    let has_crio = settings.runtime == ContainerRuntime::Crio;
+    // Only one runtime can listen for the plugins of NRI.
+    let mut files = containerd::files(&settings.registries, &settings.handlers, settings.nri_enabled && !has_crio);
+    if has_crio {
+        for file in files.iter_mut().filter(|file| file.path == cri_api::logins::FILE) {
+            crio::CONTAINERD_LOGINS.clone_into(&mut file.path);
+        }
+        files.extend(crio::files(settings));
     }
     files
 }
@@ -94,6 +107,7 @@ pub(crate) fn is_enabled(spec: &Spec, config: &Config) -> bool {
         Switch::Gateway => cluster.gateway_enabled,
         Switch::Bgp => config.machine.network.bgp.is_some(),
         Switch::Netboot => cluster.netboot.is_some(),
+        Switch::Crio => config.machine.settings.runtime == ContainerRuntime::Crio,
         // The subsystem `layers` switches this service on when it mounts the optional storage image, which then stays
         // mounted until the next boot.
         Switch::StorageLayer => true,
@@ -192,6 +206,7 @@ fn netboot(config: &Config, node: &Node) -> Vec<String> {
 fn computed(service: &str, config: &Config, node: &Node) -> Option<Vec<String>> {
     Some(match (service, &config.role) {
         ("containerd", _) => vec![format!("--config={}", containerd::CONFIG)],
+        (crio::SERVICE, _) => crio::args(),
         ("store", Role::ControlPlane(control_plane)) => with_extra(store(node), &control_plane.store_args),
         ("kube-apiserver", Role::ControlPlane(control_plane)) => kube_apiserver(config, control_plane, node),
         ("kube-controller-manager", Role::ControlPlane(control_plane)) => {
@@ -430,7 +445,7 @@ fn kubelet(config: &Config, node: &Node) -> Vec<String> {
         "--kubeconfig=/etc/kubernetes/kubelet.conf".to_owned(),
         format!("--hostname-override={}", node.hostname),
         format!("--node-ip={}", commas(&node.ips().collect::<Vec<_>>())),
-        "--container-runtime-endpoint=unix:///run/containerd/containerd.sock".to_owned(),
+        format!("--container-runtime-endpoint=unix://{}", config.machine.settings.runtime.socket()),
     ];
     if matches!(config.role, Role::ControlPlane(_)) && !config.cluster.schedule_on_control_planes {
         args.push("--register-with-taints=node-role.kubernetes.io/control-plane=:NoSchedule".to_owned());
@@ -458,7 +473,7 @@ fn kubelet_configuration(config: &Config, node: &Node, cgroup_v2: bool) -> Strin
         // both addresses, musl's resolver would send each query to both.
         "clusterDNS": [config.cluster.dns_service_ips()[0]],
         "clusterDomain": config.cluster.dns_domain,
-        "containerRuntimeEndpoint": "unix:///run/containerd/containerd.sock",
+        "containerRuntimeEndpoint": format!("unix://{}", config.machine.settings.runtime.socket()),
         "failSwapOn": false,
         // Upstream has no default limit, which lets a fork bomb in a pod take down the machine.
         "podPidsLimit": 4096,

@@ -11,16 +11,19 @@ use daemon::Outcome;
 use init_api::Request;
 use ipnet::IpNet;
 use machine_api::web;
-use machine_config::{Config, Role};
+use machine_config::{Config, ContainerRuntime, Role};
 use node_services::{SERVICES, Spec, Switch};
 use telemetry_api::{DATA_DIRECTORY, victoria_metrics};
 
+use crate::crio;
 use crate::host::files;
 use crate::machine::Machine;
 use crate::subsystems::services::args;
 
 /// The CDI file of `device-manager`. If it stayed, containerd would keep handing out devices that nothing tracks.
 const CDI_SPECIFICATION: &str = "/var/run/cdi/corten.json";
+/// The runtime's cache of the answers of CNI plugins.
+const CNI_RESULTS: &str = "/var/lib/cni/results";
 
 /// Stops and cleans up each service that is switched on but that `config` disables.
 pub(super) async fn turn_off(machine: &Machine, config: &Config) -> Outcome {
@@ -61,11 +64,16 @@ pub(super) async fn turn_off(machine: &Machine, config: &Config) -> Outcome {
             }
             Some(Switch::Dashboard) => drop(tokio::fs::remove_dir_all(machine.paths.at(web::LINKS)).await),
             Some(Switch::VictoriaMetrics) => files::remove(&machine.paths.at(victoria_metrics::PASSWORD_FILE))?,
-            // These services need no cleanup here. The pod network changes only with a reboot, and volumes keep their
-            // data. `Gateway` and `Storage` reach this arm only on a worker. The remaining services leave nothing
-            // behind.
+            // These services need no cleanup here. The pod network and the runtime change only with a reboot, and
+            // volumes keep their data. `Gateway` and `Storage` reach this arm only on a worker. The remaining services
+            // leave nothing behind.
             Some(
-                Switch::PodNetwork | Switch::LoadBalancer | Switch::StorageLayer | Switch::Gateway | Switch::Storage,
+                Switch::PodNetwork
+                | Switch::Crio
+                | Switch::LoadBalancer
+                | Switch::StorageLayer
+                | Switch::Gateway
+                | Switch::Storage,
             )
             | None => {}
         }
@@ -73,8 +81,14 @@ pub(super) async fn turn_off(machine: &Machine, config: &Config) -> Outcome {
         // This only clears the stopped state in PID 1. The service starts once it has an argument file again.
         machine.init.call(Request::ServiceStart(spec.name.to_owned())).await?;
     }
-    // Data directories are removed even if the service had no argument file, since a machine can boot into a
-    // configuration that it has not applied before.
+    remove_unused_data(machine, config).await;
+    discard_crio_storage(machine, config.machine.settings.runtime).await;
+    Ok(())
+}
+
+/// Removes the data directories of the services that `config` disables. It does so even if a service had no argument
+/// file, since a machine can boot into a configuration that it has not applied before.
+async fn remove_unused_data(machine: &Machine, config: &Config) {
     let telemetry = config.cluster.telemetry.as_ref();
     let has_victoria_metrics = telemetry.is_some_and(|telemetry| telemetry.settings.victoria_metrics);
     for (directory, is_used) in [
@@ -89,7 +103,25 @@ pub(super) async fn turn_off(machine: &Machine, config: &Config) -> Outcome {
             tracing::warn!(%error, "failed to remove {directory}");
         }
     }
-    Ok(())
+}
+
+/// Removes CRI-O's images and containers before the runtime's first start in a boot, if the machine has changed to
+/// containerd or if CRI-O has not stopped cleanly. After a power cut, the files of a recent pull may be empty, which
+/// CRI-O would never notice.
+async fn discard_crio_storage(machine: &Machine, runtime: ContainerRuntime) {
+    let is_clean = tokio::fs::metadata(machine.paths.at(crio::CLEAN_SHUTDOWN)).await.is_ok();
+    if crio::is_selected(&machine.paths) || (runtime == ContainerRuntime::Crio && is_clean) {
+        return;
+    }
+    match tokio::fs::remove_dir_all(machine.paths.at(crio::STORAGE)).await {
+        Ok(()) if runtime == ContainerRuntime::Crio => {
+            machine.console_warn("CRI-O has not stopped cleanly: its images will be pulled again");
+        }
+        // CRI-O would have removed the results of its former pods, but containerd only knows its own.
+        Ok(()) => drop(tokio::fs::remove_dir_all(machine.paths.at(CNI_RESULTS)).await),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+        Err(error) => tracing::warn!(%error, "failed to remove {}", crio::STORAGE),
+    }
 }
 
 /// Runs a service with its last arguments and `--cleanup`.
@@ -119,4 +151,29 @@ async fn delete_dns_addresses(config: &Config) -> Outcome {
         handle.delete_address(loopback.index, IpNet::from(address)).await?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::files::Entry;
+
+    #[tokio::test]
+    async fn the_storage_of_crio_is_kept_only_if_it_is_in_use_or_was_synced() {
+        use ContainerRuntime::{Containerd, Crio};
+        let layer = format!("{}/overlay/1", crio::STORAGE);
+        // The second column is a further file that exists.
+        for (runtime, file, is_kept) in [
+            (Crio, crio::CLEAN_SHUTDOWN, true),
+            (Crio, "/run/corten/args/crio", true),
+            (Crio, "/other", false),
+            (Containerd, crio::CLEAN_SHUTDOWN, false),
+        ] {
+            let root = tempfile::tempdir().unwrap();
+            let machine = Machine::new(root.path().to_owned());
+            files::write_all(&machine.paths, &[Entry::public(&layer, ""), Entry::public(file, "")]).unwrap();
+            discard_crio_storage(&machine, runtime).await;
+            assert_eq!(machine.paths.at(&layer).exists(), is_kept, "{runtime:?} with {file}");
+        }
+    }
 }
