@@ -1,6 +1,6 @@
 //! Build outputs that a test cluster needs: the image and the host's programs.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use arch::Arch;
@@ -23,6 +23,8 @@ pub struct Artifacts {
     pub image: image::Built,
     /// Files that the namespace driver substitutes: path in the image, and replacement on this host.
     pub replaced: Vec<(String, PathBuf)>,
+    /// If set, the nodes get this layer and run their pods with CRI-O.
+    pub crio_layer: Option<PathBuf>,
     /// The folder of the host's programs.
     programs: PathBuf,
     cortenctl: PathBuf,
@@ -100,7 +102,8 @@ impl Artifacts {
         let image = build_image(&request)?;
         let programs = image::host_binaries(&["cortenctl", "qemu"])?;
         let cortenctl = programs.join("cortenctl");
-        Artifacts { image, replaced: Vec::new(), programs, cortenctl, uefi: None, release: None }.for_hardware(hardware)
+        Artifacts { image, replaced: Vec::new(), programs, cortenctl, uefi: None, crio_layer: None, release: None }
+            .for_hardware(hardware)
     }
 
     /// Takes the image and `cortenctl` from a release, and compiles nothing. The program `qemu` must be built already.
@@ -114,8 +117,16 @@ impl Artifacts {
         let image = release.image(&hardware.board)?;
         let cortenctl = release.cortenctl()?;
         let programs = image::target_dir()?.join("debug");
-        Artifacts { image, replaced: Vec::new(), programs, cortenctl, uefi: None, release: Some(release) }
-            .for_hardware(hardware)
+        Artifacts {
+            image,
+            replaced: Vec::new(),
+            programs,
+            cortenctl,
+            uefi: None,
+            crio_layer: None,
+            release: Some(release),
+        }
+        .for_hardware(hardware)
     }
 
     /// Takes the artifacts from the release at this directory or URL, or builds them if there is none.
@@ -124,6 +135,16 @@ impl Artifacts {
             Some(source) => Artifacts::from_release(hardware, Release::open(source)?),
             None => Artifacts::build(hardware),
         }
+    }
+
+    /// Adds the layer of CRI-O if `bundle` names the directory of its programs, which has `bin/crio`.
+    pub fn with_crio(mut self, bundle: Option<&Path>) -> Result<Artifacts> {
+        if let Some(bundle) = bundle {
+            let board = self.image.board.name.clone();
+            let request = image::Request { board, supplied: Some(bundle.to_owned()), ..Default::default() };
+            self.crio_layer = Some(image::build_layer(&request, &image::workspace_root().join("layers/cri-o.toml"))?);
+        }
+        Ok(self)
     }
 
     /// Returns the release that these artifacts are from, unless they were built from this checkout.

@@ -10,6 +10,7 @@
 pub mod artifacts;
 pub mod bootstrap;
 pub mod cluster;
+mod crio;
 pub mod down;
 pub mod driver;
 pub mod drivers;

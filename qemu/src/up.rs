@@ -11,7 +11,7 @@ use crate::drivers::driver;
 use crate::hardware::Hardware;
 use crate::kubectl::{cortenctl, kubectl, output};
 use crate::wait::Deadline;
-use crate::{bootstrap, ready, setup};
+use crate::{bootstrap, crio, ready, setup};
 
 /// Emulated machines on a busy host need minutes, not seconds.
 const MACHINE_API_LIMIT: Duration = Duration::from_secs(240);
@@ -56,6 +56,9 @@ pub fn boot(cluster: &Cluster, image: &Artifacts, start: Instant) -> Result<()> 
 pub fn power_on(cluster: &Cluster, image: &Artifacts, start: Instant) -> Result<()> {
     let driver = driver(cluster.driver);
     driver.prepare(cluster, image)?;
+    if let Some(layer) = &image.crio_layer {
+        crio::install(cluster, image, layer)?;
+    }
     for node in &cluster.nodes {
         progress(start, &format!("powering on {}; console log: {}", node.name, cluster.console_log(node).display()));
         driver.power_on(cluster, node, image)?;

@@ -13,7 +13,7 @@ use crate::drivers::{driver, namespace};
 use crate::hardware::{Boot, Card, DEFAULT_BOARD, Hardware, VIRTIO_CARD};
 use crate::kubectl::{cortenctl, kubectl, output};
 use crate::wait::Deadline;
-use crate::{setup, up};
+use crate::{crio, setup, up};
 
 /// What is left to compile on a new machine once this program runs, for a fast and for a slow processor.
 const FIRST_BUILD_CPU_MINUTES: [usize; 2] = [20, 44];
@@ -63,6 +63,9 @@ pub struct Up {
     /// Give each node of the namespace driver an XFS of this size as /var, instead of a directory of this host.
     #[arg(long, value_name = "GIB", value_parser = clap::value_parser!(u64).range(1..=16384))]
     xfs_data: Option<u64>,
+    /// Run the pods with CRI-O, from the unpacked bundle that has bin/crio in this directory.
+    #[arg(long = "cri-o", value_name = "DIRECTORY", conflicts_with = "maintenance")]
+    crio: Option<PathBuf>,
 }
 
 impl Up {
@@ -86,6 +89,7 @@ impl Up {
             }
         }
         let image = Artifacts::from_release_or_build(&hardware, self.from_release.as_deref())?;
+        let image = image.with_crio(self.crio.as_deref())?;
 
         let estimate = if self.driver == DriverName::Qemu { "up to a minute for each node" } else { "a few seconds" };
         announce(2, &format!("booting, which takes {estimate}"));
@@ -128,6 +132,7 @@ impl Up {
             ("--nodes, --control-planes or --workers", has_size),
             ("--from-release", cluster.release.as_deref().map(Path::new) == release.as_ref().map(Release::cache)),
             ("--xfs-data", cluster.xfs_data == self.xfs_data),
+            ("--cri-o", crio::is_installed(cluster) == self.crio.is_some()),
             (HARDWARE_FLAGS, cluster.control_plane().hardware == self.hardware()),
         ];
         let name = &self.name;

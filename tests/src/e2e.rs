@@ -128,7 +128,8 @@ impl Shared {
         }
         let artifacts = match self.context.take() {
             Some(old) => old.artifacts,
-            None => Artifacts::from_release_or_build(&Hardware::default(), runner::options().from_release.as_deref())?,
+            None => Artifacts::from_release_or_build(&Hardware::default(), runner::options().from_release.as_deref())?
+                .with_crio(runner::options().crio.as_deref())?,
         };
         down::down(&self.name)?;
         let cluster = up::configure(&self.name, self.driver, 1, &artifacts)?;

@@ -26,6 +26,9 @@ pub struct Options {
     /// Published CustomResourceDefinitions for the check `corpus` or the scenario `gateway`.
     #[arg(long, global = true, value_name = "DIRECTORY")]
     pub crds: Option<PathBuf>,
+    /// Run the pods of the scenarios with CRI-O, from the unpacked bundle that has bin/crio in this directory.
+    #[arg(long = "cri-o", global = true, value_name = "DIRECTORY")]
+    pub crio: Option<PathBuf>,
     /// The directory of cri-dockerd's unpacked release, which has the program cri-dockerd, for the scenario `docker`.
     #[arg(long, global = true, value_name = "DIRECTORY")]
     pub cri_dockerd: Option<PathBuf>,

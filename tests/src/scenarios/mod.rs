@@ -247,6 +247,10 @@ pub const SCENARIOS: &[Scenario] = &[
         needs_cluster: false,
         ..namespace_only("image_peers", "its registries listen on the bridge of the namespaces", pods::image_peers::run)
     },
+    Scenario {
+        needs_cluster: false,
+        ..namespace_only("crio", "its registries listen on the bridge of the namespaces", pods::crio::run)
+    },
     namespace_only("settings", "its servers listen on the bridge of the namespaces", config::settings::run),
     Scenario {
         needs_cluster: false,
@@ -373,6 +377,7 @@ pub const ONLY_BY_NAME: &[&str] = &[
     "all_tasks",
     "autoscaling_long",
     "bgp_long",
+    "crio",
     "data_safety_long",
     "docker",
     "sleep_long",

@@ -43,7 +43,8 @@ fn compare(context: &Context) -> Result<()> {
     })?;
     workload::bring_up(context)?;
     let during = inspector::content(context)?;
-    for kind in ["interface veth", "mount /", "cgroup /", "nftables ", "state run/containerd/s/"] {
+    let runtime_state = if options().crio.is_some() { "state run/crio/" } else { "state run/containerd/s/" };
+    for kind in ["interface veth", "mount /", "cgroup /", "nftables ", runtime_state] {
         let seen = during.difference(&before).any(|line| line.starts_with(kind));
         ensure!(seen, "no {kind:?} of the workload was observed: {during:?}");
     }

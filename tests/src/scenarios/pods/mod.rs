@@ -2,6 +2,7 @@
 
 pub mod certificates;
 pub mod cri_twin;
+pub mod crio;
 pub mod data_safety;
 pub mod docker;
 mod generation;

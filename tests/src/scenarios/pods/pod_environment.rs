@@ -394,7 +394,8 @@ fn container(context: &Context, name: &str) -> Result<Value> {
 
 /// Log shippers find logs by pod, namespace and container.
 fn log_links(context: &Context) -> Result<()> {
-    let id = container(context, "logged")?["containerID"].as_str().unwrap_or_default().replace("containerd://", "");
+    let status = container(context, "logged")?;
+    let (_, id) = status["containerID"].as_str().and_then(|id| id.split_once("://")).unwrap_or_default();
     let log = inspector::run(context, &["cat", &format!("/var/log/containers/brief_default_logged-{id}.log")])?;
     ensure!(log.contains("/none: No such file"), "the log behind the link: {log:?}");
     Ok(())

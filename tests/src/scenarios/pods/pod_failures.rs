@@ -186,6 +186,10 @@ pub fn run(context: &Context) -> Result<()> {
     let all: Vec<String> = CASES.iter().map(|case| manifest(case, &context.node().name)).collect();
     context.apply(&all.join("---\n"))?;
     for (name, _, _, expected) in CASES {
+        // CRI-O already misses the program when it creates the container.
+        let on_crio = Waits("CreateContainerError", "`/none` not found");
+        let expected =
+            if *name == "no-program" && context.artifacts.crio_layer.is_some() { &on_crio } else { expected };
         context.eventually(&format!("the expected failure of {name}"), || check(context, name, expected))?;
     }
     bad_bandwidth(context)?;

@@ -229,7 +229,11 @@ impl Subject {
                 && status["restartCount"] == restarts
                 && status["resources"] == sizes[sizes.len() - 1].json();
             ensure!(is_right, "{} should have {restarts} restarts: {status}", self.name);
-            let id = status["containerID"].as_str().unwrap_or_default().trim_start_matches("containerd://");
+            let id = status["containerID"]
+                .as_str()
+                .unwrap_or_default()
+                .replace("containerd://", "")
+                .replace("cri-o://", "crio-");
             cgroups.push((format!("{own}/{id}"), 1));
         }
         Ok(cgroups)

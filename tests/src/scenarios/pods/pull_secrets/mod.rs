@@ -1,6 +1,6 @@
 //! Private images are pulled from a real registry with the Secrets that kubectl makes.
 
-mod registries;
+pub(super) mod registries;
 
 use anyhow::{Context as _, Result, ensure};
 use base64::Engine as _;
