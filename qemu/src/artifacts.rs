@@ -89,6 +89,17 @@ impl Artifacts {
         })
     }
 
+    /// As [`Artifacts::build`], with the containerd whose release archive and checksum file are in `directory`.
+    ///
+    /// # Errors
+    /// The archive is missing or unfit, or as for [`Artifacts::build`].
+    pub fn build_with_containerd(hardware: &Hardware, directory: &Path) -> Result<Artifacts> {
+        let containerd = Some(image::ContainerdArchive::in_directory(directory)?);
+        Artifacts::build_with(hardware, |request| {
+            image::build_named(&image::Request { containerd, ..request.clone() }, "published-containerd")
+        })
+    }
+
     fn build_with(
         hardware: &Hardware,
         build_image: impl FnOnce(&image::Request) -> Result<image::Built>,

@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result, bail};
 use qemu::{Artifacts, DriverName, Hardware, down, up};
+use serde_json::json;
 
 use crate::context::Context;
 use crate::runner::{self, Selection};
@@ -128,12 +129,14 @@ impl Shared {
         }
         let artifacts = match self.context.take() {
             Some(old) => old.artifacts,
-            None => Artifacts::from_release_or_build(&Hardware::default(), runner::options().from_release.as_deref())?
-                .with_crio(runner::options().crio.as_deref())?,
+            None => artifacts()?,
         };
         down::down(&self.name)?;
         let cluster = up::configure(&self.name, self.driver, 1, &artifacts)?;
         let context = self.context.insert(Context { cluster, artifacts });
+        if let Some(handler) = &runner::options().runtime_handler {
+            context.patch_configs(&json!({"machine": {"defaultRuntimeHandler": handler}}))?;
+        }
         if boot {
             up::boot(&context.cluster, &context.artifacts, Instant::now()).inspect_err(|_| explain(context))?;
             context.prepare()?;
@@ -155,6 +158,16 @@ impl Shared {
         }
         down::down(&context.cluster.name).map(drop).context("removing the cluster")
     }
+}
+
+/// Builds or fetches the image and the runtime that the command line asks for.
+fn artifacts() -> Result<Artifacts> {
+    let (options, hardware) = (runner::options(), Hardware::default());
+    let artifacts = match &options.containerd {
+        Some(directory) => Artifacts::build_with_containerd(&hardware, directory)?,
+        None => Artifacts::from_release_or_build(&hardware, options.from_release.as_deref())?,
+    };
+    artifacts.with_crio(options.crio.as_deref())
 }
 
 /// Prints diagnostics after a failure, as far as the cluster still responds.

@@ -29,6 +29,12 @@ pub struct Options {
     /// Run the pods of the scenarios with CRI-O, from the unpacked bundle that has bin/crio in this directory.
     #[arg(long = "cri-o", global = true, value_name = "DIRECTORY")]
     pub crio: Option<PathBuf>,
+    /// Run the scenarios with the containerd whose release archive and .sha256sum file are in this directory.
+    #[arg(long, global = true, value_name = "DIRECTORY", conflicts_with = "from_release")]
+    pub containerd: Option<PathBuf>,
+    /// The default runtime handler of the cluster that the scenarios share, such as runc.
+    #[arg(long, global = true, value_name = "NAME")]
+    pub runtime_handler: Option<String>,
     /// The directory of cri-dockerd's unpacked release, which has the program cri-dockerd, for the scenario `docker`.
     #[arg(long, global = true, value_name = "DIRECTORY")]
     pub cri_dockerd: Option<PathBuf>,
