@@ -144,6 +144,8 @@ impl Shared {
 
     pub fn node_resources(&self) -> NodeResources {
         let config = &self.config;
+        let runtime = self.cri.name.get().map_or("", String::as_str);
+        let limits_huge_pages = self.cgroups.as_ref().is_none_or(|cgroups| cgroups.accepts_huge_page_limits(runtime));
         NodeResources {
             memory: self.machine.memory,
             allocatable_memory: crate::pod::amount(&self.machine.allocatable(config), "memory") / 1000,
@@ -156,6 +158,7 @@ impl Shared {
                 .machine
                 .huge_pages
                 .iter()
+                .filter(|_| limits_huge_pages)
                 .map(|(size, _)| crate::machine_info::huge_resource(*size))
                 .collect(),
         }

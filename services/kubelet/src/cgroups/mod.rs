@@ -75,6 +75,12 @@ impl Cgroups {
         Ok(cgroups)
     }
 
+    /// Returns false if limits for huge pages would keep this runtime from creating containers. With cgroup v1, CRI-O
+    /// applies them even if their controller is not mounted.
+    pub fn accepts_huge_page_limits(&self, runtime: &str) -> bool {
+        runtime != "cri-o" || self.version == Version::V2 || self.trees.iter().any(|tree| tree.ends_with("hugetlb"))
+    }
+
     /// Returns the pod's `cgroup_parent` for CRI.
     pub fn parent(&self, pod: &Pod) -> String {
         format!("/{}", relative(pod.qos(), &pod.metadata.uid))
@@ -426,6 +432,21 @@ mod tests {
         cgroups.allow_for_zombies(&limited, true).unwrap();
         assert_eq!(read("pids/kubepods/podu/pids.max").as_deref(), Some("68"), "four of the seven are dead");
         fs::remove_dir_all(root).unwrap();
+    }
+
+    #[test]
+    fn crio_gets_no_limits_for_huge_pages_without_their_controller() {
+        let config = KubeletConfiguration::default();
+        for (version, tree, runtime, expected) in [
+            (Version::V1, "/cpu", "cri-o", false),
+            (Version::V1, "/hugetlb", "cri-o", true),
+            (Version::V1, "/cpu", "containerd", true),
+            (Version::V2, "/", "cri-o", true),
+        ] {
+            let (quota_policy, memory_qos) = (CpuQuotaPolicy::of(&config), MemoryQos::of(&config));
+            let cgroups = Cgroups { version, trees: vec![tree.into()], pids: None, quota_policy, memory_qos };
+            assert_eq!(cgroups.accepts_huge_page_limits(runtime), expected, "{tree} {runtime}");
+        }
     }
 
     #[test]
