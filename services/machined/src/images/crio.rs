@@ -28,7 +28,7 @@ use tonic::Status;
 use super::name::Reference;
 use super::registry::ADDRESS;
 use super::store::{Store, failed};
-use super::{ImportError, shipped};
+use super::{ImportError, SPACE_FACTOR, room_for_image, shipped};
 use crate::crio;
 use crate::host::files;
 use crate::machine::Machine;
@@ -58,6 +58,7 @@ async fn follow(machine: &Machine, mut config: watch::Receiver<Arc<Config>>) {
         let registries = config.borrow_and_update().machine.settings.registries.clone();
         machine.images.offer.send_modify(|offer| offer.registries = registries);
         let outcome = converge(machine).await;
+        machine.images.offer.send_modify(|offer| offer.problem = outcome.as_ref().err().map(ToString::to_string));
         match &outcome {
             Ok(()) => backoff.reset(),
             Err(error) => tracing::info!("images for CRI-O: {error}"),
@@ -161,6 +162,12 @@ async fn copy(machine: &Machine, name: &str, is_pinned: bool) -> Result<(), Impo
         }
         sleep(backoff.next_delay()).await;
         if found.is_none() {
+            // No quota keeps CRI-O from filling the disk.
+            if room_for_image(machine).await? < original.size {
+                let needed = ImportError::NoSpace(original.size.saturating_mul(SPACE_FACTOR));
+                last_error = Status::resource_exhausted(needed.to_string());
+                break;
+            }
             let image = Some(ImageSpec { image: name.to_owned(), ..ImageSpec::default() });
             let mut request = tonic::Request::new(PullImageRequest { image, ..PullImageRequest::default() });
             request.set_timeout(PULL_TIMEOUT);

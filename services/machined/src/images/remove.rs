@@ -17,24 +17,36 @@ pub(crate) async fn remove(machine: &Arc<Machine>, reference: &str) -> Result<Im
 }
 
 async fn remove_with_all_names(machine: Arc<Machine>, reference: String) -> Result<Image, ImportError> {
-    // On a machine with CRI-O, containerd's original of an imported image has to go too.
-    let mut store = Store::connect(&crio::cri_socket(&machine.paths));
-    let image = store.find(&reference).await?.ok_or_else(|| ImportError::NotFound(reference.clone()))?;
+    let mut store = Store::connect(&machine.paths.containerd());
+    let mut crio = crio::is_selected(&machine.paths).then(|| Store::connect(&crio::cri_socket(&machine.paths)));
+    // CRI-O lacks an imported image whose copy has failed, and containerd lacks the images that CRI-O has pulled.
+    let in_crio = match &mut crio {
+        Some(crio) => crio.find(&reference).await?,
+        None => None,
+    };
+    let in_containerd = match &in_crio {
+        Some(copy) => store.find(&format!("sha256:{}", copy.id)).await?,
+        None => store.find(&reference).await?,
+    };
+    let image = in_crio.clone().or(in_containerd.clone()).ok_or_else(|| ImportError::NotFound(reference.clone()))?;
     let shipped_names = shipped::names(&machine).await?;
     if names(&image).any(|name| shipped_names.contains(name)) {
         return Err(ImportError::Shipped(reference));
+    }
+    // CRI-O refuses while a container has the image, and nothing must have changed by then.
+    if let Some((mut crio, copy)) = crio.zip(in_crio) {
+        crio.remove(&copy.id).await?;
     }
     // A removal is recorded as a tombstone, which is an entry without a digest. The catalog lists only imported images,
     // so the names of pulled images need no tombstone.
     let tombstone = |name| CatalogEntry { version: catalog::next_version(&machine, name), ..CatalogEntry::default() };
     let imported = names(&image).filter(|name| catalog::is_kept(&machine, name));
     let entries = imported.map(|name| (name.clone(), tombstone(name))).collect();
-    // The catalog is changed first, because the user can repeat a failed command only while the image still exists.
+    // The catalog is changed next, because the user can repeat a failed command only while the image still exists.
     catalog::record(&machine, entries).await?;
-    if crio::is_selected(&machine.paths) {
-        Store::connect(&machine.paths.containerd()).remove(&format!("sha256:{}", image.id)).await?;
+    if let Some(original) = in_containerd {
+        store.remove(&original.id).await?;
     }
-    store.remove(&image.id).await?;
     Ok(image)
 }
 

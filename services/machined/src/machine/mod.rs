@@ -180,6 +180,8 @@ pub(crate) struct Offer {
     pub(crate) names: BTreeSet<String>,
     /// The other sources of their repositories.
     pub(crate) registries: Registries,
+    /// Why CRI-O may lack one of these images.
+    pub(crate) problem: Option<String>,
 }
 
 /// The machine's membership in the control plane.

@@ -59,6 +59,7 @@ impl Worker<'_> {
         self.wait_for_images(&[("registry.k8s.io/pause:3.10.1", Some(true)), (TEST_WEB, Some(true))])?;
         self.wait_for_images(&[(SAVED, Some(true)), (NOT_KEPT, None)])?;
         self.start("saved", SAVED, "Never")?;
+        refused(self.cortenctl(&["images", "remove", SAVED]), "in use")?;
         context.kubectl("delete pod saved")?;
         on_control_plane(&["images", "remove", SAVED])?;
         self.wait_for_images(&[(SAVED, None)])

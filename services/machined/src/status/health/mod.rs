@@ -14,6 +14,7 @@ mod drill;
 mod encryption;
 mod fallback;
 mod firewall;
+mod images;
 mod kubernetes;
 mod last_error;
 mod layers;
@@ -101,6 +102,7 @@ pub(crate) async fn check(machine: &Machine, running: &Running) -> Vec<Check> {
         ("firewall", without_subjects(firewall::check(machine, running))),
         ("machine-settings", without_subjects(settings::check(machine))),
         (LAYERS, Box::pin(layers::check(machine, running))),
+        ("images", without_subjects(images::check(machine))),
         ("virtual-ip", without_subjects(virtual_ip::check(machine))),
         ("bgp", without_subjects(bgp::check(machine, running))),
         ("netboot", without_subjects(netboot::check(machine, running))),
