@@ -52,7 +52,8 @@ pub fn content() -> Result<BTreeSet<String>, String> {
     all.extend(mounts.lines().filter_map(|line| line.split(' ').nth(4)).map(|target| format!("mount {target}")));
     for folder in STATE {
         let path = Path::new(ROOT).join(folder);
-        let entries = fs::read_dir(&path).into_iter().flatten().flatten();
+        // crun keeps its compiled seccomp profiles beside the containers.
+        let entries = fs::read_dir(&path).into_iter().flatten().flatten().filter(|e| e.file_name() != ".cache");
         all.extend(entries.map(|e| format!("state {folder}/{}", e.file_name().to_string_lossy())));
     }
     all.extend(names("/sys/class/net")?.into_iter().map(|name| format!("interface {name}")));
