@@ -22,7 +22,7 @@ function describeExit(status) {
   if (!status) return { tone: "warn", text: "The connection was closed." };
   if (status.status === "Success") return { tone: "idle", text: "The command has ended." };
   const message = status.message ?? "The command has failed";
-  const hint = /executable file not found|no such file/.test(message)
+  const hint = /executable file .*not found|no such file/i.test(message)
     ? " The image may have no shell: name one of its programs."
     : "";
   return { tone: "warn", text: sentence(message) + hint };
