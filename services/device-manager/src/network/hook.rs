@@ -68,7 +68,7 @@ impl State {
     }
 }
 
-/// Runs the hook. The runtime puts its error output into the error with which the container fails to start.
+/// Runs the hook. runc puts its error output into the error with which the container fails to start.
 pub fn main(args: &[String]) -> ExitCode {
     let [_, socket, unit] = args else {
         eprintln!("usage: {APPLET} SOCKET UNIT");

@@ -39,6 +39,8 @@ use namespace::Namespace;
 
 const PROGRAM: &str = "/usr/bin/corten";
 const SOCKET: &str = "cards.sock";
+/// The reason of the Event about a card that cannot move into its pod.
+const REFUSED: &str = "FailedAddInterface";
 /// The time for the hook to send its request, and for the Node to be read.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time for which one card may keep the others waiting.
@@ -133,7 +135,13 @@ impl Server {
 
     async fn handle(self: Arc<Self>, mut stream: UnixStream) {
         let attached = match timeout(READ_TIMEOUT, hook::receive(&mut stream)).await {
-            Ok(Ok((request, namespace))) => self.attach(request, Namespace::new(namespace)).await,
+            Ok(Ok((request, namespace))) => {
+                let (pod, unit) = (request.pod.object(), request.unit.clone());
+                // crun discards the output of a hook, so only this Event tells the pod's owner the reason.
+                self.attach(request, Namespace::new(namespace)).await.inspect_err(|error| {
+                    self.context.note(&pod, "Warning", REFUSED, format!("network card {unit}: {error}"));
+                })
+            }
             Ok(Err(error)) => Err(error.into()),
             Err(elapsed) => Err(io::Error::from(elapsed).into()),
         };
