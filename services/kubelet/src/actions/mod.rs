@@ -136,18 +136,20 @@ fn to_result(
     command: &[String],
     limit: Duration,
 ) -> Result<(), HandlerFailure> {
+    let timed_out = || {
+        let (line, limit) = (command.join(" "), apimachinery::duration::to_text(limit));
+        Err(HandlerFailure::Failed(format!("command timed out: {line:?} timed out after {limit}")))
+    };
     match response {
         Ok((0, _)) => Ok(()),
+        // CRI-O reports a timeout as the command's result, and containerd as an error.
+        Ok((-1, output)) if output == b"command timed out" => timed_out(),
         // Upstream reports only the output of a failed command.
         Ok((_, output)) => {
             let output = output.get(..OUTPUT_MAX).unwrap_or(&output);
             Err(HandlerFailure::Failed(String::from_utf8_lossy(output).into_owned()))
         }
-        Err(error) if error.code == Code::DeadlineExceeded => {
-            let line = command.join(" ");
-            let limit = apimachinery::duration::to_text(limit);
-            Err(HandlerFailure::Failed(format!("command timed out: {line:?} timed out after {limit}")))
-        }
+        Err(error) if error.code == Code::DeadlineExceeded => timed_out(),
         Err(error) => Err(HandlerFailure::Unknown(error.to_string())),
     }
 }
@@ -212,6 +214,7 @@ mod tests {
         let text = r#"command timed out: "sh -c sleep 9" timed out after 1s"#;
         let late = "failed to exec in container: timeout 1s exceeded: context deadline exceeded";
         assert_eq!(failed(Code::DeadlineExceeded, late), Err(HandlerFailure::Failed(text.into())));
+        assert_eq!(to_result(Ok((-1, b"command timed out".to_vec()))), Err(HandlerFailure::Failed(text.into())));
         let away = "rpc error: code = Unavailable desc = transport is closing";
         assert_eq!(failed(Code::Unavailable, "transport is closing"), Err(HandlerFailure::Unknown(away.into())));
     }
