@@ -29,6 +29,11 @@ impl FakeRuntime {
         FakeRuntime(self.0.route(&format!("/runtime.v1.{method}"), axum::routing::post(handler)))
     }
 
+    /// Defines a method that never answers.
+    pub fn hang(self, method: &str) -> Self {
+        FakeRuntime(self.0.route(&format!("/runtime.v1.{method}"), axum::routing::post(std::future::pending::<()>)))
+    }
+
     /// Listens on a socket in `dir`, and returns a client.
     pub fn serve(self, dir: &Path) -> Cri {
         let socket = dir.join("socket");

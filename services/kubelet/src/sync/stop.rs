@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use super::PodSync;
 use super::error::SyncError;
 use super::start::is_anything_running;
-use super::terminate::{Ended, terminate};
+use super::terminate::{Ended, MINIMUM_GRACE, terminate};
 use crate::actions;
 use crate::ballast::StopBallast;
 use crate::blocking::on_own_thread;
@@ -22,9 +22,6 @@ use crate::path_error::PathError;
 use crate::pod::{Container, Pod};
 use crate::shared::Shared;
 use crate::volumes;
-
-/// Minimum grace period in seconds, regardless of the spec and of time spent in preStop.
-const MINIMUM_GRACE: i64 = 2;
 
 /// Tracks the running containers of a terminating pod, so that sidecars stop last.
 struct TerminationOrder(watch::Sender<BTreeSet<String>>);

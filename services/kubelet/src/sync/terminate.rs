@@ -6,16 +6,21 @@
 //! - The runtime is stopping many containers already. containerd runs a program for each signal, and fails the call if
 //!   the container's shim does not respond within two seconds, as happens when a busy node stops all pods at once.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use daemon::task;
 use linux::process::PidFd;
 use nix::sys::signal::Signal;
 
 use super::error::SyncError;
-use crate::runtime::{Cri, CriResult};
+use crate::runtime::Cri;
 use crate::runtime_seats::Seats;
 use crate::signal;
+
+/// Minimum grace period in seconds, regardless of the spec and of the time spent before the stop signal.
+pub const MINIMUM_GRACE: i64 = 2;
+/// How long the lookup of a container's process and signal may delay that signal. After it, the runtime sends it.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ended {
@@ -33,7 +38,11 @@ pub async fn terminate(
     grace: i64,
 ) -> Result<Ended, SyncError> {
     let seat = seats.try_graceful_stop();
-    let Some((process, number)) = direct_target(cri, id, custom, seat.is_none()).await? else {
+    let start = Instant::now();
+    let lookup = tokio::time::timeout(LOOKUP_TIMEOUT, direct_target(cri, id, custom, seat.is_none())).await;
+    let target = lookup.inspect_err(|_| tracing::warn!(id, "the lookup of the container's process timed out"));
+    let grace = remaining(grace, start.elapsed());
+    let Ok(Some((process, number))) = target else {
         cri.stop(id, grace).await?;
         return Ok(Ended::ByRuntime);
     };
@@ -51,27 +60,28 @@ pub async fn terminate(
     Ok(Ended::Directly)
 }
 
+/// Returns the seconds that a container still gets after `elapsed` of its grace period.
+fn remaining(grace: i64, elapsed: Duration) -> i64 {
+    grace.saturating_sub_unsigned(elapsed.as_secs()).max(grace.min(MINIMUM_GRACE))
+}
+
 /// Returns the process and the number of its stop signal if the kubelet should and can send that itself.
-async fn direct_target(
-    cri: &Cri,
-    id: &str,
-    custom: Option<&str>,
-    is_runtime_busy: bool,
-) -> CriResult<Option<(PidFd, i32)>> {
+async fn direct_target(cri: &Cri, id: &str, custom: Option<&str>, is_runtime_busy: bool) -> Option<(PidFd, i32)> {
     if custom.is_none() && !is_runtime_busy {
-        return Ok(None);
+        return None;
     }
-    let Some(process) = cri.process(id).await? else { return Ok(None) };
+    // The lookup may fail on every attempt, and the runtime can stop the container without it.
+    let lookup = cri.process(id).await;
+    let process = lookup.inspect_err(|error| tracing::warn!(id, %error, "cannot look up the process")).ok()??;
     let name = match custom {
         Some(_) if !is_runtime_busy && process.stop_signal.as_deref() == custom => None,
         Some(name) => Some(name.to_owned()),
         None => cri.image_stop_signal(&process.image_ref).await,
     };
     // An image can contain any text. The runtime interprets what is not a name of the API.
-    let number = name.filter(|name| signal::to_cri(name).is_ok()).and_then(|name| signal::to_kernel(&name));
-    let Some(number) = number else { return Ok(None) };
+    let number = name.filter(|name| signal::to_cri(name).is_ok()).and_then(|name| signal::to_kernel(&name))?;
     let id = id.to_owned();
-    Ok(task::blocking(move || open_in_container(process.pid, &id)).await.map(|process| (process, number)))
+    task::blocking(move || open_in_container(process.pid, &id)).await.map(|process| (process, number))
 }
 
 /// Opens a process if it is in the container's cgroup. The PID may have been reused before the runtime noticed the
@@ -96,12 +106,17 @@ mod tests {
 
     /// A container ID that the cgroup of every process contains.
     const ID: &str = "/";
+    /// A container whose status the runtime fails to report.
+    const UNREADABLE: &str = "unreadable";
     /// The signal that ends a process which the kubelet has left to the runtime.
     const BY_RUNTIME: Signal = Signal::SIGALRM;
 
     fn containerd(dir: &Path, pid: u32, image_signal: Option<&'static str>) -> Cri {
         let info = |value: Value| HashMap::from([("info".to_owned(), value.to_string())]);
-        let container = move |_: v1::ContainerStatusRequest| {
+        let container = move |request: v1::ContainerStatusRequest| {
+            if request.container_id == UNREADABLE {
+                return Err(tonic::Status::internal("no status"));
+            }
             let status =
                 v1::ContainerStatus { state: v1::ContainerState::ContainerRunning.into(), ..Default::default() };
             Ok(v1::ContainerStatusResponse { status: Some(status), info: info(json!({"pid": pid})) })
@@ -134,6 +149,8 @@ mod tests {
             (true, ID, None, Some("SIGWINCH"), 0, Signal::SIGKILL),
             (true, ID, None, Some("15"), 30, BY_RUNTIME),
             (true, "another container", None, None, 30, BY_RUNTIME),
+            (true, UNREADABLE, None, None, 30, BY_RUNTIME),
+            (false, UNREADABLE, Some("SIGUSR1"), None, 30, BY_RUNTIME),
         ] {
             let dir = tempfile::tempdir().unwrap();
             let mut child = std::process::Command::new("sleep").arg("600").spawn().unwrap();
@@ -143,6 +160,29 @@ mod tests {
             let ended = terminate(&cri, &seats, id, custom, grace).await.unwrap();
             assert_eq!(child.wait().unwrap().signal(), Some(expected as i32), "{case:?}");
             assert_eq!(ended == Ended::ByRuntime, expected == BY_RUNTIME, "{case:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_lookup_that_hangs_is_given_up_and_counts_towards_the_grace_period() {
+        let (sender, mut timeouts) = tokio::sync::mpsc::unbounded_channel();
+        let stop = move |request: v1::StopContainerRequest| {
+            sender.send(request.timeout).unwrap();
+            Ok(v1::StopContainerResponse {})
+        };
+        let dir = tempfile::tempdir().unwrap();
+        let runtime = FakeRuntime::default().hang("RuntimeService/ContainerStatus");
+        let cri = runtime.on("RuntimeService/StopContainer", stop).serve(dir.path());
+        let ended = terminate(&cri, &Seats::for_processors(1), ID, Some("SIGUSR1"), 60).await.unwrap();
+        assert_eq!(ended, Ended::ByRuntime);
+        let timeout = timeouts.try_recv().unwrap();
+        assert!((35..=55).contains(&timeout), "{timeout}");
+    }
+
+    #[test]
+    fn a_slow_lookup_leaves_the_minimum_grace_period() {
+        for (grace, elapsed, expected) in [(30, 0, 30), (30, 5, 25), (3, 5, 2), (0, 5, 0)] {
+            assert_eq!(remaining(grace, Duration::from_secs(elapsed)), expected, "{grace} - {elapsed}");
         }
     }
 }
