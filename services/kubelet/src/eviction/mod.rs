@@ -17,6 +17,7 @@ use daemon::Shutdown;
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
 
+use crate::cgroups::Cgroups;
 use crate::config::thresholds::{self, Signal, Threshold};
 use crate::images::gc::{self, GcPolicy, History, Image};
 use crate::log_links;
@@ -25,7 +26,7 @@ use crate::metrics::EVICTIONS;
 use crate::observed::{self, ContainerState, labels};
 use crate::pod::{Pod, log_directory};
 use crate::pod_workers::PodWorkers;
-use crate::runtime;
+use crate::runtime::{self, Cri};
 use crate::shared::Shared;
 use crate::status::compute::{self, PodFailure};
 use crate::volumes;
@@ -211,11 +212,11 @@ impl Manager {
         if self.victims.is_waiting(Instant::now()) {
             return;
         }
-        let stats = self.shared.cri.stats(None).await.unwrap_or_default();
+        let needs_layers = met.iter().any(|threshold| threshold.signal.is_disk());
+        let (memory, stats) = measure(&self.shared.cri, self.shared.cgroups.clone(), &pods, needs_layers).await;
         let mut usages = Vec::new();
-        for pod in &pods {
+        for (pod, memory) in pods.iter().zip(memory) {
             let disk = self.disk(pod, &stats).await;
-            let memory = of_pod(pod, &stats).filter_map(working_set).sum();
             let pids = self.shared.cgroups.as_ref().and_then(|c| c.tasks(pod)).unwrap_or(0);
             usages.push(Usage { pod, memory, disk: disk.total(), inodes: disk.inodes, pids });
         }
@@ -246,27 +247,14 @@ impl Manager {
     async fn enforce_storage_limits(&mut self) {
         let mut pods = self.candidates();
         pods.retain(|pod| !pod.is_critical() && (has_size_limit(pod) || has_ephemeral_storage_limit(pod)));
-        let stats = self.layer_stats(&pods).await;
+        let limited = pods.iter().filter(|pod| has_ephemeral_storage_limit(pod));
+        let stats = container_stats(&self.shared.cri, limited.map(|pod| &pod.metadata.uid).collect()).await;
         for pod in &pods {
             let disk = self.disk(pod, &stats).await;
             if let Some((signal, message)) = plan::local_storage_violation(pod, &disk.volumes, &disk.containers) {
                 self.evict(pod, signal, message, HARD_GRACE_PERIOD);
             }
         }
-    }
-
-    /// Fetches the statistics of the containers whose writable layers count towards a limit. Asking for all would make
-    /// containerd call the shim of every pod in every period.
-    async fn layer_stats(&self, pods: &[Arc<Pod>]) -> Vec<v1::ContainerStats> {
-        let limited: BTreeSet<&String> =
-            pods.iter().filter(|pod| has_ephemeral_storage_limit(pod)).map(|pod| &pod.metadata.uid).collect();
-        if limited.is_empty() {
-            return Vec::new();
-        }
-        let mut containers = self.shared.cri.containers(None).await.unwrap_or_default();
-        containers.retain(|container| container.labels.get(labels::POD_UID).is_some_and(|uid| limited.contains(uid)));
-        let ids: Vec<String> = containers.into_iter().map(|container| container.id).collect();
-        self.shared.cri.stats_of(&ids).await
     }
 
     async fn disk(&self, pod: &Arc<Pod>, stats: &[v1::ContainerStats]) -> observe::DiskUsage {
@@ -280,6 +268,40 @@ impl Manager {
         let pod = Arc::clone(pod);
         tokio::task::spawn_blocking(move || observe::disk(&root, &pod, &layers)).await.unwrap_or_default()
     }
+}
+
+/// Returns the working set of each pod in bytes, and the statistics that were fetched from the runtime.
+///
+/// The runtime often times out under memory pressure, so it is asked only about pods whose cgroups have no figure, or
+/// about all of them if the caller needs their writable layers.
+async fn measure(
+    cri: &Cri,
+    cgroups: Option<Cgroups>,
+    pods: &[Arc<Pod>],
+    needs_layers: bool,
+) -> (Vec<i128>, Vec<v1::ContainerStats>) {
+    let owned = pods.to_vec();
+    // A cgroup with no usage at all may belong to a pod whose virtual machine runs elsewhere.
+    let read = move |pod: &Arc<Pod>| cgroups.as_ref()?.usage(pod, None).0.working_set.filter(|bytes| *bytes > 0);
+    let in_cgroups: Vec<Option<u64>> = daemon::task::blocking(move || owned.iter().map(read).collect()).await;
+    let asked = pods.iter().zip(&in_cgroups).filter(|(_, bytes)| needs_layers || bytes.is_none());
+    let uids = asked.map(|(pod, _)| &pod.metadata.uid).collect();
+    let stats = container_stats(cri, uids).await;
+    let reported = |pod: &Pod| of_pod(pod, &stats).filter_map(working_set).sum::<i128>();
+    let memory = pods.iter().zip(in_cgroups).map(|(pod, bytes)| bytes.map_or_else(|| reported(pod), i128::from));
+    (memory.collect(), stats)
+}
+
+/// Fetches the statistics of the containers of the pods with these UIDs. Asking for all would make containerd call the
+/// shim of every pod, and fail if one of them hangs.
+async fn container_stats(cri: &Cri, uids: BTreeSet<&String>) -> Vec<v1::ContainerStats> {
+    if uids.is_empty() {
+        return Vec::new();
+    }
+    let mut containers = cri.containers(None).await.unwrap_or_default();
+    containers.retain(|container| container.labels.get(labels::POD_UID).is_some_and(|uid| uids.contains(uid)));
+    let ids: Vec<String> = containers.into_iter().map(|container| container.id).collect();
+    cri.stats_of(&ids).await
 }
 
 fn of_pod<'a>(pod: &'a Pod, stats: &'a [v1::ContainerStats]) -> impl Iterator<Item = &'a v1::ContainerStats> {
@@ -302,4 +324,66 @@ fn has_size_limit(pod: &Pod) -> bool {
 
 fn has_ephemeral_storage_limit(pod: &Pod) -> bool {
     pod.init_and_main_containers().any(|c| c.resources.limits.contains_key("ephemeral-storage"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashMap;
+    use std::fs;
+
+    use serde_json::json;
+
+    use super::*;
+    use crate::config::KubeletConfiguration;
+    use crate::runtime_fake::FakeRuntime;
+
+    /// Starts a runtime whose pods have one container each, with the pod's UID as its ID. It reports 7 bytes of memory
+    /// for each, except that it fails for `broken`.
+    fn runtime(dir: &Path) -> Cri {
+        let of = |uid: &str| HashMap::from([(labels::POD_UID.to_owned(), uid.to_owned())]);
+        let list = move |_: v1::ListContainersRequest| {
+            let container = |id: &str| v1::Container { id: id.into(), labels: of(id), ..Default::default() };
+            Ok(v1::ListContainersResponse { containers: ["plain", "vm", "broken"].map(container).into() })
+        };
+        let stats = move |request: v1::ListContainerStatsRequest| {
+            let id = request.filter.map(|filter| filter.id).filter(|id| id != "broken");
+            let id = id.ok_or_else(|| tonic::Status::deadline_exceeded("no answer"))?;
+            let attributes = Some(v1::ContainerAttributes { labels: of(&id), id, ..Default::default() });
+            let working_set_bytes = Some(v1::UInt64Value { value: 7 });
+            let memory = Some(v1::MemoryUsage { working_set_bytes, ..Default::default() });
+            let stats = vec![v1::ContainerStats { attributes, memory, ..Default::default() }];
+            Ok(v1::ListContainerStatsResponse { stats })
+        };
+        let runtime = FakeRuntime::default().on("RuntimeService/ListContainers", list);
+        runtime.on("RuntimeService/ListContainerStats", stats).serve(dir)
+    }
+
+    #[tokio::test]
+    async fn pods_are_ranked_by_the_memory_in_their_cgroups() {
+        let [root, dir] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        for (uid, bytes) in [("plain", "300"), ("vm", "0"), ("broken", "900")] {
+            let cgroup = root.path().join(format!("memory/kubepods/besteffort/pod{uid}"));
+            fs::create_dir_all(&cgroup).unwrap();
+            fs::write(cgroup.join("memory.usage_in_bytes"), bytes).unwrap();
+            fs::write(cgroup.join("memory.stat"), "total_inactive_file 100").unwrap();
+        }
+        for hierarchy in ["memory", "cpu,cpuacct", "pids"].map(|name| root.path().join(name)) {
+            fs::create_dir_all(&hierarchy).unwrap();
+            fs::write(hierarchy.join("cgroup.procs"), "").unwrap();
+        }
+        let cgroups = Cgroups::new(root.path(), &KubeletConfiguration::default(), &BTreeMap::new(), None).unwrap();
+        let pod = |uid: &str| Arc::new(Pod::from_value(&json!({"metadata": {"uid": uid}})).unwrap());
+        let pods = ["plain", "vm", "broken"].map(pod);
+        let cri = runtime(dir.path());
+        // Whether there are cgroups, whether layers are needed, the working sets, and what the runtime has reported on.
+        for case @ (has_cgroups, needs_layers, expected, reported) in [
+            (true, false, [200, 7, 800], "vm"),
+            (true, true, [200, 7, 800], "plain vm"),
+            (false, false, [7, 7, 0], "plain vm"),
+        ] {
+            let (memory, stats) = measure(&cri, has_cgroups.then(|| cgroups.clone()), &pods, needs_layers).await;
+            let ids: Vec<String> = stats.into_iter().map(|stats| stats.attributes.unwrap().id).collect();
+            assert_eq!((memory.as_slice(), ids.join(" ").as_str()), (&expected[..], reported), "{case:?}");
+        }
+    }
 }
