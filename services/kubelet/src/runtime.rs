@@ -492,7 +492,7 @@ impl Cri {
 
     /// Returns false for cri-dockerd. It measures writable layers in the background, and only those of the containers
     /// in the latest request for statistics, so a filter would make it drop the figures of all others.
-    fn may_filter_stats(&self) -> bool {
+    pub fn may_filter_stats(&self) -> bool {
         self.name.get().is_none_or(|name| name != DOCKER)
     }
 

@@ -183,7 +183,9 @@ impl PodSync {
         if containers.is_empty() {
             return Ok(lowered);
         }
-        let stats = self.shared.cri.stats(None).await?;
+        // Asking about all containers would fail if the shim of any pod hangs.
+        let ids: Vec<String> = containers.iter().map(|(id, ..)| id.clone()).collect();
+        let stats = self.shared.cri.stats_of(&ids).await;
         for (id, name, to) in containers {
             let of_it = stats.iter().find(|s| s.attributes.as_ref().is_some_and(|a| a.id == id));
             let used = of_it.and_then(|s| memory_usage(s.memory.as_ref()?));

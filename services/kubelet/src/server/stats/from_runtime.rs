@@ -5,22 +5,26 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use cri_api::v1;
-use futures_util::future::try_join_all;
+use futures_util::future::join_all;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::{Interface, PodStats, Usage};
 use crate::runtime::{Cri, CriResult};
 
-/// Fills in the pods whose cgroups lack figures. Makes no call if there are none.
-pub async fn add_missing_usage(cri: &Cri, pods: &mut [PodStats]) -> CriResult<()> {
-    let all = pods.len();
+/// How long the runtime may take for one pod. The figures of all other pods wait for it, and Prometheus gives up a
+/// scrape after ten seconds by default.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Fills in the pods whose cgroups lack figures. Makes no call if there are none. Each pod has its own call where the
+/// runtime allows, so that a pod whose shim fails or hangs is the only one without figures.
+pub async fn add_missing_usage(cri: &Cri, pods: &mut [PodStats]) {
     let missing: Vec<&mut PodStats> = pods.iter_mut().filter(|pod| lacks_usage(pod)).collect();
-    let reports = if all > 0 && missing.len() == all {
-        vec![report(cri, None).await?]
-    } else {
-        try_join_all(missing.iter().map(|pod| report(cri, Some(&pod.sandbox)))).await?
-    };
+    let mut filters: Vec<Option<&str>> = missing.iter().map(|pod| Some(pod.sandbox.as_str())).collect();
+    if !filters.is_empty() && !cri.may_filter_stats() {
+        filters = vec![None];
+    }
+    let reports = join_all(filters.into_iter().map(|sandbox| report_or_nothing(cri, sandbox))).await;
     let mut all_reports = Report::default();
     for report in reports {
         all_reports.pods.extend(report.pods);
@@ -29,7 +33,6 @@ pub async fn add_missing_usage(cri: &Cri, pods: &mut [PodStats]) -> CriResult<()
     for pod in missing {
         merge(pod, &all_reports);
     }
-    Ok(())
 }
 
 fn lacks_usage(pod: &PodStats) -> bool {
@@ -47,6 +50,15 @@ fn is_measured(usage: &Usage) -> bool {
 struct Report {
     pods: HashMap<String, v1::LinuxPodSandboxStats>,
     containers: HashMap<String, Usage>,
+}
+
+async fn report_or_nothing(cri: &Cri, sandbox: Option<&str>) -> Report {
+    match tokio::time::timeout(REPORT_TIMEOUT, report(cri, sandbox)).await {
+        Ok(Ok(report)) => return report,
+        Ok(Err(error)) => tracing::warn!(sandbox, %error, "failed to get a pod's statistics from the runtime"),
+        Err(_) => tracing::warn!(sandbox, "the request for a pod's statistics timed out"),
+    }
+    Report::default()
 }
 
 /// Fetches the statistics of one sandbox, or of all.
@@ -74,9 +86,9 @@ async fn report(cri: &Cri, sandbox: Option<&str>) -> CriResult<Report> {
 
 fn merge(pod: &mut PodStats, report: &Report) {
     for container in pod.containers.iter_mut().filter(|container| !is_measured(&container.usage)) {
-        if let Some(reported) = report.containers.get(&container.id) {
-            container.usage = Usage { swap: reported.swap.or(container.usage.swap), ..*reported };
-        }
+        // Without a report, the zeros of an unused cgroup would look like a counter that was reset.
+        let complete = |reported: &Usage| Usage { swap: reported.swap.or(container.usage.swap), ..*reported };
+        container.usage = report.containers.get(&container.id).map(complete).unwrap_or_default();
     }
     let Some(reported) = report.pods.get(&pod.sandbox).cloned() else { return };
     if !is_measured(&pod.usage) {
@@ -177,12 +189,15 @@ mod tests {
     }
 
     /// Starts a runtime with the containers `a` and `b` and no statistics of sandboxes. It records the IDs in the
-    /// filter of each request for container statistics.
+    /// filter of each request for container statistics, and fails those for the pod `broken`.
     fn runtime(dir: &std::path::Path) -> (Cri, Requests) {
         let requests = Requests::default();
         let recorded = Arc::clone(&requests);
         let answer = move |request: v1::ListContainerStatsRequest| {
             let filter = request.filter.unwrap_or_default();
+            if filter.pod_sandbox_id == "sandbox-broken" {
+                return Err(tonic::Status::internal("no statistics"));
+            }
             recorded.lock().push(filter.id + &filter.pod_sandbox_id);
             let stats = ["a", "b"].map(|id| v1::ContainerStats {
                 attributes: Some(v1::ContainerAttributes { id: id.into(), ..Default::default() }),
@@ -207,17 +222,50 @@ mod tests {
     async fn the_runtime_is_asked_only_about_pods_whose_cgroups_have_no_figures() {
         let dir = tempfile::tempdir().unwrap();
         let (cri, requests) = runtime(dir.path());
-        for (in_cgroups, filter, expected) in [
-            ([Some(1), Some(2)], None, [1, 2]),
-            ([Some(1), None], Some("sandbox-b"), [1, 7]),
-            ([Some(0), Some(2)], Some("sandbox-a"), [7, 2]),
-            ([None, None], Some(""), [7, 7]),
+        for (in_cgroups, filters, expected) in [
+            ([Some(1), Some(2)], "", [1, 2]),
+            ([Some(1), None], "sandbox-b", [1, 7]),
+            ([Some(0), Some(2)], "sandbox-a", [7, 2]),
+            ([None, None], "sandbox-a sandbox-b", [7, 7]),
         ] {
             let mut pods = [pod("a", in_cgroups[0]), pod("b", in_cgroups[1])];
-            add_missing_usage(&cri, &mut pods).await.unwrap();
+            add_missing_usage(&cri, &mut pods).await;
             assert_eq!(pods.map(|pod| pod.containers[0].usage.cpu), expected.map(Some), "{in_cgroups:?}");
-            assert_eq!(std::mem::take(&mut *requests.lock()), filter.as_slice(), "{in_cgroups:?}");
+            let mut requested = std::mem::take(&mut *requests.lock());
+            requested.sort();
+            assert_eq!(requested.join(" "), filters, "{in_cgroups:?}");
         }
+    }
+
+    #[tokio::test]
+    async fn docker_is_asked_once_for_all_pods() {
+        let dir = tempfile::tempdir().unwrap();
+        let (cri, requests) = runtime(dir.path());
+        cri.name.set("docker".to_owned()).unwrap();
+        let mut pods = [pod("a", None), pod("b", None)];
+        add_missing_usage(&cri, &mut pods).await;
+        assert_eq!(pods.map(|pod| pod.containers[0].usage.cpu), [Some(7); 2]);
+        assert_eq!(*requests.lock(), [""]);
+    }
+
+    #[tokio::test]
+    async fn a_pod_for_which_the_runtime_fails_is_the_only_one_without_figures() {
+        let dir = tempfile::tempdir().unwrap();
+        let (cri, _) = runtime(dir.path());
+        let mut pods = [pod("a", Some(1)), pod("broken", Some(0)), pod("b", None)];
+        add_missing_usage(&cri, &mut pods).await;
+        assert_eq!(pods.map(|pod| pod.containers[0].usage.cpu), [Some(1), None, Some(7)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn pods_for_which_the_runtime_hangs_cost_one_short_timeout() {
+        let dir = tempfile::tempdir().unwrap();
+        let cri = FakeRuntime::default().hang("RuntimeService/ListPodSandboxStats").serve(dir.path());
+        let mut pods = [pod("a", Some(1)), pod("b", None), pod("c", None)];
+        let start = Instant::now();
+        add_missing_usage(&cri, &mut pods).await;
+        assert_eq!(start.elapsed().as_secs(), REPORT_TIMEOUT.as_secs());
+        assert_eq!(pods.map(|pod| pod.containers[0].usage.cpu), [Some(1), None, None]);
     }
 
     #[test]

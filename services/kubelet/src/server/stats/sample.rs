@@ -62,7 +62,7 @@ async fn take(shared: &Arc<Shared>) -> CriResult<Vec<PodStats>> {
         pods
     });
     let mut pods = read.await;
-    from_runtime::add_missing_usage(&shared.cri, &mut pods).await?;
+    from_runtime::add_missing_usage(&shared.cri, &mut pods).await;
     Ok(pods)
 }
 
