@@ -35,6 +35,7 @@ const USAGE: &str = "usage: test-web serve [--port N] [--text TEXT]   answer GET
        test-web linger SECONDS                   wait for a child that runs this long, as a shell does
        test-web abandon CODE                     exit with this code, and leave a child that holds the output open
        test-web caught                           wait for a signal and leave its name as the termination message
+       test-web stubborn                         survive SIGTERM, and leave its Unix time as the termination message
        test-web shout                            write lines forever, a megabyte a second
        test-web hoard PATH MIB                   write a file of that size, and wait
        test-web journal PATH ORIGIN              append numbered records forever, and print each once it is synced
@@ -140,17 +141,28 @@ fn run(words: &[&str]) -> Result<ExitCode, String> {
             println!("{}", crowd.len());
             run(&["sleep"])
         }
-        ["caught"] => {
-            let all = nix::sys::signal::SigSet::all();
-            all.thread_block().map_err(|e| e.to_string())?;
-            let signal = all.wait().map_err(|e| e.to_string())?;
-            std::fs::write("/dev/termination-log", signal.as_str()).map_err(|e| e.to_string())?;
-            Ok(ExitCode::SUCCESS)
-        }
+        ["caught"] => caught().map(|()| ExitCode::SUCCESS).map_err(|e| e.to_string()),
+        ["stubborn"] => note_sigterm().map_err(|e| e.to_string()).and_then(|()| run(&["sleep"])),
         ["exit", code] => code.parse::<u8>().map(ExitCode::from).map_err(|e| format!("{code}: {e}")),
         ["node", words @ ..] => node(words).map(|()| ExitCode::SUCCESS),
         _ => inspect(words).map(|()| ExitCode::SUCCESS),
     }
+}
+
+fn caught() -> std::io::Result<()> {
+    let all = nix::sys::signal::SigSet::all();
+    all.thread_block()?;
+    std::fs::write("/dev/termination-log", all.wait()?.as_str())
+}
+
+/// Waits for SIGTERM and records its time. Prints a line as soon as the signal cannot get lost.
+fn note_sigterm() -> std::io::Result<()> {
+    let signals = nix::sys::signal::SigSet::from(nix::sys::signal::Signal::SIGTERM);
+    signals.thread_block()?;
+    println!("waiting");
+    signals.wait()?;
+    let now = std::time::UNIX_EPOCH.elapsed().map_err(std::io::Error::other)?;
+    std::fs::write("/dev/termination-log", now.as_secs().to_string())
 }
 
 fn child(seconds: &str) -> std::process::Command {
