@@ -14,6 +14,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use cri_api::v1;
 use daemon::fs::{WriteOptions, remove_if_exists, write_atomic};
 use daemon::task;
 use parking_lot::Mutex;
@@ -69,6 +70,8 @@ pub struct Pull {
     image: String,
     /// Set while the image is on the node without a record, so that the intent file is kept.
     unrecorded: bool,
+    /// Set if an earlier pull has left its intent behind, so that an image that is present may stem from that pull.
+    inherited: bool,
 }
 
 impl PullRecords {
@@ -100,11 +103,14 @@ impl PullRecords {
     /// Replaces the intent to pull `image` with an empty record for its ID, unless that has a record already.
     fn replace_intent(&self, image: &str, id: String) -> io::Result<()> {
         let _guard = self.pulls.lock();
-        let has_record = read::<PulledRecord>(&self.pulled, &id).is_ok_and(|record| record.is_some());
-        if !has_record {
-            self.save(PulledRecord { image_ref: id, ..PulledRecord::default() })?;
-        }
+        self.ensure_record(id)?;
         remove(&self.pulling, image)
+    }
+
+    /// Writes a record that grants no access, unless the image has a record already. The caller holds the lock.
+    fn ensure_record(&self, id: String) -> io::Result<()> {
+        let has_record = read::<PulledRecord>(&self.pulled, &id).is_ok_and(|record| record.is_some());
+        if has_record { Ok(()) } else { self.save(PulledRecord { image_ref: id, ..PulledRecord::default() }) }
     }
 
     /// Checks whether a pod with these secrets may use the image without contacting the registry.
@@ -146,9 +152,10 @@ impl PullRecords {
     pub fn begin(self: &Arc<Self>, image: &str) -> io::Result<Pull> {
         let image = tagged(image);
         let mut pulls = self.pulls.lock();
+        let inherited = !pulls.contains_key(&image) && file(&self.pulling, &image).exists();
         write(&self.pulling, &image, "ImagePullIntent", Intent { image: image.clone() })?;
         *pulls.entry(image.clone()).or_default() += 1;
-        Ok(Pull { records: Arc::clone(self), image, unrecorded: false })
+        Ok(Pull { records: Arc::clone(self), image, unrecorded: false, inherited })
     }
 
     /// Removes the records of deleted images, except those updated since `start`.
@@ -173,6 +180,28 @@ impl Pull {
     /// Notes that the image is on the node. From now on the intent stays until [`Pull::done`] has written the record.
     pub fn arrived(&mut self) {
         self.unrecorded = true;
+    }
+
+    /// Returns true if this pull or an earlier one is known to have left the image on the node without a record.
+    pub fn may_be_unrecorded(&self) -> bool {
+        self.unrecorded || self.inherited
+    }
+
+    /// Ends a pull that has failed or was cancelled. `before` and `after` are the images that the name had at its start
+    /// and has now. If the pull has stored an image all the same, that image gets a record that grants no access.
+    pub fn failed(mut self, before: Option<&v1::Image>, after: Option<v1::Image>) {
+        let is_preloaded = |after: &v1::Image| match before.filter(|_| !self.inherited) {
+            Some(before) => before.id == after.id,
+            // A pull pins no new name, so an administrator has imported this image meanwhile.
+            None => after.pinned,
+        };
+        let pulled = after.filter(|after| !is_preloaded(after));
+        let _guard = self.records.pulls.lock();
+        let saved = pulled.map_or(Ok(()), |image| self.records.ensure_record(image.id));
+        if let Err(error) = &saved {
+            tracing::error!(image = self.image, %error, "failed to write the image pull record");
+        }
+        self.unrecorded = saved.is_err();
     }
 
     /// Records a successful pull and the secret it used, if any.
@@ -312,5 +341,26 @@ mod tests {
         drop(pull);
         assert!(!records.may_use("private:v1", "sha256:1", &[]));
         fs::remove_dir_all(root).unwrap();
+    }
+
+    #[test]
+    fn only_an_image_that_a_failed_pull_has_stored_stops_counting_as_preloaded() {
+        let image = |id: &str, pinned| Some(v1::Image { id: id.into(), pinned, ..v1::Image::default() });
+        for (case, is_intent_left, before, after, is_open) in [
+            ("stored", false, None, image("id", false), false),
+            ("replaced", false, image("old", true), image("id", true), false),
+            ("stored by an earlier pull", true, image("id", false), image("id", false), false),
+            ("preloaded", false, image("id", false), image("id", false), true),
+            ("imported meanwhile", false, None, image("id", true), true),
+            ("imported later", true, None, None, true),
+        ] {
+            let (root, records) = records("failed");
+            if is_intent_left {
+                records.begin("a:v1").unwrap().arrived();
+            }
+            records.begin("a:v1").unwrap().failed(before.as_ref(), after);
+            assert_eq!(records.may_use("a:v1", "id", &[]), is_open, "{case}");
+            fs::remove_dir_all(root).unwrap();
+        }
     }
 }

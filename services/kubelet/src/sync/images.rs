@@ -4,8 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cri_api::{logins, v1};
-use daemon::task::BlockingQueue;
+use cri_api::{logins, peer_pulls, v1};
+use daemon::task::{self, BlockingQueue};
 use tonic::Code;
 
 use crate::backoff::now;
@@ -13,7 +13,7 @@ use crate::image_reference;
 use crate::images::ImageManager;
 use crate::images::access::Secret;
 use crate::images::keyring::{self, Credential};
-use crate::images::records::InspectError;
+use crate::images::records::{InspectError, Pull};
 use crate::objects::Kind;
 use crate::pod::Pod;
 use crate::runtime::Error;
@@ -23,6 +23,8 @@ use crate::sync::security::ImageUser;
 
 /// Reads and writes of the image pull records. On a slow disk, pods wait here and not in blocking threads.
 static RECORDS: BlockingQueue = BlockingQueue::new();
+/// For how long after the cancellation of a pull its image may still appear in the runtime.
+const CANCEL_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug)]
 pub struct LocalImage {
@@ -70,6 +72,40 @@ impl EventTarget<'_> {
     }
 }
 
+/// Holds the intent of a pull. If the pull fails or is cancelled, the intent stays until the runtime has been asked
+/// whether the image has arrived all the same, since an image without a record is open to all pods.
+struct PullGuard {
+    shared: Arc<Shared>,
+    image: String,
+    /// The image that had the name before the pull.
+    before: Option<v1::Image>,
+    intent: Option<Pull>,
+    /// Unlike the runtime, machined has more work to do between storing an image and answering.
+    uses_peers: bool,
+    /// The time to wait before the runtime is asked.
+    delay: Duration,
+}
+
+impl Drop for PullGuard {
+    fn drop(&mut self) {
+        let Some(mut intent) = self.intent.take() else { return };
+        if !self.uses_peers && !intent.may_be_unrecorded() {
+            return;
+        }
+        // The intent must stay if the runtime does not answer, or if the kubelet stops first.
+        intent.arrived();
+        let (shared, image) = (Arc::clone(&self.shared), std::mem::take(&mut self.image));
+        let (before, delay) = (self.before.take(), self.delay);
+        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
+        runtime.spawn(task::isolated(async move {
+            tokio::time::sleep(delay).await;
+            if let Ok(after) = shared.cri.image(&image).await {
+                RECORDS.run(move || intent.failed(before.as_ref(), after)).await;
+            }
+        }));
+    }
+}
+
 /// Finds or pulls the image of a container or volume. The error carries the container's waiting state.
 pub async fn ensure(
     shared: &Arc<Shared>,
@@ -93,13 +129,13 @@ pub async fn ensure(
     let found = shared.cri.image(image).await.map_err(|e| uninspected(e.into()))?;
     let credentials = credentials(shared, target.pod, image);
     let secrets: Vec<Secret> = credentials.iter().filter_map(|c| c.secret.clone()).collect();
-    if let Some(found) = found
+    if let Some(found) = &found
         && policy != "Always"
         && may_use(shared, image, found.id.clone(), secrets).await
     {
         let text = format!("Container image {image:?} already present on machine and can be accessed by the pod");
         target.event(shared, false, "Pulled", text);
-        return Ok(local_image(found));
+        return Ok(local_image(found.clone()));
     }
     if policy == "Never" {
         // Do not reveal that the image is present to a pod that may not use it.
@@ -108,17 +144,29 @@ pub async fn ensure(
         return Err(unavailable("ErrImageNeverPull", message, None));
     }
     let (records, name) = (Arc::clone(records), image.to_owned());
-    let mut intent = RECORDS.run(move || records.begin(&name)).await.map_err(|e| {
+    let intent = RECORDS.run(move || records.begin(&name)).await.map_err(|e| {
         let message = format!("Failed to record image pull intent for container image {image:?}: {e}");
         unavailable("ErrImagePull", message, None)
     })?;
-    let (took, secret) = pull(shared, target, image, policy, credentials, sandbox).await?;
+    let mut guard = PullGuard {
+        shared: Arc::clone(shared),
+        image: image.to_owned(),
+        before: found,
+        intent: Some(intent),
+        uses_peers: Path::new(peer_pulls::SOCKET).exists(),
+        delay: CANCEL_DELAY,
+    };
+    let outcome = pull(shared, target, image, policy, credentials, sandbox).await;
+    guard.delay = Duration::ZERO;
+    let (took, secret) = outcome?;
     // The pod may be deleted while the record waits for its turn.
-    intent.arrived();
+    guard.intent.iter_mut().for_each(Pull::arrived);
     match shared.cri.image(image).await {
         Ok(Some(found)) => {
             let id = found.id.clone();
-            RECORDS.run(move || intent.done(&id, secret.as_ref())).await;
+            if let Some(intent) = guard.intent.take() {
+                RECORDS.run(move || intent.done(&id, secret.as_ref())).await;
+            }
             target.event(shared, false, "Pulled", pulled_message(image, took, found.size));
             Ok(local_image(found))
         }
