@@ -3,6 +3,7 @@
 //! containerd's error cannot tell an outage from a refusal, because it reports only one host's failure. So this module
 //! asks the same hosts itself, without credentials.
 
+use std::collections::BTreeSet;
 use std::error::Error;
 use std::fs::File;
 use std::io;
@@ -25,7 +26,7 @@ use crate::images::name::Reference;
 use crate::images::plan::Image;
 use crate::images::pull::Pulled;
 use crate::images::store::Store;
-use crate::images::{self, ImportError, catalog};
+use crate::images::{self, ImportError, catalog, shipped};
 use crate::machine::Machine;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -34,6 +35,7 @@ const IMAGE_TIMEOUT: Duration = Duration::from_secs(1800);
 /// A registry answers 404 if the client does not accept the type of the manifest.
 const MANIFEST_TYPES: &str = "application/vnd.oci.image.index.v1+json, application/vnd.oci.image.manifest.v1+json, \
     application/vnd.docker.distribution.manifest.list.v2+json, application/vnd.docker.distribution.manifest.v2+json";
+const DIFFERENT_IMAGES: &str = "the nodes have different images under this name";
 
 /// The state of a registry or a mirror.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -122,13 +124,13 @@ pub(super) async fn import(
     };
     let own = machine.peers.inventory.borrow().images.get(&name).map(|image| image.digest.clone());
     if own.iter().chain(&reference.digest).any(|known| *known != digest) {
-        return Err("the nodes have different images under this name".into());
+        return Err(DIFFERENT_IMAGES.into());
     }
     if own.is_none() {
         let request = PeerReadRequest { repository: reference.repository.clone(), digest, is_image: true };
         let verify = |file| verify(file, name.clone(), request.digest.clone());
         let (archive, image) = download(machine, holders, &request, IMAGE_TIMEOUT, verify).await?;
-        store(machine, &archive, &image).await?;
+        store(machine, &name, &archive, &image).await?;
         tracing::info!("fetched {name} from another node, since its registry is down");
     }
     let id = Store::connect(&machine.paths.containerd()).find(&name).await?.unwrap_or_default().id;
@@ -152,12 +154,30 @@ async fn verify(file: Arc<File>, name: String, digest: String) -> Result<(Archiv
 }
 
 /// Stores the image like a pulled one: it is not added to the catalog, and the kubelet may garbage-collect it.
-async fn store(machine: &Machine, archive: &Archive, image: &Image) -> Result<(), ImportError> {
+async fn store(machine: &Machine, name: &str, archive: &Archive, image: &Image) -> Result<(), Failure> {
+    let shipped = shipped::names(machine).await?;
+    // The name may have been imported or pulled during the download.
     let _guard = machine.images.changes.lock().await;
-    let pinned = image.records().into_keys().filter(|name| catalog::is_kept(machine, name)).collect();
+    let is_reserved = image.records().keys().any(|name| shipped.contains(name) || catalog::is_kept(machine, name));
     let mut store = Store::connect(&machine.paths.containerd());
-    store.import(archive, image, &pinned).await?;
-    store.wait_until_found(image, false).await
+    let present = store.find(name).await?.map(|found| found.id);
+    if needs_storing(&image.root.config, present.as_deref(), is_reserved)? {
+        let pinned = BTreeSet::new();
+        store.import(archive, image, &pinned).await?;
+        store.wait_until_found(image, false).await?;
+    }
+    Ok(())
+}
+
+/// Decides about a peer's image with this `id`, given the ID of the image that has its name on this node. A peer's
+/// image never replaces another, nor takes a name that is reserved for an imported or a shipped one.
+fn needs_storing(id: &str, present: Option<&str>, is_reserved: bool) -> Result<bool, &'static str> {
+    match present {
+        Some(present) if present == id => Ok(false),
+        Some(_) => Err(DIFFERENT_IMAGES),
+        None if is_reserved => Err("the name belongs to an imported image"),
+        None => Ok(true),
+    }
 }
 
 #[cfg(test)]
@@ -223,5 +243,18 @@ mod tests {
         }
         drop(listener);
         assert_eq!(probe(&machine, &config, &host, &format!("https://{host}/")).await.unwrap(), Down);
+    }
+
+    #[test]
+    fn an_image_from_a_peer_takes_only_a_free_name() {
+        for (present, is_reserved, expected) in [
+            (None, false, Some(true)),
+            (None, true, None),
+            (Some("other"), false, None),
+            (Some("other"), true, None),
+            (Some("id"), true, Some(false)),
+        ] {
+            assert_eq!(needs_storing("id", present, is_reserved).ok(), expected, "{present:?} {is_reserved}");
+        }
     }
 }
