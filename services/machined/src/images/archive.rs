@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::{self, BufReader, Read, Seek as _};
 use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde::de::DeserializeOwned;
 use tar::EntryType;
@@ -15,10 +16,16 @@ use super::ImportError;
 const MAX_DOCUMENT: u64 = 20 * 1024 * 1024;
 /// Limits the length of a chain of links, which may be a cycle.
 const MAX_LINKS: usize = 8;
+/// The limits on a peer's archive: the number of entries, and the bytes of JSON that are parsed in total. The latter
+/// also bounds the work for indexes that name the same manifests many times.
+const MAX_PEER_ENTRIES: usize = 4096;
+const MAX_PEER_JSON: u64 = 4 * 1024 * 1024;
 
 #[derive(Debug)]
 pub(super) struct Archive {
     entries: HashMap<String, Entry>,
+    /// The number of bytes that [`Archive::json`] may still parse.
+    json_budget: AtomicU64,
 }
 
 #[derive(Debug)]
@@ -73,7 +80,23 @@ impl Archive {
             };
             entries.insert(name, found);
         }
-        Ok(Self { entries })
+        Ok(Self { entries, json_budget: AtomicU64::new(u64::MAX) })
+    }
+
+    /// Indexes an archive from a peer, which is not trusted. It must be a plain OCI layout, as `export.rs` writes.
+    pub(super) fn index_untrusted(mut file: Arc<File>) -> Result<Self, ImportError> {
+        file.rewind()?;
+        // Except in raw mode, the library reads extension entries, such as long names, into memory.
+        for (position, entry) in tar::Archive::new(&*file).entries_with_seek()?.raw(true).enumerate() {
+            let is_regular = entry.is_ok_and(|entry| entry.header().entry_type() == EntryType::Regular);
+            if !is_regular || position >= MAX_PEER_ENTRIES {
+                return Err(ImportError::Format("it has too many entries, or one that is no regular file".to_owned()));
+            }
+        }
+        let mut archive = Self::index(file)?;
+        // The conversion of Docker's format hashes a file as often as this document names it.
+        archive.entries.remove("manifest.json");
+        Ok(Self { json_budget: AtomicU64::new(MAX_PEER_JSON), ..archive })
     }
 
     /// Adds an entry to the index, unless the name is taken.
@@ -90,7 +113,12 @@ impl Archive {
     }
 
     pub(super) fn json<T: DeserializeOwned>(&self, name: &str) -> Result<T, ImportError> {
-        let reader = BufReader::new(self.open(name)?.take(MAX_DOCUMENT));
+        let document = self.open(name)?;
+        let spend = |left: u64| left.checked_sub(document.limit());
+        if self.json_budget.try_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_err() {
+            return Err(ImportError::Format("its indexes and manifests are too large".to_owned()));
+        }
+        let reader = BufReader::new(document.take(MAX_DOCUMENT));
         serde_json::from_reader(reader).map_err(|error| ImportError::Format(format!("{name}: {error}")))
     }
 
@@ -146,5 +174,25 @@ mod tests {
                 .and_then(|archive| archive.json::<serde_json::Value>("index.json"))
                 .is_ok()
         });
+    }
+
+    fn untrusted(names: &[&str], content: &str) -> Result<Archive, ImportError> {
+        let mut tar = tar::Builder::new(tempfile::tempfile()?);
+        for name in names {
+            let mut header = tar::Header::new_gnu();
+            header.set_size(content.len() as u64);
+            tar.append_data(&mut header, name, content.as_bytes())?;
+        }
+        Archive::index_untrusted(tar.into_inner()?.into())
+    }
+
+    #[test]
+    fn an_archive_from_a_peer_is_plain_and_bounded() {
+        assert!(untrusted(&["a"; MAX_PEER_ENTRIES], "").is_ok());
+        assert!(untrusted(&["a"; MAX_PEER_ENTRIES + 1], "").is_err());
+        assert!(untrusted(&[&"a".repeat(200)], "").is_err(), "a long name needs an extension entry");
+        assert!(!untrusted(&["./manifest.json"], "[]").unwrap().has("manifest.json"));
+        let archive = untrusted(&["a"], &format!("1{}", " ".repeat(MAX_PEER_JSON as usize / 2 - 1))).unwrap();
+        assert_eq!([(); 3].map(|()| archive.json::<u8>("a").is_ok()), [true, true, false]);
     }
 }

@@ -23,7 +23,7 @@ use super::{grants, trackers};
 use crate::images::archive::Archive;
 use crate::images::content::{self, blob_path};
 use crate::images::name::Reference;
-use crate::images::plan::Image;
+use crate::images::plan::{Image, plan};
 use crate::images::pull::Pulled;
 use crate::images::store::Store;
 use crate::images::{self, ImportError, catalog, shipped};
@@ -140,17 +140,20 @@ pub(super) async fn import(
 /// Finds the image with this digest in a peer's archive, and gives it `name` alone. Every blob is hashed here, because
 /// containerd does not check those that it has already, whereas the import reads the manifests from the archive.
 async fn verify(file: Arc<File>, name: String, digest: String) -> Result<(Archive, Image), ImportError> {
-    let (archive, plan) = images::read(file, name.clone()).await?;
-    let image = plan.images.into_iter().find(|image| image.target.digest == digest);
-    let mut image = image.ok_or_else(|| ImportError::Format(format!("it lacks {digest}")))?;
-    image.references = vec![Reference::parse(&name)?];
-    let hash = move || {
+    let work = move || {
+        let mut archive = Archive::index_untrusted(file)?;
+        let image = plan(&mut archive, &name)?.images.into_iter().find(|image| image.target.digest == digest);
+        let mut image = image.ok_or_else(|| ImportError::Format(format!("it lacks {digest}")))?;
+        image.references = vec![Reference::parse(&name)?];
+        // Manifests may name a blob any number of times.
+        let mut seen = BTreeSet::new();
+        image.content.blobs.retain(|blob| seen.insert(blob.digest.clone()));
         for blob in &image.content.blobs {
             content::verify(&mut archive.open(&blob_path(&blob.digest))?, &blob.digest)?;
         }
         Ok((archive, image))
     };
-    task::blocking(hash).await
+    task::blocking(work).await
 }
 
 /// Stores the image like a pulled one: it is not added to the catalog, and the kubelet may garbage-collect it.
