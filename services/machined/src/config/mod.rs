@@ -7,6 +7,7 @@
 //! - The *trial* configuration is a change that is in effect, but is undone unless it is confirmed.
 
 pub(crate) mod apply;
+pub(crate) mod eviction;
 pub(crate) mod initial_network;
 pub(crate) mod kernel_args;
 mod publisher;

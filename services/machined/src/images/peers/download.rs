@@ -6,6 +6,7 @@
 use std::fs::File;
 use std::io::Seek as _;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use daemon::backoff::Backoff;
@@ -19,6 +20,8 @@ use tonic::{Code, Status};
 
 use super::inventory::blob_key;
 use super::trackers;
+use crate::config::eviction::keep_free;
+use crate::host::blocking;
 use crate::identity::discovery;
 use crate::images::{self, ImportError, content};
 use crate::machine::Machine;
@@ -37,6 +40,28 @@ const BUSY_RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::f
 
 /// Bounds the temporary files, and the blocking threads that write and hash them.
 static DOWNLOADS: Semaphore = Semaphore::const_new(6);
+/// The bytes that all downloads in progress have received.
+static RECEIVED: AtomicU64 = AtomicU64::new(0);
+
+/// One download's part of a `total` of bytes, which it gives back when it is dropped.
+struct Claim<'a> {
+    total: &'a AtomicU64,
+    own: u64,
+}
+
+impl Claim<'_> {
+    /// Adds bytes to the claim, and returns the new total.
+    fn add(&mut self, bytes: u64) -> u64 {
+        self.own += bytes;
+        self.total.fetch_add(bytes, Ordering::Relaxed) + bytes
+    }
+}
+
+impl Drop for Claim<'_> {
+    fn drop(&mut self) {
+        self.total.fetch_sub(self.own, Ordering::Relaxed);
+    }
+}
 
 /// Lists the nodes from which a blob is worth downloading.
 pub(crate) async fn locate(machine: &Machine, repository: &str, digest: &str) -> Vec<ImagePeer> {
@@ -92,7 +117,10 @@ pub(super) async fn download<T, F: Future<Output = Result<T, ImportError>>>(
     while !holders.is_empty() {
         for holder in std::mem::take(&mut holders) {
             let _permit = timeout_at(deadline, DOWNLOADS.acquire()).await.map_err(|_| timed_out())?;
-            let attempt = async { verify(receive(machine, &holder, request).await?).await };
+            let attempt = async {
+                let mut claim = Claim { total: &RECEIVED, own: 0 };
+                verify(receive(machine, &holder, request, &mut claim).await?).await
+            };
             let error = match timeout_at(deadline, attempt).await.unwrap_or_else(|_| Err(timed_out())) {
                 Ok(verified) => return Ok(verified),
                 Err(error) => error,
@@ -105,11 +133,13 @@ pub(super) async fn download<T, F: Future<Output = Result<T, ImportError>>>(
                 // The holder has removed the image, which says nothing about its other ones.
                 ImportError::Transfer(status) if status.code() == Code::NotFound => {}
                 // This machine's own disk is at fault.
-                ImportError::Io(_) | ImportError::NoSpace(_) => {}
+                ImportError::Io(_) => {}
                 _ => machine.peers.avoid(Suspect::Holder(holder.name.clone()), AVOID_FOR),
             }
             tracing::info!("failed to get {}@{} from {}: {error}", request.repository, request.digest, holder.name);
-            if Instant::now() >= deadline || matches!(error, ImportError::Io(_) | ImportError::NoSpace(_)) {
+            // A holder may have lied about the size, but another attempt is worth it only if there is no registry.
+            let is_too_large = matches!(error, ImportError::NoSpace(_)) && !request.is_image;
+            if Instant::now() >= deadline || is_too_large || matches!(error, ImportError::Io(_)) {
                 return Err(error);
             }
             last_error = error;
@@ -122,8 +152,16 @@ pub(super) async fn download<T, F: Future<Output = Result<T, ImportError>>>(
 }
 
 /// Writes a holder's answer to a temporary file. The size is not known beforehand, so it is limited by the free space.
-async fn receive(machine: &Machine, holder: &ImagePeer, request: &PeerReadRequest) -> Result<Arc<File>, ImportError> {
-    let room = images::room_for_image(machine).await?;
+async fn receive(
+    machine: &Machine,
+    holder: &ImagePeer,
+    request: &PeerReadRequest,
+    claim: &mut Claim<'_>,
+) -> Result<Arc<File>, ImportError> {
+    let thresholds = machine.peers.config.borrow().as_ref().map(|config| keep_free(&config.machine.kubelet));
+    let disk = blocking::statvfs(machine.paths.at(images::SPOOL)).await?;
+    let [capacity, available] = [disk.blocks(), disk.blocks_available()].map(|blocks| blocks * disk.fragment_size());
+    let room = budget(capacity, available, thresholds.unwrap_or_default());
     let connecting = timeout(CONNECT_TIMEOUT, discovery::connect_as(&machine.paths, &holder.address, &holder.name));
     let connected = connecting.await.map_err(|_| timed_out())?;
     let mut client = connected.map_err(|error| failed(Status::unavailable(daemon::chain(&*error))))?;
@@ -133,14 +171,20 @@ async fn receive(machine: &Machine, holder: &ImagePeer, request: &PeerReadReques
         let data = next.map_err(|_| Status::deadline_exceeded("the peer has stopped sending"))??;
         Ok::<_, Status>(data.map(|data| (data.bytes, messages)))
     });
-    let mut size = 0;
+    let mut total = 0;
     let chunks = messages.map(|message| {
         let bytes = message?;
-        size += bytes.len() as u64;
-        if size > room { Err(Status::out_of_range("too large")) } else { Ok(bytes) }
+        total = claim.add(bytes.len() as u64);
+        if total > room { Err(Status::out_of_range("too large")) } else { Ok(bytes) }
     });
     let file = images::spool(machine, Box::pin(chunks)).await;
-    if size > room { Err(ImportError::NoSpace(size.saturating_mul(images::SPACE_FACTOR))) } else { file }
+    if total > room { Err(ImportError::NoSpace(total.saturating_mul(images::SPACE_FACTOR))) } else { file }
+}
+
+/// Returns the bytes that all downloads together may take without reaching the kubelet's eviction thresholds.
+fn budget(capacity: u64, available: u64, (percent, bytes): (u8, u64)) -> u64 {
+    let reserved = bytes.max(capacity / 100 * u64::from(percent));
+    available.saturating_sub(reserved) / images::SPACE_FACTOR
 }
 
 fn failed(status: Status) -> ImportError {
@@ -149,4 +193,21 @@ fn failed(status: Status) -> ImportError {
 
 fn timed_out() -> ImportError {
     failed(Status::deadline_exceeded("timed out"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_downloads_share_the_space_above_the_eviction_thresholds() {
+        for (available, thresholds, expected) in [(550, (15, 0), 100), (550, (15, 350), 50), (100, (15, 0), 0)] {
+            assert_eq!(budget(1000, available, thresholds), expected, "{available} {thresholds:?}");
+        }
+        let total = AtomicU64::new(0);
+        let [mut first, mut second] = [(); 2].map(|()| Claim { total: &total, own: 0 });
+        assert_eq!([first.add(5), second.add(3), first.add(1)], [5, 8, 9]);
+        drop(first);
+        assert_eq!(second.add(1), 4);
+    }
 }
