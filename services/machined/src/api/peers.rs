@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
-use futures_util::{StreamExt as _, TryStreamExt as _};
 use machine_api::v1::{
     PeerAnnounceResponse, PeerAnnouncement, PeerLocateRequest, PeerLocateResponse, PeerReadRequest, PeerResolveRequest,
     PeerResolveResponse, PeerTurnRequest, PeerTurnResponse, PeerVerifyRequest, PeerVerifyResponse,
@@ -17,9 +17,7 @@ use super::access::caller;
 use super::images::stopped;
 use super::{Api, DataStream};
 use crate::machine::Machine;
-
-/// The limit on the length of an image's name, which the tracker keeps in memory.
-const MAX_NAME: usize = 512;
+use crate::machine::tracker::Announcement;
 
 pub(super) type Confirmations = BoxStream<'static, Result<PeerAnnounceResponse, Status>>;
 
@@ -30,8 +28,11 @@ struct Session {
 }
 
 impl Session {
-    fn announce(&self, announcement: PeerAnnouncement) {
+    fn announce(&self, announcement: PeerAnnouncement) -> Result<(), Status> {
+        let invalid = || Status::invalid_argument("the address or the architecture is invalid");
+        let announcement = Announcement::new(announcement).ok_or_else(invalid)?;
         self.machine.peers.tracker.lock().announce(&self.node, announcement);
+        Ok(())
     }
 }
 
@@ -46,9 +47,9 @@ pub(super) fn announce(api: &Api, request: Request<Streaming<PeerAnnouncement>>)
     let node = caller(&request)?.common_name.clone();
     api.machine.peers.tracker.lock().connect(&node);
     let session = Session { machine: api.machine.clone(), node };
-    let confirmations = request.into_inner().map_ok(move |announcement| {
-        session.announce(announcement);
-        PeerAnnounceResponse { tracker: tracker.clone() }
+    let confirmations = request.into_inner().map(move |announcement| {
+        session.announce(announcement?)?;
+        Ok(PeerAnnounceResponse { tracker: tracker.clone() })
     });
     Ok(confirmations.take_until(stopped(&api.machine)).boxed())
 }
@@ -61,9 +62,7 @@ pub(super) fn turn(machine: &Machine, request: &Request<PeerTurnRequest>) -> Res
         tracker.finish_turn(node, image);
         return Ok(PeerTurnResponse { is_granted: false });
     }
-    // No registry accepts such a name. An error would make the node avoid this tracker, at the request of any pod.
-    let is_too_long = image.len() > MAX_NAME;
-    Ok(PeerTurnResponse { is_granted: is_too_long || tracker.ask_for_turn(node, image, Instant::now()) })
+    Ok(PeerTurnResponse { is_granted: tracker.ask_for_turn(node, image, Instant::now()) })
 }
 
 pub(super) fn locate(machine: &Machine, request: &Request<PeerLocateRequest>) -> Result<PeerLocateResponse, Status> {

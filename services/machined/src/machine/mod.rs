@@ -7,7 +7,7 @@ pub(crate) mod init;
 pub(crate) mod peers;
 pub(crate) mod reports;
 mod stages;
-mod tracker;
+pub(crate) mod tracker;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;

@@ -5,9 +5,10 @@
 //! ends lets several more begin. The registry thus sends the image once, and no holder serves the whole cluster.
 
 use std::collections::{BTreeSet, HashMap};
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use machine_api::v1::{ImagePeer, PeerAnnouncement, PeerResolveRequest, PeerResolveResponse};
+use machine_api::v1::{ImagePeer, PeerAnnouncement, PeerImage, PeerResolveRequest, PeerResolveResponse};
 use rand::seq::IteratorRandom as _;
 
 /// The number of holders that an answer names, which bounds the attempts for one blob.
@@ -16,12 +17,31 @@ const MAX_HOLDERS: usize = 5;
 const FAN_OUT: usize = 4;
 /// A turn ends if its node has not asked again for this long.
 const TURN_TIMEOUT: Duration = Duration::from_secs(3);
+/// How often the names for which no node asks any more are removed.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+
+// The limits on what one node can make the tracker keep or search. The excess is ignored, because pods choose the names
+// and the credentials, and an error would make their node avoid this tracker.
+const MAX_IMAGES: usize = 4096;
+const MAX_BLOBS: usize = 1 << 17;
+const MAX_TURNS: usize = 64;
+/// The number of grants of an image. Short-lived tokens would otherwise exceed the size limit of containerd's labels.
+pub(crate) const MAX_GRANTS: usize = 32;
+/// The number of grants in a request to resolve a name.
+const MAX_REQUEST_GRANTS: usize = 256;
+/// The length of an image's name. No registry accepts a longer one.
+const MAX_NAME: usize = 512;
+/// The length of a digest, a grant or an architecture.
+const MAX_WORD: usize = 160;
 
 #[derive(Debug, Default)]
 pub(crate) struct Tracker {
     nodes: HashMap<String, Node>,
     /// By the name of the image.
     pulls: HashMap<String, Pulls>,
+    /// For each node, the number of entries of `pulls` that it has created.
+    created: HashMap<String, usize>,
+    last_sweep: Option<Instant>,
 }
 
 #[derive(Debug, Default)]
@@ -34,6 +54,8 @@ struct Node {
 
 #[derive(Debug)]
 struct Pulls {
+    /// The node that asked first.
+    creator: String,
     /// The nodes that have a turn, each with the time at which it last asked.
     active: HashMap<String, Instant>,
     /// Failed pulls count too, or a registry that is down would fail the nodes one after the other.
@@ -50,6 +72,29 @@ pub(crate) enum ResolveError {
     Ambiguous,
 }
 
+/// An announcement that is within the limits, and whose blobs are sorted.
+#[derive(Debug)]
+pub(crate) struct Announcement(PeerAnnouncement);
+
+impl Announcement {
+    /// Drops whatever exceeds the limits. Returns `None` if the address or the architecture is invalid.
+    pub(crate) fn new(announcement: PeerAnnouncement) -> Option<Self> {
+        let PeerAnnouncement { address, architecture, mut blobs, images } = announcement;
+        if address.parse::<IpAddr>().is_err() || architecture.len() > MAX_WORD {
+            return None;
+        }
+        blobs.truncate(MAX_BLOBS);
+        blobs.shrink_to_fit();
+        blobs.sort_unstable();
+        let is_valid = |(name, image): &(String, PeerImage)| {
+            let are_words = image.grants.iter().chain([&image.digest]).all(|word| word.len() <= MAX_WORD);
+            name.len() <= MAX_NAME && image.grants.len() <= MAX_GRANTS && are_words
+        };
+        let images = images.into_iter().filter(is_valid).take(MAX_IMAGES).collect();
+        Some(Self(PeerAnnouncement { address, architecture, blobs, images }))
+    }
+}
+
 impl Tracker {
     pub(crate) fn connect(&mut self, node: &str) {
         self.nodes.entry(node.to_owned()).or_default().connections += 1;
@@ -63,8 +108,7 @@ impl Tracker {
         }
     }
 
-    pub(crate) fn announce(&mut self, node: &str, mut announcement: PeerAnnouncement) {
-        announcement.blobs.sort_unstable();
+    pub(crate) fn announce(&mut self, node: &str, Announcement(announcement): Announcement) {
         if let Some(entry) = self.nodes.get_mut(node) {
             entry.announcement = announcement;
         }
@@ -82,9 +126,13 @@ impl Tracker {
         request: &PeerResolveRequest,
     ) -> Result<PeerResolveResponse, ResolveError> {
         let PeerResolveRequest { image, grants, architecture } = request;
+        if image.len() > MAX_NAME {
+            return Err(ResolveError::NotFound);
+        }
         let images = Vec::from_iter(self.nodes.values().filter_map(|node| node.announcement.images.get(image)));
         let known: BTreeSet<&String> = images.iter().flat_map(|image| &image.grants).collect();
-        let grant = grants.iter().find(|grant| known.contains(grant)).ok_or(ResolveError::NotFound)?;
+        let grant =
+            grants.iter().take(MAX_REQUEST_GRANTS).find(|grant| known.contains(grant)).ok_or(ResolveError::NotFound)?;
         let digests: BTreeSet<&String> = images.iter().map(|image| &image.digest).collect();
         let [digest] = Vec::from_iter(digests)[..] else { return Err(ResolveError::Ambiguous) };
         let holders =
@@ -104,8 +152,25 @@ impl Tracker {
     /// Returns true if the node has a turn to pull the image. It must keep asking for as long as it pulls.
     pub(crate) fn ask_for_turn(&mut self, node: &str, image: &str, now: Instant) -> bool {
         let is_recent = |asked: Instant| now.saturating_duration_since(asked) < TURN_TIMEOUT;
-        self.pulls.retain(|_, pulls| is_recent(pulls.last_asked));
-        let new = || Pulls { active: HashMap::new(), finished: 0, last_asked: now };
+        if self.last_sweep.is_none_or(|last| now.saturating_duration_since(last) >= SWEEP_INTERVAL) {
+            self.last_sweep = Some(now);
+            for (_, pulls) in self.pulls.extract_if(|_, pulls| !is_recent(pulls.last_asked)) {
+                self.created.entry(pulls.creator).and_modify(|count| *count -= 1);
+            }
+            self.created.retain(|_, count| *count > 0);
+        }
+        // A pull beyond the limits begins at once, and is not tracked.
+        if image.len() > MAX_NAME {
+            return true;
+        }
+        if !self.pulls.contains_key(image) {
+            let created = self.created.entry(node.to_owned()).or_default();
+            if *created >= MAX_TURNS {
+                return true;
+            }
+            *created += 1;
+        }
+        let new = || Pulls { creator: node.to_owned(), active: HashMap::new(), finished: 0, last_asked: now };
         let pulls = self.pulls.entry(image.to_owned()).or_insert_with(new);
         pulls.last_asked = now;
         pulls.active.retain(|_, asked| is_recent(*asked));
@@ -127,17 +192,15 @@ impl Tracker {
 
 #[cfg(test)]
 mod tests {
-    use machine_api::v1::PeerImage;
-
     use super::*;
 
     /// Connects a node that has the blobs 9 and 1, and the image `web`.
     fn add(tracker: &mut Tracker, node: &str, architecture: &str, digest: &str, grant: &str) {
         let images = [("web".to_owned(), PeerImage { digest: digest.into(), grants: vec![grant.into()] })].into();
         tracker.connect(node);
-        let address = String::new();
-        tracker
-            .announce(node, PeerAnnouncement { address, architecture: architecture.into(), blobs: vec![9, 1], images });
+        let (address, architecture) = ("192.0.2.1".to_owned(), architecture.to_owned());
+        let announcement = PeerAnnouncement { address, architecture, blobs: vec![9, 1], images };
+        tracker.announce(node, Announcement::new(announcement).unwrap());
     }
 
     #[test]
@@ -207,5 +270,34 @@ mod tests {
             assert_eq!(tracker.ask_for_turn(node, image, now), is_granted, "{node} at {second}");
         }
         assert_eq!(tracker.pulls.len(), 1);
+    }
+
+    #[test]
+    fn an_announcement_is_cut_to_the_limits() {
+        let kept = |address: &str, count: usize, name: usize, grants: usize, word: usize| {
+            let image = PeerImage { digest: "d".into(), grants: vec!["g".repeat(word); grants] };
+            let images = (0..count).map(|number| (format!("{number:0name$}"), image.clone())).collect();
+            let blobs = vec![0; MAX_BLOBS + 1];
+            let announcement = PeerAnnouncement { address: address.into(), images, blobs, ..Default::default() };
+            let Announcement(kept) = Announcement::new(announcement)?;
+            assert_eq!(kept.blobs.len(), MAX_BLOBS);
+            Some(kept.images.len())
+        };
+        assert_eq!(kept("fd00::1", 1, MAX_NAME, MAX_GRANTS, MAX_WORD), Some(1));
+        assert_eq!(kept("example.com", 1, 1, 1, 1), None);
+        assert_eq!(kept("192.0.2.1", MAX_IMAGES + 1, 1, 1, 1), Some(MAX_IMAGES));
+        assert_eq!(kept("192.0.2.1", 1, MAX_NAME + 1, 1, 1), Some(0));
+        assert_eq!(kept("192.0.2.1", 1, 1, MAX_GRANTS + 1, 1), Some(0));
+        assert_eq!(kept("192.0.2.1", 1, 1, 1, MAX_WORD + 1), Some(0));
+    }
+
+    #[test]
+    fn a_node_has_a_limited_number_of_tracked_turns() {
+        let (mut tracker, start) = (Tracker::default(), Instant::now());
+        assert!((0..2 * MAX_TURNS).all(|image| tracker.ask_for_turn("a", &image.to_string(), start)));
+        assert!(tracker.ask_for_turn("b", "web", start));
+        assert_eq!(tracker.pulls.len(), MAX_TURNS + 1);
+        assert!(tracker.ask_for_turn("a", "db", start + TURN_TIMEOUT));
+        assert_eq!((tracker.pulls.len(), tracker.created.len()), (1, 1));
     }
 }

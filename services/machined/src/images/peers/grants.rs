@@ -16,10 +16,9 @@ use prost_types::FieldMask;
 use tonic::Status;
 
 use crate::machine::Machine;
+use crate::machine::tracker::MAX_GRANTS;
 
 const LABEL: &str = "corten.dev/grants";
-/// The number of grants that an image keeps. Short-lived tokens would otherwise exceed the size limit of a label.
-const MAX_GRANTS: usize = 32;
 /// Makes each guess at a password expensive for a node that asks the tracker.
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(100_000).unwrap();
 
