@@ -31,6 +31,12 @@ use crate::machine::peers::Suspect;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout for each further message of a holder.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// The bytes per second that a holder must send on average, after a start of [`STALL_TIMEOUT`].
+const MIN_RATE: u64 = 256 << 10;
+/// The time for one holder, so that it cannot use up the time for a whole image.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(600);
+/// For how long holders that are busy are asked again.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(15);
 /// The time for all attempts at a blob. containerd cancels a pull that has received nothing for five minutes.
 const BLOB_TIMEOUT: Duration = Duration::from_secs(240);
 /// For how long a holder or a blob is skipped after a failure.
@@ -112,6 +118,8 @@ pub(super) async fn download<T, F: Future<Output = Result<T, ImportError>>>(
 ) -> Result<T, ImportError> {
     let deadline = Instant::now() + limit;
     let mut backoff = BUSY_RETRY;
+    // The time spent on waiting for busy holders.
+    let mut waited = Duration::ZERO;
     let mut last_error = failed(Status::not_found("no other node holds it"));
     holders.shuffle(&mut rand::rng());
     while !holders.is_empty() {
@@ -121,20 +129,20 @@ pub(super) async fn download<T, F: Future<Output = Result<T, ImportError>>>(
                 let mut claim = Claim { total: &RECEIVED, own: 0 };
                 verify(receive(machine, &holder, request, &mut claim).await?).await
             };
-            let error = match timeout_at(deadline, attempt).await.unwrap_or_else(|_| Err(timed_out())) {
+            let started = Instant::now();
+            let outcome = timeout_at(deadline.min(started + ATTEMPT_TIMEOUT), attempt).await;
+            let error = match outcome.unwrap_or_else(|_| Err(timed_out())) {
                 Ok(verified) => return Ok(verified),
                 Err(error) => error,
             };
-            match &error {
-                ImportError::Transfer(status) if status.code() == Code::ResourceExhausted => {
+            match judge(&error, waited + started.elapsed()) {
+                Verdict::AskAgain => {
+                    waited += started.elapsed();
                     holders.push(holder);
                     continue;
                 }
-                // The holder has removed the image, which says nothing about its other ones.
-                ImportError::Transfer(status) if status.code() == Code::NotFound => {}
-                // This machine's own disk is at fault.
-                ImportError::Io(_) => {}
-                _ => machine.peers.avoid(Suspect::Holder(holder.name.clone()), AVOID_FOR),
+                Verdict::Blameless => {}
+                Verdict::Avoid => machine.peers.avoid(Suspect::Holder(holder.name.clone()), AVOID_FOR),
             }
             tracing::info!("failed to get {}@{} from {}: {error}", request.repository, request.digest, holder.name);
             // A holder may have lied about the size, but another attempt is worth it only if there is no registry.
@@ -145,10 +153,39 @@ pub(super) async fn download<T, F: Future<Output = Result<T, ImportError>>>(
             last_error = error;
         }
         if !holders.is_empty() {
-            timeout_at(deadline, sleep(backoff.next_delay())).await.map_err(|_| timed_out())?;
+            let delay = backoff.next_delay();
+            waited += delay;
+            timeout_at(deadline, sleep(delay)).await.map_err(|_| timed_out())?;
         }
     }
     Err(last_error)
+}
+
+/// What a failed attempt means for its holder.
+#[derive(Debug, PartialEq, Eq)]
+enum Verdict {
+    AskAgain,
+    Blameless,
+    Avoid,
+}
+
+/// Judges a failed attempt. `waited` is the time that the download has lost to busy holders, including this attempt.
+fn judge(error: &ImportError, waited: Duration) -> Verdict {
+    match error {
+        ImportError::Transfer(status) if status.code() == Code::ResourceExhausted && waited < BUSY_TIMEOUT => {
+            Verdict::AskAgain
+        }
+        // The holder has removed the image, which says nothing about its other ones.
+        ImportError::Transfer(status) if status.code() == Code::NotFound => Verdict::Blameless,
+        // This machine's own disk is at fault.
+        ImportError::Io(_) => Verdict::Blameless,
+        _ => Verdict::Avoid,
+    }
+}
+
+/// Returns the timeout for the next message of a holder that has sent `size` bytes in the time `elapsed`.
+fn message_timeout(size: u64, elapsed: Duration) -> Duration {
+    (STALL_TIMEOUT + Duration::from_secs(size / MIN_RATE)).saturating_sub(elapsed).min(STALL_TIMEOUT)
 }
 
 /// Writes a holder's answer to a temporary file. The size is not known beforehand, so it is limited by the free space.
@@ -166,10 +203,17 @@ async fn receive(
     let connected = connecting.await.map_err(|_| timed_out())?;
     let mut client = connected.map_err(|error| failed(Status::unavailable(daemon::chain(&*error))))?;
     let response = timeout(STALL_TIMEOUT, client.peer_read(request.clone())).await.map_err(|_| timed_out())?;
-    let messages = stream::try_unfold(response.map_err(failed)?.into_inner(), |mut messages| async move {
-        let next = timeout(STALL_TIMEOUT, messages.message()).await;
-        let data = next.map_err(|_| Status::deadline_exceeded("the peer has stopped sending"))??;
-        Ok::<_, Status>(data.map(|data| (data.bytes, messages)))
+    let started = Instant::now();
+    let messages = stream::try_unfold((response.map_err(failed)?.into_inner(), 0), |(mut messages, size)| async move {
+        let too_slow = || Status::deadline_exceeded("the peer has stopped sending, or is too slow");
+        let limit = message_timeout(size, started.elapsed());
+        // A timeout of zero would still accept a message that is ready.
+        if limit.is_zero() {
+            return Err(too_slow());
+        }
+        let data = timeout(limit, messages.message()).await.map_err(|_| too_slow())??;
+        let size = size + data.as_ref().map_or(0, |data| data.bytes.len() as u64);
+        Ok(data.map(|data| (data.bytes, (messages, size))))
     });
     let mut total = 0;
     let chunks = messages.map(|message| {
@@ -209,5 +253,26 @@ mod tests {
         assert_eq!([first.add(5), second.add(3), first.add(1)], [5, 8, 9]);
         drop(first);
         assert_eq!(second.add(1), 4);
+    }
+
+    #[test]
+    fn a_holder_must_keep_up_the_minimum_rate() {
+        for (size, elapsed, expected) in
+            [(0, 0, 5), (100, 4, 1), (100, 6, 0), (60 * MIN_RATE, 10, 5), (60 * MIN_RATE, 63, 2)]
+        {
+            assert_eq!(message_timeout(size, Duration::from_secs(elapsed)).as_secs(), expected, "{size} {elapsed}");
+        }
+    }
+
+    #[test]
+    fn a_holder_that_stays_busy_or_sends_too_much_is_avoided() {
+        for (error, waited, expected) in [
+            (failed(Status::resource_exhausted("")), 14, Verdict::AskAgain),
+            (failed(Status::resource_exhausted("")), 15, Verdict::Avoid),
+            (failed(Status::not_found("")), 15, Verdict::Blameless),
+            (ImportError::NoSpace(1), 0, Verdict::Avoid),
+        ] {
+            assert_eq!(judge(&error, Duration::from_secs(waited)), expected, "{error}");
+        }
     }
 }
