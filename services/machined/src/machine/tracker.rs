@@ -17,6 +17,8 @@ const MAX_HOLDERS: usize = 5;
 const FAN_OUT: usize = 4;
 /// A turn ends if its node has not asked again for this long.
 const TURN_TIMEOUT: Duration = Duration::from_secs(3);
+/// One more node may pull after each such interval, so that a node that never finishes cannot hold up the others.
+const EXTRA_TURN_INTERVAL: Duration = Duration::from_secs(300);
 /// How often the names for which no node asks any more are removed.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -60,6 +62,7 @@ struct Pulls {
     active: HashMap<String, Instant>,
     /// Failed pulls count too, or a registry that is down would fail the nodes one after the other.
     finished: usize,
+    first_asked: Instant,
     last_asked: Instant,
 }
 
@@ -170,11 +173,19 @@ impl Tracker {
             }
             *created += 1;
         }
-        let new = || Pulls { creator: node.to_owned(), active: HashMap::new(), finished: 0, last_asked: now };
+        let new = || Pulls {
+            creator: node.to_owned(),
+            active: HashMap::new(),
+            finished: 0,
+            first_asked: now,
+            last_asked: now,
+        };
         let pulls = self.pulls.entry(image.to_owned()).or_insert_with(new);
         pulls.last_asked = now;
         pulls.active.retain(|_, asked| is_recent(*asked));
-        let is_granted = pulls.active.contains_key(node) || pulls.active.len() < (FAN_OUT * pulls.finished).max(1);
+        let extra = now.saturating_duration_since(pulls.first_asked).as_secs() / EXTRA_TURN_INTERVAL.as_secs();
+        let turns = (FAN_OUT * pulls.finished).max(1) + extra as usize;
+        let is_granted = pulls.active.contains_key(node) || pulls.active.len() < turns;
         if is_granted {
             pulls.active.insert(node.to_owned(), now);
         }
@@ -299,5 +310,15 @@ mod tests {
         assert_eq!(tracker.pulls.len(), MAX_TURNS + 1);
         assert!(tracker.ask_for_turn("a", "db", start + TURN_TIMEOUT));
         assert_eq!((tracker.pulls.len(), tracker.created.len()), (1, 1));
+    }
+
+    #[test]
+    fn a_slow_pull_lets_one_more_node_begin_every_five_minutes() {
+        let (mut tracker, start) = (Tracker::default(), Instant::now());
+        for second in 0..700 {
+            let now = start + Duration::from_secs(second);
+            let pulling = ["a", "b", "c", "d"].into_iter().filter(|node| tracker.ask_for_turn(node, "web", now));
+            assert_eq!(pulling.count() as u64, 1 + second / 300, "at {second}");
+        }
     }
 }

@@ -15,8 +15,8 @@ use crate::machine::Machine;
 
 /// How often a node asks for its turn, and then renews it. The calls also show each side that the other is alive.
 const TURN_INTERVAL: Duration = Duration::from_millis(500);
-/// The longest wait for a turn, which bounds the harm of a node that never finishes its pull.
-const TURN_TIMEOUT: Duration = Duration::from_secs(300);
+/// The longest wait for a turn, after which all waiting nodes begin. The tracker lets single nodes begin earlier.
+const TURN_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// Pulls the image that all `attempts` name. With `is_registry_optional`, peers may supply the image while the registry
 /// is down.
