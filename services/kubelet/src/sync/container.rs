@@ -149,7 +149,7 @@ fn mounts(
                 return Err(ContainerConfigError::ImageSubPathUnsupported { name: mount.name.clone(), sub, runtime });
             }
             Source::Image(id) => v1::Mount {
-                image: Some(v1::ImageSpec { image: id.clone(), ..Default::default() }),
+                image: Some(volume_image(pod, &mount.name, id)),
                 image_sub_path: sub,
                 readonly: true,
                 ..one_mount(pod, mount)
@@ -239,6 +239,13 @@ fn file_mount(container_path: &str, host: &Path) -> v1::Mount {
     }
 }
 
+/// Describes the image of a volume. CRI-O needs its name as well as its ID, to look up the policy for its signature.
+fn volume_image(pod: &Pod, name: &str, id: &str) -> v1::ImageSpec {
+    let source = pod.spec.volumes.iter().find(|volume| volume.name == name).and_then(|volume| volume.image.as_ref());
+    let user_specified_image = source.map(|source| source.reference.clone()).unwrap_or_default();
+    v1::ImageSpec { image: id.to_owned(), user_specified_image, ..Default::default() }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -319,6 +326,13 @@ mod tests {
         assert!(build(json!({"name": "c", "volumeMounts": expr})).unwrap_err().to_string().contains("NOPE"));
         let expr = json!([{"name": "e", "mountPath": "/e", "subPathExpr": "$(EMPTY)"}]);
         assert!(build(json!({"name": "c", "volumeMounts": expr})).unwrap_err().to_string().contains("EMPTY"));
+    }
+
+    #[test]
+    fn the_image_of_a_volume_has_its_name() {
+        let volumes = json!([{"name": "i", "image": {"reference": "a.io/b:1"}}]);
+        let pod: Pod = serde_json::from_value(json!({"spec": {"volumes": volumes}})).unwrap();
+        assert_eq!(volume_image(&pod, "i", "sha256:2").user_specified_image, "a.io/b:1");
     }
 
     #[test]
