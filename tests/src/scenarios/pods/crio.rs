@@ -58,11 +58,14 @@ impl Worker<'_> {
         on_control_plane(&["images", "import", &test_web.display().to_string(), &saved(SAVED)?])?;
         self.wait_for_images(&[("registry.k8s.io/pause:3.10.1", Some(true)), (TEST_WEB, Some(true))])?;
         self.wait_for_images(&[(SAVED, Some(true)), (NOT_KEPT, None)])?;
+        // CRI-O removes no image that a container has, so the pod comes last.
+        on_control_plane(&["images", "remove", SAVED])?;
+        self.wait_for_images(&[(SAVED, None)])?;
+        on_control_plane(&["images", "import", &saved(SAVED)?])?;
+        self.wait_for_images(&[(SAVED, Some(true))])?;
         self.start("saved", SAVED, "Never")?;
         refused(self.cortenctl(&["images", "remove", SAVED]), "in use")?;
-        context.kubectl("delete pod saved")?;
-        on_control_plane(&["images", "remove", SAVED])?;
-        self.wait_for_images(&[(SAVED, None)])
+        context.kubectl("delete pod saved").map(drop)
     }
 
     fn registries(&self) -> Result<()> {
