@@ -210,7 +210,10 @@ fn restart_all(context: &Context) -> Result<()> {
             gate["restartCount"] == 1 && other["state"]["waiting"]["reason"] == "RestartingAllContainers",
             "{status}"
         );
-        ensure!(other["lastState"]["terminated"]["exitCode"] == 137 && status["phase"] == "Running", "{status}");
+        // CRI-O sends SIGTERM even without a grace period, so the container may exit before it is killed.
+        let code = &other["lastState"]["terminated"]["exitCode"];
+        let is_stopped = *code == 137 || (*code == 0 && context.artifacts.crio_layer.is_some());
+        ensure!(is_stopped && status["phase"] == "Running", "{status}");
         Ok(())
     })?;
     context.cortenctl(&["services", "restart", "kubelet"])?;
