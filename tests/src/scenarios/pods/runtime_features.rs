@@ -108,7 +108,8 @@ fn image_sub_path(context: &Context) -> Result<()> {
         contains(&context.kubectl("exec part -- /test-web cat /part/word")?, "inside")?;
     }
     context.kubectl("delete pod part --timeout=60s")?;
-    context.cortenctl(&["images", "remove", IMAGE]).map(drop)
+    // A pod without a grace period leaves the API before its container is gone, and until then CRI-O keeps the image.
+    context.eventually("the image's removal", || context.cortenctl(&["images", "remove", IMAGE]).map(drop)).map(drop)
 }
 
 /// A step of `layer_mounts`: handlers of the configuration and of a layer come to a running machine.
