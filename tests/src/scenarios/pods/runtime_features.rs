@@ -1,7 +1,7 @@
 //! What depends on the container runtime: user namespaces, image volumes, strict groups and further handlers.
 
 use anyhow::{Result, ensure};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::context::Context;
 use crate::scenarios::boot::layers::{self, Site};
@@ -30,7 +30,7 @@ spec:
   volumes:
   - {name: words, configMap: {name: words, defaultMode: 0400}}
   - {name: scratch, emptyDir: {}}
-  - {name: image, image: {reference: "registry.k8s.io/pause:3.10.1", pullPolicy: Never}}
+  - {name: image, SOURCE}
   initContainers:
   - name: first
     image: corten.local/test-web:v1
@@ -42,6 +42,8 @@ spec:
     args: [sleep]
     volumeMounts: [{name: words, mountPath: /words}, {name: scratch, mountPath: /scratch}, {name: image, mountPath: /image}]
 "#;
+/// The usual `SOURCE` of [`APART`].
+const PAUSE_IMAGE: &str = r#"image: {reference: "registry.k8s.io/pause:3.10.1", pullPolicy: Never}"#;
 const WITH_SUB_PATH: &str = r#"
 apiVersion: v1
 kind: Pod
@@ -68,7 +70,9 @@ spec:
 /// A step of `pod_environment`.
 pub(super) fn in_pods(context: &Context) -> Result<()> {
     let pods = ["apart-1", "apart-2"];
-    context.apply(&[WORDS.to_owned(), APART.replace("NAME", pods[0]), APART.replace("NAME", pods[1])].join("---"))?;
+    let is_crio = context.artifacts.crio_layer.is_some();
+    let apart = APART.replace("SOURCE", if is_crio { "emptyDir: {}" } else { PAUSE_IMAGE });
+    context.apply(&[WORDS.to_owned(), apart.replace("NAME", pods[0]), apart.replace("NAME", pods[1])].join("---"))?;
     context.kubectl("wait --for=condition=Ready pod -l app=runtime --timeout=120s")?;
     let mut owners = Vec::new();
     for pod in pods {
@@ -79,14 +83,42 @@ pub(super) fn in_pods(context: &Context) -> Result<()> {
         owners.push(numbers[1]);
         // These are readable only by their owner: root in the pod, an unprivileged user on the node.
         contains(&run("cat /words/text /scratch/note")?, "hellomine")?;
-        contains(&run("stat /image/pause")?, "/image/pause 755")?;
-        refused(run("write /image/new text"), "Read-only file system")?;
+        if !is_crio {
+            has_image_volume(context, pod)?;
+        }
     }
     owners.sort_unstable();
     ensure!(owners == [65_536, 131_072], "root of the pods is {owners:?} on the node");
+    if is_crio {
+        image_volumes_on_crio(context)?;
+    }
     image_sub_path(context)?;
     run_under(context, &["runc"])?;
     context.kubectl("delete pod,configmap -l app=runtime --timeout=60s").map(drop)
+}
+
+fn has_image_volume(context: &Context, pod: &str) -> Result<()> {
+    let run = |words: &str| context.kubectl(&format!("exec {pod} -c c -- /test-web {words}"));
+    contains(&run("stat /image/pause")?, "/image/pause 755")?;
+    refused(run("write /image/new text"), "Read-only file system")
+}
+
+/// CRI-O leaves the mount of an image volume to the OCI runtime, as an overlay of directories that only the node's root
+/// may enter. So the mount fails in a user namespace.
+fn image_volumes_on_crio(context: &Context) -> Result<()> {
+    let apart = APART.replace("SOURCE", PAUSE_IMAGE);
+    let with_host_users = apart.replace("hostUsers: false", "hostUsers: true");
+    context.apply(&[with_host_users.replace("NAME", "host-users"), apart.replace("NAME", "own-users")].join("---"))?;
+    context.kubectl("wait --for=condition=Ready pod/host-users --timeout=120s")?;
+    has_image_volume(context, "host-users")?;
+    let mut state = Value::Null;
+    context.eventually("an attempt to create the container", || {
+        state = context.get("pod own-users")?["status"]["initContainerStatuses"][0]["state"].clone();
+        ensure!(state["waiting"]["reason"] == "CreateContainerError" || state["terminated"].is_object(), "{state}");
+        Ok(())
+    })?;
+    contains(&state.to_string(), "Permission denied")?;
+    context.kubectl("delete pod host-users own-users --timeout=60s").map(drop)
 }
 
 /// A container gets only the named directory of an image volume, or else does not start.
