@@ -18,6 +18,8 @@ use crate::scenarios::config::apply::{contains, refused};
 use crate::support::docker_save;
 
 const TEST_WEB: &str = "corten.local/test-web:v1";
+/// The image of the pod `lasting`. The registries serve [`TEST_WEB`] under another name, and once a pod has pulled
+/// that, the kubelet demands a pull for the other names of the same image ID too (KEP-2535).
 const SAVED: &str = "localhost:5000/saved:1";
 const NOT_KEPT: &str = "corten.local/not-kept:1";
 const CRIO_STORAGE: &str = "lib/crio/storage";
@@ -96,7 +98,7 @@ impl Worker<'_> {
     fn restart(&self) -> Result<()> {
         println!("  a pod outlasts a stop of CRI-O");
         let context = self.context;
-        self.start("lasting", TEST_WEB, "Never")?;
+        self.start("lasting", SAVED, "Never")?;
         let identity = || context.kubectl("get pod lasting -o jsonpath={.status.podIP}{..containerID}");
         let before = identity()?;
         self.cortenctl(&["services", "stop", "crio"])?;
@@ -110,7 +112,8 @@ impl Worker<'_> {
     fn power_cut(&self) -> Result<()> {
         println!("  pulled images outlast a shutdown, and only imported ones a power cut");
         self.reboot()?;
-        self.wait_for_images(&[("team.test/web:latest", Some(false))])?;
+        // This is another name of `TEST_WEB`, and CRI-O pins an image with all its names.
+        self.wait_for_images(&[("team.test/web:latest", Some(true))])?;
         self.context.driver().power_off(&self.context.cluster, self.node)?;
         self.power_on()?;
         self.wait_for_images(&[("team.test/web:latest", None), (TEST_WEB, Some(true))])
@@ -196,7 +199,7 @@ impl Worker<'_> {
     /// Returns once the pod `lasting` runs.
     fn power_on(&self) -> Result<()> {
         self.context.driver().power_on(&self.context.cluster, self.node, &self.context.artifacts)?;
-        self.start("lasting", TEST_WEB, "Never")?;
+        self.start("lasting", SAVED, "Never")?;
         self.wait_for_exec()
     }
 }
