@@ -7,13 +7,12 @@ use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Error, Result};
+use anyhow::{Error, Result, ensure};
 use apimachinery::{config_file, patch};
 use serde_json::{Value, json};
 
 use crate::artifacts::Artifacts;
 use crate::cluster::{Cluster, DriverName, write_secret};
-use crate::drivers::namespace::{BRIDGE_ADDRESS, segment};
 use crate::kubectl::output;
 
 const LAYER: &str = "cri-o.layer";
@@ -25,8 +24,15 @@ pub(crate) fn is_installed(cluster: &Cluster) -> bool {
     cluster.folder.join(MANIFEST).exists()
 }
 
-/// Serves `layer`, and adds it to the configurations of the nodes. The cluster's network must exist.
+/// Refuses the namespace driver. CRI-O starts no privileged or Guaranteed pod on a host that withholds a capability.
+pub(crate) fn check_driver(driver: DriverName) -> Result<()> {
+    ensure!(driver == DriverName::Qemu, "--cri-o needs --driver qemu");
+    Ok(())
+}
+
+/// Serves `layer`, and adds it to the configurations of the nodes.
 pub(crate) fn install(cluster: &Cluster, artifacts: &Artifacts, layer: &Path) -> Result<()> {
+    check_driver(cluster.driver)?;
     if is_installed(cluster) {
         return Ok(());
     }
@@ -47,13 +53,8 @@ pub(crate) fn install(cluster: &Cluster, artifacts: &Artifacts, layer: &Path) ->
 
 /// Starts the web server, and returns its URL.
 fn serve(cluster: &Cluster) -> Result<String> {
-    let (listener, host) = match cluster.driver {
-        DriverName::Qemu => (TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?, QEMU_HOST),
-        DriverName::Namespace => {
-            (linux::netns::run_in(&segment(cluster), || TcpListener::bind((BRIDGE_ADDRESS, 0)))??, BRIDGE_ADDRESS)
-        }
-    };
-    let url = format!("http://{host}:{}", listener.local_addr()?.port());
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+    let url = format!("http://{QEMU_HOST}:{}", listener.local_addr()?.port());
     let folder = cluster.folder.clone();
     std::thread::spawn(move || {
         for client in listener.incoming().flatten() {

@@ -63,7 +63,7 @@ pub struct Up {
     /// Give each node of the namespace driver an XFS of this size as /var, instead of a directory of this host.
     #[arg(long, value_name = "GIB", value_parser = clap::value_parser!(u64).range(1..=16384))]
     xfs_data: Option<u64>,
-    /// Run the pods with CRI-O, from the unpacked bundle that has bin/crio in this directory.
+    /// Run the pods with CRI-O, from the unpacked bundle that has bin/crio in this directory. Needs QEMU.
     #[arg(long = "cri-o", value_name = "DIRECTORY", conflicts_with = "maintenance")]
     crio: Option<PathBuf>,
 }
@@ -73,6 +73,9 @@ impl Up {
     pub fn run(&self) -> Result<()> {
         // Validate before the build, which takes minutes.
         self.validate()?;
+        if self.crio.is_some() {
+            crio::check_driver(self.driver)?;
+        }
         let _starting = cluster::lock_start(&self.name)?;
         let lock = cluster::lock(&self.name)?;
         let folder = cluster::folder(&self.name);

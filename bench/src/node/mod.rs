@@ -44,10 +44,6 @@ pub struct Options {
     /// Also compare with upstream's kubelet, runc and the bridge plugin; needs micromamba.
     #[arg(long)]
     upstream: bool,
-    /// Run this build with CRI-O, from the unpacked bundle that has bin/crio in this directory. The others keep
-    /// containerd.
-    #[arg(long = "cri-o", value_name = "DIRECTORY")]
-    crio: Option<PathBuf>,
 }
 
 /// A kind of node that is measured.
@@ -59,9 +55,8 @@ struct Subject {
 }
 
 pub fn run(runtime: &Runtime, options: &Options) -> Result<()> {
-    let artifacts = program::image(&Hardware::default())?;
-    let peers = peers(&artifacts, options)?;
-    let ours = Subject { name: "this build", artifacts: artifacts.with_crio(options.crio.as_deref())?, boot };
+    let ours = Subject { name: "this build", artifacts: program::image(&Hardware::default())?, boot };
+    let peers = peers(&ours.artifacts, options)?;
     let our_costs = measure(runtime, &ours, options)?;
     // A peer that fails must not cost the results of the others.
     let mut failed = Vec::new();

@@ -23,9 +23,8 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 const SETTLING_TIME: Duration = Duration::from_secs(3);
 /// The sandboxes are polled in the file system, because asking the runtime would add to the CPU time that is measured.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// containerd has a directory in the first for each sandbox, and CRI-O in the second.
-const SANDBOXES: [&str; 2] =
-    ["var/lib/containerd/io.containerd.grpc.v1.cri/sandboxes", "var/lib/crio/storage/overlay-containers"];
+/// containerd has a directory here for each sandbox.
+const SANDBOXES: &str = "var/lib/containerd/io.containerd.grpc.v1.cri/sandboxes";
 
 /// The results of one node. CPU time is that of the whole node, per minute in the idle phases. Memory is what the node
 /// has at the end of a phase beyond that of `empty`. Except in `empty`, both are divided by the number of pods.
@@ -45,7 +44,7 @@ pub async fn measure(kubeconfig: &Path, name: &str, root: &Path, count: u8, wind
     let params = InformerParams { label_selector: SELECTOR.into(), ..InformerParams::default() };
     let informer = Informer::start(client.clone(), PODS, params);
     timeout(TIMEOUT, informer.synced()).await.context("listing the pods")?;
-    let pods = Pods { client, informer, node: name.to_owned(), root: root.to_owned() };
+    let pods = Pods { client, informer, node: name.to_owned(), sandboxes: root.join(SANDBOXES) };
     let mut meter = Meter::new(root)?;
     // The first pod pays for one-time work, such as unpacking the image.
     pods.start("warm-up", 1, &Value::Null).await?;
@@ -109,7 +108,7 @@ struct Pods {
     client: Client,
     informer: Informer,
     node: String,
-    root: PathBuf,
+    sandboxes: PathBuf,
 }
 
 impl Pods {
@@ -141,7 +140,7 @@ impl Pods {
         let began = Instant::now();
         let delete = async {
             self.client.delete_collection(PODS, NAMESPACE, SELECTOR, &DeleteParams::default()).await?;
-            while self.informer.count() > 0 || self.has_sandboxes() {
+            while self.informer.count() > 0 || fs::read_dir(&self.sandboxes).context(SANDBOXES)?.next().is_some() {
                 sleep(POLL_INTERVAL).await;
             }
             anyhow::Ok(())
@@ -151,11 +150,6 @@ impl Pods {
         println!("deleted after {:.1} s", began.elapsed().as_secs_f64());
         sleep(SETTLING_TIME).await;
         Ok(())
-    }
-
-    fn has_sandboxes(&self) -> bool {
-        let mut entries = SANDBOXES.iter().flat_map(|path| fs::read_dir(self.root.join(path))).flatten().flatten();
-        entries.any(|entry| entry.path().is_dir())
     }
 
     fn pod(&self, name: &str, probe: &Value) -> Value {

@@ -26,7 +26,8 @@ pub struct Options {
     /// Published CustomResourceDefinitions for the check `corpus` or the scenario `gateway`.
     #[arg(long, global = true, value_name = "DIRECTORY")]
     pub crds: Option<PathBuf>,
-    /// Run the pods of the scenarios with CRI-O, from the unpacked bundle that has bin/crio in this directory.
+    /// Run the pods of the scenarios with CRI-O, from the unpacked bundle that has bin/crio in this directory. Needs
+    /// QEMU.
     #[arg(long = "cri-o", global = true, value_name = "DIRECTORY")]
     pub crio: Option<PathBuf>,
     /// Run the scenarios with the containerd whose release archive and .sha256sum file are in this directory.

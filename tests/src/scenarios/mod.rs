@@ -235,22 +235,12 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario { needs_cluster: false, ..namespace_only("cri_twin", "an image has one kubelet", pods::cri_twin::run) },
     Scenario { needs_cluster: false, ..namespace_only("docker", "an image has no Docker Engine", pods::docker::run) },
-    Scenario {
-        needs_cluster: false,
-        ..namespace_only(
-            "pull_secrets",
-            "its registries listen on the bridge of the namespaces",
-            pods::pull_secrets::run,
-        )
-    },
+    Scenario { needs_cluster: false, ..everywhere("pull_secrets", pods::pull_secrets::run) },
     Scenario {
         needs_cluster: false,
         ..namespace_only("image_peers", "its registries listen on the bridge of the namespaces", pods::image_peers::run)
     },
-    Scenario {
-        needs_cluster: false,
-        ..namespace_only("crio", "its registries listen on the bridge of the namespaces", pods::crio::run)
-    },
+    own_machine("crio", "CRI-O needs a kernel of its own", pods::crio::run),
     namespace_only("settings", "its servers listen on the bridge of the namespaces", config::settings::run),
     Scenario {
         needs_cluster: false,

@@ -5,11 +5,10 @@ pub(super) mod registries;
 use anyhow::{Context as _, Result, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use qemu::drivers::namespace::BRIDGE_ADDRESS;
 use serde_json::{Value, json};
 
 use crate::context::Context;
-use crate::support::plugin;
+use crate::support::inspector::{self, with_inspector};
 use Secret::{Config, DockerHub, Legacy, Login, Right, Wrong};
 use registries::{HOSTS, Registries};
 
@@ -62,8 +61,7 @@ pub fn run(context: &Context) -> Result<()> {
         let registries = Registries::start(context)?;
         context.patch_configs(&settings(&registries))?;
         context.boot_again()?;
-        let file = format!("/proc/{}/root/var/lib/kubelet/config.json", plugin::init_process(context)?);
-        std::fs::write(file, registries.login.replace("private.test", "file.test"))?;
+        write_login_of_node(context, &registries.login.replace("private.test", "file.test"))?;
         let refused = REFUSED.iter().map(|(name, _, secrets)| (*name, "private.test/", *secrets));
         let mut pods = Vec::new();
         for (name, registry, secrets) in PULLED.iter().copied().chain(refused) {
@@ -79,6 +77,15 @@ pub fn run(context: &Context) -> Result<()> {
         context.eventually("the default service account", || context.apply(&list).map(drop))?;
         context.eventually("the pulls", || check(context)).map(drop)
     })
+}
+
+fn write_login_of_node(context: &Context, login: &str) -> Result<()> {
+    context.prepare()?;
+    context
+        .eventually("the ServiceAccount", || context.kubectl("get serviceaccount default -n kube-system").map(drop))?;
+    with_inspector(context, || inspector::run(context, &["write", "/var/lib/kubelet/config.json", login]).map(drop))?;
+    // The registries have the same image, whose layer must be pulled too.
+    context.cortenctl(&["images", "remove", "corten.local/test-web:v1"]).map(drop)
 }
 
 /// Conformance: `[sig-node] ImageVolume should succeed with pod and pull policy of Always`.
@@ -107,7 +114,7 @@ fn settings(registries: &Registries) -> Value {
     });
     json!({"machine": {
         "registries": {"config": config, "mirrors": mirrors},
-        "network": {"extraHostEntries": [{"ip": BRIDGE_ADDRESS, "aliases": HOSTS}]},
+        "network": {"extraHostEntries": [{"ip": registries.address, "aliases": HOSTS}]},
     }})
 }
 

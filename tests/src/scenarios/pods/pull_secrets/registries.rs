@@ -1,7 +1,8 @@
-//! Debian's docker-registry on the cluster's bridge, behind passwords from htpasswd or behind a token service.
+//! Debian's docker-registry behind passwords from htpasswd or behind a token service. It listens on the cluster's
+//! bridge, or on this host's loopback for a machine in QEMU.
 
 use std::fs;
-use std::net::{TcpListener, TcpStream};
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
@@ -15,12 +16,14 @@ use hyper_util::rt::TokioIo;
 use image::Tool;
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
 use pki::{Ca, IssueRequest, Usage};
+use qemu::DriverName;
 use qemu::drivers::namespace::{self, BRIDGE_ADDRESS};
 use qemu::kubectl::output;
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
 use crate::context::Context;
+use crate::scenarios::boot::upgrade::server::HOST;
 
 pub const HOSTS: [&str; 5] = ["private.test", "machine.test", "stale.test", "file.test", "registry-1.docker.io"];
 /// The ports of the registry with passwords, of the one with tokens, and of its token service.
@@ -31,6 +34,8 @@ const TOKENS: u16 = 5001;
 /// The running servers, which have the test image as `team/web` for `user` with the password `right`.
 pub struct Registries {
     pub ca: Ca,
+    /// The address at which the nodes reach them.
+    pub address: Ipv4Addr,
     /// The file that `skopeo login` has written for `private.test`.
     pub login: String,
     servers: Vec<Child>,
@@ -41,20 +46,24 @@ impl Registries {
     pub fn start(context: &Context) -> Result<Registries> {
         image::ensure_tools(&[Tool::new("skopeo", "skopeo"), Tool::new("htpasswd", "apache2-utils")])?;
         let program = crate::support::packages::debian("docker-registry")?.join("usr/bin/docker-registry");
+        let is_qemu = context.cluster.driver == DriverName::Qemu;
         let mut all = Registries {
             ca: Ca::generate("registries")?,
+            address: if is_qemu { HOST } else { BRIDGE_ADDRESS },
             login: String::new(),
             servers: Vec::new(),
             runtime: Runtime::new()?,
         };
-        linux::netns::run_in(&namespace::segment(&context.cluster), || {
-            all.serve(context, &program)?;
-            all.push(context)
-        })??;
+        let mut start = |local| all.serve(context, &program, local).and_then(|()| all.push(context, local));
+        if is_qemu {
+            start(Ipv4Addr::LOCALHOST)?;
+        } else {
+            linux::netns::run_in(&namespace::segment(&context.cluster), || start(BRIDGE_ADDRESS))??;
+        }
         Ok(all)
     }
 
-    fn serve(&mut self, context: &Context, program: &Path) -> Result<()> {
+    fn serve(&mut self, context: &Context, program: &Path, local: Ipv4Addr) -> Result<()> {
         let folder = &context.cluster.folder;
         let file = |name: &str, text: &str| -> Result<PathBuf> {
             fs::write(folder.join(name), text)?;
@@ -72,30 +81,30 @@ impl Registries {
         let users = output(Command::new("htpasswd").args(["-nbB", "user", "right"]))?;
         let basic = json!({"htpasswd": {"realm": "test", "path": file("htpasswd", &users)?}});
         let bearer = json!({"token": {
-            "realm": format!("http://{BRIDGE_ADDRESS}:{TOKENS}/"), "service": "registry", "issuer": "test",
+            "realm": format!("http://{}:{TOKENS}/", self.address), "service": "registry", "issuer": "test",
             "rootcertbundle": file("registry-ca.crt", self.ca.cert_pem())?,
         }});
         let token = token(&own.cert_pem, &own.key_pem)?;
-        self.runtime.spawn(serve_tokens(TcpListener::bind((BRIDGE_ADDRESS, TOKENS))?, token));
+        self.runtime.spawn(serve_tokens(TcpListener::bind((local, TOKENS))?, token));
         for (port, auth) in [(BASIC, basic), (BEARER, bearer)] {
             let config = json!({
-                "version": "0.1", "auth": auth, "http": {"addr": format!("{BRIDGE_ADDRESS}:{port}"), "tls": tls},
+                "version": "0.1", "auth": auth, "http": {"addr": format!("{local}:{port}"), "tls": tls},
                 "storage": {"filesystem": {"rootdirectory": folder.join("registry")}},
             });
             let config = file(&format!("registry-{port}.json"), &config.to_string())?;
             let mut command = Command::new(program);
             self.servers.push(command.arg("serve").arg(config).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?);
-            context.eventually("the registry", || Ok(TcpStream::connect((BRIDGE_ADDRESS, port)).map(drop)?))?;
+            context.eventually("the registry", || Ok(TcpStream::connect((local, port)).map(drop)?))?;
         }
         Ok(())
     }
 
-    fn push(&mut self, context: &Context) -> Result<()> {
+    fn push(&mut self, context: &Context, local: Ipv4Addr) -> Result<()> {
         let file = context.cluster.folder.join("auth.json");
         let skopeo = |args: &[&str]| {
             output(Command::new("skopeo").env("REGISTRY_AUTH_FILE", &file).env("NO_PROXY", "*").args(args))
         };
-        let host = BRIDGE_ADDRESS.to_string();
+        let host = local.to_string();
         skopeo(&["login", "--tls-verify=false", "--username=user", "--password=right", &host])?;
         let archive = format!("oci-archive:{}", context.artifacts.image.test_web.display());
         skopeo(&[
