@@ -52,9 +52,10 @@ pub fn content() -> Result<BTreeSet<String>, String> {
     all.extend(mounts.lines().filter_map(|line| line.split(' ').nth(4)).map(|target| format!("mount {target}")));
     for folder in STATE {
         let path = Path::new(ROOT).join(folder);
-        // crun keeps its compiled seccomp profiles beside the containers.
-        let entries = fs::read_dir(&path).into_iter().flatten().flatten().filter(|e| e.file_name() != ".cache");
-        all.extend(entries.map(|e| format!("state {folder}/{}", e.file_name().to_string_lossy())));
+        let entries = fs::read_dir(&path).into_iter().flatten().flatten();
+        let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
+        // crun keeps hidden directories of its own beside those of the containers.
+        all.extend(names.filter(|name| !name.starts_with('.')).map(|name| format!("state {folder}/{name}")));
     }
     all.extend(names("/sys/class/net")?.into_iter().map(|name| format!("interface {name}")));
     groups(&Path::new(ROOT).join("sys/fs/cgroup"), &mut all);

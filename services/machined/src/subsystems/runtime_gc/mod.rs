@@ -34,8 +34,6 @@ use plan::{Lease, Process};
 const BUNDLES: &str = "/run/containerd/io.containerd.runtime.v2.task";
 /// The state directories of crun and runc, one per container. The shim gives both the same place.
 const RUNC_STATES: &str = "/run/containerd/runc";
-/// The directory among those states in which crun keeps the seccomp profiles that it has compiled.
-const CRUN_CACHE: &str = ".cache";
 /// Directory of the shims' sockets.
 const SOCKETS: &str = "/run/containerd/s";
 /// The kernel's list of open Unix sockets and their paths (proc(5)).
@@ -269,7 +267,8 @@ fn collect_runc_states(paths: &Paths) {
 fn remove_runc_states(states: &Path, bundles: &Path) {
     for entry in std::fs::read_dir(states).into_iter().flatten().flatten() {
         let may_have_bundle = bundles.join(entry.file_name()).try_exists().unwrap_or(true);
-        if may_have_bundle || entry.file_name() == CRUN_CACHE {
+        // crun keeps its compiled seccomp profiles there too, and the empty directory with which it masks paths.
+        if may_have_bundle || entry.file_name().as_encoded_bytes().starts_with(b".") {
             continue;
         }
         let path = entry.path();
@@ -305,14 +304,14 @@ mod tests {
     fn removes_only_runc_states_without_a_bundle() {
         let dir = tempfile::tempdir().unwrap();
         let [states, bundles] = ["states", "bundles"].map(|name| dir.path().join(name));
-        for container in ["running", "orphaned", ".cache"] {
+        for container in ["running", "orphaned", ".cache", ".empty-directory"] {
             std::fs::create_dir_all(states.join(container)).unwrap();
             std::fs::write(states.join(container).join("state.json"), "{}").unwrap();
         }
         std::fs::create_dir_all(bundles.join("running")).unwrap();
         super::remove_runc_states(&states, &bundles);
         assert!(states.join("running/state.json").exists() && !states.join("orphaned").exists());
-        assert!(states.join(".cache").exists());
+        assert!(states.join(".cache").exists() && states.join(".empty-directory").exists());
     }
 
     #[test]
