@@ -136,7 +136,7 @@ impl Archive {
                 None => break,
             }
         }
-        Err(ImportError::Format(format!("{name} is missing")))
+        Err(ImportError::Missing(name.to_owned()))
     }
 }
 

@@ -70,6 +70,8 @@ pub(crate) enum ImportError {
     NoSpace(u64),
     #[error("not an image archive: {0}")]
     Format(String),
+    #[error("not an image archive: {0} is missing")]
+    Missing(String),
     #[error("the data does not have the digest {0}")]
     Corrupt(String),
     #[error("{0:?} is not a name that a pod can use")]
@@ -95,7 +97,9 @@ impl ImportError {
 impl From<ImportError> for Status {
     fn from(error: ImportError) -> Self {
         let code = match &error {
-            ImportError::Format(_) | ImportError::Name(_) | ImportError::CannotRun(_) => Code::InvalidArgument,
+            ImportError::Format(_) | ImportError::Missing(_) | ImportError::Name(_) | ImportError::CannotRun(_) => {
+                Code::InvalidArgument
+            }
             ImportError::NotFound(_) => Code::NotFound,
             ImportError::Shipped(_) => Code::FailedPrecondition,
             ImportError::Transfer(status) => status.code(),

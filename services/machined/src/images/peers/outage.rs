@@ -153,7 +153,15 @@ async fn verify(file: Arc<File>, name: String, digest: String) -> Result<(Archiv
         }
         Ok((archive, image))
     };
-    task::blocking(work).await
+    task::blocking(work).await.map_err(explain_missing_layer)
+}
+
+/// containerd does not download a layer that it has already unpacked, even if the new image has it in another
+/// compression. So an honest holder can lack a blob, and must not be avoided for that.
+fn explain_missing_layer(error: ImportError) -> ImportError {
+    let ImportError::Missing(path) = error else { return error };
+    let text = format!("the node with the image lacks {path}, probably a layer that it had from another image");
+    ImportError::Transfer(Box::new(tonic::Status::not_found(text)))
 }
 
 /// Stores the image like a pulled one: it is not added to the catalog, and the kubelet may garbage-collect it.
@@ -259,5 +267,12 @@ mod tests {
         ] {
             assert_eq!(needs_storing("id", present, is_reserved).ok(), expected, "{present:?} {is_reserved}");
         }
+    }
+
+    #[test]
+    fn a_missing_layer_is_not_the_fault_of_its_holder() {
+        let error = explain_missing_layer(ImportError::Missing("blobs/sha256/0f".to_owned()));
+        assert!(matches!(&error, ImportError::Transfer(status) if status.code() == tonic::Code::NotFound), "{error}");
+        assert!(matches!(explain_missing_layer(ImportError::Format(String::new())), ImportError::Format(_)));
     }
 }

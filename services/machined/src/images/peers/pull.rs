@@ -87,9 +87,11 @@ async fn obtain(
     // containerd resolves a digest at the local registry first, and reports that 404 in place of most later errors.
     let is_masked = error.code() == Code::NotFound && reference.digest.is_some();
     let explained = |note: &str| Status::new(error.code(), format!("{}; {note}", error.message()));
-    if (is_registry_optional || is_masked) && outage::is_down(machine, config, reference).await {
+    if outage::is_down(machine, config, reference).await {
         if !is_registry_optional {
-            return Err(explained("the registry is down"));
+            return Err(explained(
+                "the registry is down, and only pods with the policy IfNotPresent can do without it",
+            ));
         }
         let imported = outage::import(machine, reference, attempts).await;
         return imported.map_err(|reason| explained(&format!("the registry is down, and {reason}")));

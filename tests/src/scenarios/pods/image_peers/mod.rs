@@ -109,7 +109,7 @@ fn outage(context: &Context, open: &Image, moved: &Image, secret: &Image) -> Res
     println!("  a pod moves while the registry is down, unless its policy is Always");
     Pod::new(context, third, &open.by_tag).always().is_refused("connection refused")?;
     Pod::new(context, third, &open.by_tag).runs()?;
-    Pod::new(context, third, &open.by_digest).always().is_refused("the registry is down")?;
+    Pod::new(context, third, &open.by_digest).always().is_refused("the policy IfNotPresent")?;
     Pod::new(context, fourth, &open.by_digest).runs()?;
     let images = context.cortenctl_on(third, &["images", "list"])?;
     let line = images.lines().find(|line| line.contains(&open.by_tag)).unwrap_or_default();
