@@ -21,6 +21,7 @@ use qemu::drivers::namespace::{self, BRIDGE_ADDRESS};
 use qemu::kubectl::output;
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
+use tokio_rustls::TlsAcceptor;
 
 use crate::context::Context;
 use crate::scenarios::boot::upgrade::server::HOST;
@@ -76,16 +77,21 @@ impl Registries {
             valid_for_days: 1,
             ..IssueRequest::default()
         })?;
-        let tls =
-            json!({"certificate": file("registry.crt", &own.cert_pem)?, "key": file("registry.key", &own.key_pem)?});
+        let (certificate, key) = (file("registry.crt", &own.cert_pem)?, file("registry.key", &own.key_pem)?);
+        let tls = json!({"certificate": certificate, "key": key});
         let users = output(Command::new("htpasswd").args(["-nbB", "user", "right"]))?;
         let basic = json!({"htpasswd": {"realm": "test", "path": file("htpasswd", &users)?}});
         let bearer = json!({"token": {
-            "realm": format!("http://{}:{TOKENS}/", self.address), "service": "registry", "issuer": "test",
+            "realm": format!("https://{}:{TOKENS}/", HOSTS[0]), "service": "registry", "issuer": "test",
             "rootcertbundle": file("registry-ca.crt", self.ca.cert_pem())?,
         }});
         let token = token(&own.cert_pem, &own.key_pem)?;
-        self.runtime.spawn(serve_tokens(TcpListener::bind((local, TOKENS))?, token));
+        // containerd 2.3 refuses a token service without TLS for a registry with it.
+        let token_tls = {
+            let _runtime = self.runtime.enter();
+            daemon::tls::server_config(&certificate, &key, None, daemon::tls::ClientAuth::None, &[])?
+        };
+        self.runtime.spawn(serve_tokens(TcpListener::bind((local, TOKENS))?, token_tls.into(), token));
         for (port, auth) in [(BASIC, basic), (BEARER, bearer)] {
             let config = json!({
                 "version": "0.1", "auth": auth, "http": {"addr": format!("{local}:{port}"), "tls": tls},
@@ -139,14 +145,17 @@ fn token(certificate: &str, key: &str) -> Result<Value> {
 }
 
 /// Answers OAuth requests with the right password or refresh token.
-async fn serve_tokens(listener: TcpListener, token: Value) -> Result<()> {
+async fn serve_tokens(listener: TcpListener, tls: TlsAcceptor, token: Value) -> Result<()> {
     listener.set_nonblocking(true)?;
     let listener = tokio::net::TcpListener::from_std(listener)?;
     loop {
         let token = Bytes::from(token.to_string());
         let service = service_fn(move |request| grant(request, token.clone()));
-        let stream = TokioIo::new(listener.accept().await?.0);
-        tokio::spawn(hyper::server::conn::http1::Builder::new().serve_connection(stream, service));
+        let handshake = tls.accept(listener.accept().await?.0);
+        tokio::spawn(async move {
+            let stream = TokioIo::new(handshake.await?);
+            anyhow::Ok(hyper::server::conn::http1::Builder::new().serve_connection(stream, service).await?)
+        });
     }
 }
 
