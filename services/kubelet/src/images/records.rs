@@ -113,6 +113,11 @@ impl PullRecords {
         if has_record { Ok(()) } else { self.save(PulledRecord { image_ref: id, ..PulledRecord::default() }) }
     }
 
+    /// Returns true if the policy opens the image to all pods when an administrator has put it on the node.
+    pub fn is_open_if_preloaded(&self, image: &str) -> bool {
+        !self.policy.requires_verification(image, false)
+    }
+
     /// Checks whether a pod with these secrets may use the image without contacting the registry.
     pub fn may_use(&self, image: &str, id: &str, secrets: &[Secret]) -> bool {
         let pulls = self.pulls.lock();

@@ -129,9 +129,11 @@ pub async fn ensure(
     let found = shared.cri.image(image).await.map_err(|e| uninspected(e.into()))?;
     let credentials = credentials(shared, target.pod, image);
     let secrets: Vec<Secret> = credentials.iter().filter_map(|c| c.secret.clone()).collect();
+    // Only imported and shipped images are pinned. They remain preloaded if a pod pulls the same image by some name.
+    let is_imported = found.as_ref().is_some_and(|found| found.pinned) && records.is_open_if_preloaded(image);
     if let Some(found) = &found
         && policy != "Always"
-        && may_use(shared, image, found.id.clone(), secrets).await
+        && (is_imported || may_use(shared, image, found.id.clone(), secrets).await)
     {
         let text = format!("Container image {image:?} already present on machine and can be accessed by the pod");
         target.event(shared, false, "Pulled", text);

@@ -17,6 +17,7 @@ mod docker;
 mod export;
 mod name;
 pub(crate) mod peers;
+mod pins;
 mod plan;
 mod platform;
 mod pull;
@@ -122,7 +123,7 @@ pub(crate) enum Origin {
 /// Imports the images of the operating system, and then replicates those that were imported on the `peers`.
 pub(crate) async fn run(machine: Arc<Machine>, peers: impl Fn() -> BTreeSet<String>) {
     shipped::import_shipped(&machine).await;
-    replication::follow(&machine, peers).await;
+    tokio::join!(replication::follow(&machine, peers), pins::follow(&machine));
 }
 
 /// Returns the size of the largest image for which the disk has space.

@@ -35,7 +35,7 @@ const CHUNK: usize = 1024 * 1024;
 const FOUND_WITHIN: Duration = Duration::from_secs(60);
 
 /// The key and value of the label that keeps the kubelet from garbage-collecting an image.
-const PINNED: (&str, &str) = ("io.cri-containerd.pinned", "pinned");
+pub(super) const PINNED: (&str, &str) = ("io.cri-containerd.pinned", "pinned");
 
 /// The label with a lease's expiry time, after which containerd deletes the lease of an interrupted import.
 const EXPIRES: &str = "containerd.io/gc.expire";

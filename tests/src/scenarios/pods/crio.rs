@@ -166,8 +166,6 @@ impl Machine<'_> {
         Ok(())
     }
 
-    /// This comes last. Once a pod has pulled an image, the kubelet demands a pull for the other names of the same
-    /// image too (KEP-2535), and no registry has [`TEST_WEB`].
     fn short_name(&self) -> Result<()> {
         println!("  an image of Docker Hub through its second mirror");
         self.start("short-name", "team/web", "Always")

@@ -8,6 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 use crate::context::Context;
+use crate::support::docker_save;
 use crate::support::inspector::{self, with_inspector};
 use Secret::{Config, DockerHub, Legacy, Login, Right, Wrong};
 use registries::{HOSTS, Registries};
@@ -75,8 +76,34 @@ pub fn run(context: &Context) -> Result<()> {
         pods.push(with_image_volume());
         let list = json!({"apiVersion": "v1", "kind": "List", "items": pods}).to_string();
         context.eventually("the default service account", || context.apply(&list).map(drop))?;
-        context.eventually("the pulls", || check(context)).map(drop)
+        context.eventually("the pulls", || check(context))?;
+        imports_outlast_pulls(context)
     })
+}
+
+/// An imported image stays usable and pinned, whether a pod pulls the same image or the same name.
+fn imports_outlast_pulls(context: &Context) -> Result<()> {
+    const NAME: &str = "machine.test/team/web:latest";
+    let run = |name: &str, image: &str, policy: &str| {
+        context
+            .kubectl(&format!("run {name} --image={image} --image-pull-policy={policy} --restart=Never -- exit 0"))?;
+        context.kubectl(&format!("wait --for=jsonpath={{.status.phase}}=Succeeded pod/{name} --timeout=120s"))
+    };
+    context.prepare()?;
+    run("same-image", "corten.local/test-web:v1", "Never")?;
+
+    let archive = context.cluster.folder.join("saved.tar");
+    docker_save::convert(&context.artifacts.image.test_web, NAME, &archive)?;
+    context.cortenctl(&["images", "import", &archive.to_string_lossy()])?;
+    let listed = || anyhow::Ok(serde_json::from_str::<Vec<Value>>(&context.cortenctl(&["images", "-o", "json"])?)?);
+    let imported = listed()?.into_iter().find(|row| row["image"] == NAME).context("the import is not listed")?;
+    run("same-name", NAME, "Always")?;
+    let is_pinned = || {
+        let rows = listed()?;
+        ensure!(rows.iter().any(|row| row["id"] == imported["id"] && row["pinned"] == "yes"), "{rows:?}");
+        Ok(())
+    };
+    context.eventually("the pin of the imported image", is_pinned).map(drop)
 }
 
 fn write_login_of_node(context: &Context, login: &str) -> Result<()> {
