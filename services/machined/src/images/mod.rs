@@ -14,6 +14,7 @@ mod catalog;
 mod content;
 pub(crate) mod crio;
 mod docker;
+mod events;
 mod export;
 mod name;
 pub(crate) mod peers;

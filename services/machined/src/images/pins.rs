@@ -6,39 +6,20 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use cri_api::containerd::services::events::v1::SubscribeRequest;
-use cri_api::containerd::services::events::v1::events_client::EventsClient;
 use cri_api::containerd::services::images::v1::images_client::ImagesClient;
 use cri_api::containerd::services::images::v1::{Image, ListImagesRequest, UpdateImageRequest};
 use cri_api::in_namespace;
-use daemon::backoff::Backoff;
 use machine_api::v1::CatalogEntry;
 use prost_types::FieldMask;
 use tonic::Status;
 
+use super::events;
 use super::store::PINNED;
 use crate::machine::Machine;
 
 /// Corrects the pins at the start, and whenever containerd's images change.
 pub(super) async fn follow(machine: &Machine) {
-    let mut backoff = Backoff::default();
-    loop {
-        let mut events = EventsClient::new(cri_api::connect_unix(machine.paths.containerd()));
-        let following = async {
-            let request = SubscribeRequest { filters: vec![r#"topic~="^/images/""#.to_owned()] };
-            // containerd answers this call only with the first event.
-            let mut stream = events.subscribe(in_namespace(request)).await?.into_inner();
-            while stream.message().await?.is_some() {
-                correct(machine).await?;
-                backoff.reset();
-            }
-            Ok(())
-        };
-        if let Err(status) = tokio::try_join!(following, correct(machine)) {
-            tracing::debug!("following the pins of images: {}", status.message());
-        }
-        tokio::time::sleep(backoff.next_delay()).await;
-    }
+    events::on_each_change(machine, "correcting the pins of images", || correct(machine)).await;
 }
 
 async fn correct(machine: &Machine) -> Result<(), Status> {

@@ -78,7 +78,7 @@ impl Machine<'_> {
         self.wait_for_images(&[(SAVED, None)])
     }
 
-    /// Reports the figure that `cargo benchmark node` gives for containerd. Emulation does not change it.
+    /// Reports the figure that `cargo benchmark node` gives for containerd.
     fn memory(&self) -> Result<()> {
         let before = self.anonymous_bytes()?;
         let mut pods = Vec::from_iter((0..CROWD).map(|number| pod(&format!("crowd-{number}"), TEST_WEB, "Never")));

@@ -9,42 +9,22 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use cri_api::containerd::services::content::v1::content_client::ContentClient;
-use cri_api::containerd::services::events::v1::SubscribeRequest;
-use cri_api::containerd::services::events::v1::events_client::EventsClient;
 use cri_api::containerd::services::images::v1::ListImagesRequest;
 use cri_api::containerd::services::images::v1::images_client::ImagesClient;
 use cri_api::in_namespace;
-use daemon::backoff::Backoff;
 use machine_api::v1::{PeerAnnouncement, PeerImage};
 use sha2::{Digest as _, Sha256};
 use tonic::{Code, Status};
 
 use super::grants;
-use crate::images::export;
 use crate::images::name::Reference;
+use crate::images::{events, export};
 use crate::machine::Machine;
 use crate::machine::peers::{HeldImage, Inventory};
 
 /// Refreshes the inventory whenever containerd's images change, for example through garbage collection.
 pub(super) async fn follow(machine: &Machine) {
-    let mut backoff = Backoff::default();
-    loop {
-        let mut events = EventsClient::new(cri_api::connect_unix(machine.paths.containerd()));
-        let following = async {
-            let request = SubscribeRequest { filters: vec![r#"topic~="^/images/""#.to_owned()] };
-            // containerd answers this call only with the first event.
-            let mut stream = events.subscribe(in_namespace(request)).await?.into_inner();
-            while stream.message().await?.is_some() {
-                refresh(machine).await?;
-                backoff.reset();
-            }
-            Ok(())
-        };
-        if let Err(status) = tokio::try_join!(following, refresh(machine)) {
-            tracing::debug!("following containerd's images: {}", status.message());
-        }
-        tokio::time::sleep(backoff.next_delay()).await;
-    }
+    events::on_each_change(machine, "listing the images for peers", || refresh(machine)).await;
 }
 
 pub(super) async fn refresh(machine: &Machine) -> Result<(), Status> {
