@@ -183,12 +183,14 @@ fn cut_off_at_boot(node: &Context) -> Result<()> {
 fn staged(node: &Context) -> Result<()> {
     patch(node, "machine: {network: {nameservers: [192.0.2.53]}}", &["--mode=try"])?;
     node.cortenctl(&["apply-config", "--confirm"])?;
-    let mut before = settled_processes(node)?;
+    // kube-proxy restarts when the Node's address changes, and the step before has changed it twice.
+    node.eventually("the Node's former address", || {
+        let addresses = node.kubectl("get nodes --request-timeout=5s -o jsonpath={.items[0].status.addresses}")?;
+        contains(&addresses, &node.node().address.to_string())
+    })?;
+    let before = settled_processes(node)?;
     contains(&patch(node, &max_pods(99), &["--mode=staged"])?, "stored for the next boot")?;
-    let mut after = processes(node)?;
-    // kube-proxy restarts when it sees the Node's address change, which the previous step may still cause.
-    before.remove("kube-proxy");
-    after.remove("kube-proxy");
+    let after = processes(node)?;
     ensure!(after == before, "a staged change has turned {before:?} into {after:?}");
     ensure!(!node.cortenctl(&["get", "config"])?.contains("maxPods: 99"), "a staged change is in effect");
     refused(patch(node, "machine: {certSANs: [other]}", &[]), "changes are staged")?;
