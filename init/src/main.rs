@@ -7,6 +7,7 @@
 #![allow(clippy::disallowed_methods, reason = "PID 1 has no async runtime")]
 
 mod boot;
+mod bounded;
 mod cmdline;
 mod cni;
 mod console;
@@ -28,6 +29,7 @@ mod spawn;
 mod step;
 mod supervisor;
 mod trial;
+mod unmount;
 
 use console::Console;
 use control::Control;

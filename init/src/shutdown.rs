@@ -2,8 +2,9 @@
 //! powers off or reboots.
 
 use crate::boot::BootState;
+use crate::bounded::{self, STALL_TIMEOUT};
 use crate::disks::Storage;
-use crate::{now_ms, signals};
+use crate::{now_ms, signals, unmount};
 use linux::{filesystem, loopdev, mount, swap};
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -42,8 +43,8 @@ pub fn finish(power_action: PowerAction, state: &mut BootState) -> ! {
         thaw_volumes(state);
         kill_processes(state);
     }
-    nix::unistd::sync();
     if state.cmdline.in_namespace {
+        nix::unistd::sync();
         if power_action == PowerAction::Reset
             && let Err(error) = std::fs::write(init_api::RESET, "")
         {
@@ -54,7 +55,7 @@ pub fn finish(power_action: PowerAction, state: &mut BootState) -> ! {
     }
     disable_swap_file(state);
     detach_loop_devices(state);
-    unmount_all(state);
+    unmount::all(&mut state.console);
     if power_action == PowerAction::Reset
         && let Storage::Mounted(volumes) = &state.storage
         && let Err(error) = volumes.erase()
@@ -74,11 +75,9 @@ pub fn finish(power_action: PowerAction, state: &mut BootState) -> ! {
 /// A process that writes to a frozen file system cannot be killed, and the file system keeps its loop device even after
 /// it is unmounted.
 fn thaw_volumes(state: &mut BootState) {
-    for entry in mount::mounted().unwrap_or_default().iter().filter(|entry| is_volume(&entry.source, &entry.target)) {
-        if let Err(error) = filesystem::thaw(&entry.target) {
-            state.console.line(&error.to_string());
-        }
-    }
+    let mounted = mount::mounted().unwrap_or_default().into_iter();
+    let volumes = mounted.filter(|entry| is_volume(&entry.source, &entry.target)).map(|entry| entry.target);
+    bounded::for_each(volumes.collect(), filesystem::thaw, STALL_TIMEOUT, &mut state.console);
 }
 
 /// Under the namespace driver, /var itself may be a part of the host's file system.
@@ -99,11 +98,8 @@ fn disable_swap_file(state: &mut BootState) {
 /// A loop device keeps the disk of its file busy. One without a mount, as that of a block volume, is detached at once,
 /// and the others when they are unmounted. Not for the namespace driver, where the list has the host's devices too.
 fn detach_loop_devices(state: &mut BootState) {
-    for (device, _) in loopdev::attached() {
-        if let Err(error) = loopdev::detach(&device) {
-            state.console.line(&error.to_string());
-        }
-    }
+    let devices = loopdev::attached().into_iter().map(|(device, _)| device);
+    bounded::for_each(devices.collect(), loopdev::detach, STALL_TIMEOUT, &mut state.console);
 }
 
 fn kill_processes(state: &mut BootState) {
@@ -137,20 +133,6 @@ fn wait_for_all(deadline: u64) -> bool {
         let _ = poll(&mut [PollFd::new(signals.as_fd(), PollFlags::POLLIN)], timeout);
         signals.take();
     }
-}
-
-/// Unmounts the data disk and the mounts that keep it busy, newest first, to leave its journal clean. The container
-/// root file systems under /run have their layers on it.
-fn unmount_all(state: &mut BootState) {
-    let mounted = mount::mounted().unwrap_or_default();
-    let is_data = |path: &Path| path.starts_with("/var") || (path.starts_with("/run") && path != Path::new("/run"));
-    for entry in mounted.iter().rev().filter(|m| is_data(&m.target)) {
-        if let Err(error) = mount::unmount(&entry.target, false) {
-            state.console.line(&error.to_string());
-            let _ = mount::remount_read_only(&entry.target);
-        }
-    }
-    nix::unistd::sync();
 }
 
 #[cfg(test)]

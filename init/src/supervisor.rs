@@ -11,6 +11,9 @@ pub const INITIAL_BACKOFF_MS: u64 = 1_000;
 pub const MAX_BACKOFF_MS: u64 = 30_000;
 /// Uptime after which a service's back-off is reset.
 pub const HEALTHY_AFTER_MS: u64 = 60_000;
+/// How long a shutdown waits for a service after SIGKILL. A process that is blocked on a network volume whose server is
+/// gone cannot exit.
+pub const KILL_TIMEOUT_MS: u64 = 10_000;
 
 /// An input of the state machine. Services are identified by their row in the table.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,18 +57,10 @@ pub enum Action {
 enum State {
     Waiting,
     Starting,
-    Running {
-        pid: i32,
-        since: u64,
-    },
-    /// `kill_at` is `None` once SIGKILL is sent.
-    Stopping {
-        pid: i32,
-        kill_at: Option<u64>,
-    },
-    Backoff {
-        until: u64,
-    },
+    Running { pid: i32, since: u64 },
+    Stopping { pid: i32, kill_at: u64 },
+    Killed { pid: i32, since: u64 },
+    Backoff { until: u64 },
     Failed(String),
 }
 
@@ -133,6 +128,7 @@ impl Supervisor {
             Event::NotStarted { row, reason, permanent } => self.not_started(row, reason, permanent, now, &mut actions),
             Event::Exited(row, status) => self.exited(row, status, now, &mut actions),
         }
+        self.abandon_blocked(now, &mut actions);
         self.reconcile(now, &mut actions);
         actions
     }
@@ -141,7 +137,8 @@ impl Supervisor {
     pub fn deadline(&self) -> Option<u64> {
         let of = |entry: &Entry| match entry.state {
             State::Backoff { until } => Some(until),
-            State::Stopping { kill_at, .. } => kill_at,
+            State::Stopping { kill_at, .. } => Some(kill_at),
+            State::Killed { since, .. } if self.stop_all => Some(since + KILL_TIMEOUT_MS),
             _ => None,
         };
         self.entries.iter().filter_map(of).min()
@@ -161,7 +158,9 @@ impl Supervisor {
                 State::Waiting => Public::Waiting,
                 State::Starting => Public::Starting,
                 State::Running { pid, since } => Public::Running { pid: pid.cast_unsigned(), since_ms: *since },
-                State::Stopping { pid, .. } => Public::Stopping { pid: pid.cast_unsigned() },
+                State::Stopping { pid, .. } | State::Killed { pid, .. } => {
+                    Public::Stopping { pid: pid.cast_unsigned() }
+                }
                 State::Backoff { until } => Public::Backoff { until_ms: *until },
                 State::Failed(reason) => Public::Failed(reason.clone()),
             },
@@ -170,6 +169,17 @@ impl Supervisor {
         };
         let rows = self.specs.iter().zip(&self.entries);
         rows.filter(|(_, entry)| entry.is_enabled || entry.state.is_live()).map(public).collect()
+    }
+
+    /// During a shutdown, stops waiting for the services that have survived SIGKILL.
+    fn abandon_blocked(&mut self, now: u64, actions: &mut Vec<Action>) {
+        const REASON: &str = "did not exit after SIGKILL";
+        for (row, entry) in self.entries.iter_mut().enumerate() {
+            if self.stop_all && matches!(entry.state, State::Killed { since, .. } if since + KILL_TIMEOUT_MS <= now) {
+                entry.state = State::Failed(REASON.to_owned());
+                actions.push(Action::Log(row, format!("{REASON}; continuing the shutdown")));
+            }
+        }
     }
 
     /// Moves each service one step toward its desired state.
@@ -188,8 +198,8 @@ impl Supervisor {
                 }
                 State::Backoff { .. } if !wanted => self.entries[row].state = State::Waiting,
                 State::Running { .. } if !wanted && !self.has_live_dependents(row) => self.stop(row, now, actions),
-                State::Stopping { pid, kill_at: Some(at) } if at <= now => {
-                    self.entries[row].state = State::Stopping { pid, kill_at: None };
+                State::Stopping { pid, kill_at } if kill_at <= now => {
+                    self.entries[row].state = State::Killed { pid, since: now };
                     actions.push(Action::Log(row, "did not exit within its grace period; killing it".to_owned()));
                     actions.push(Action::Kill(row));
                 }
@@ -239,14 +249,14 @@ impl Supervisor {
 
     fn stop(&mut self, row: usize, now: u64, actions: &mut Vec<Action>) {
         let entry = &mut self.entries[row];
-        let kill_at = Some(now.saturating_add(entry.grace));
+        let kill_at = now.saturating_add(entry.grace);
         match entry.state {
             State::Running { pid, .. } => {
                 entry.state = State::Stopping { pid, kill_at };
                 actions.push(Action::Terminate(row));
             }
             State::Backoff { .. } | State::Failed(_) => entry.state = State::Waiting,
-            State::Waiting | State::Starting | State::Stopping { .. } => {}
+            State::Waiting | State::Starting | State::Stopping { .. } | State::Killed { .. } => {}
         }
     }
 
@@ -272,7 +282,7 @@ impl Supervisor {
     fn exited(&mut self, row: usize, status: String, now: u64, actions: &mut Vec<Action>) {
         self.entries[row].last_exit.clone_from(&status);
         match self.entries[row].state {
-            State::Stopping { .. } => {
+            State::Stopping { .. } | State::Killed { .. } => {
                 self.entries[row].state = State::Waiting;
                 actions.push(Action::Log(row, format!("stopped ({status})")));
             }
@@ -303,7 +313,7 @@ impl Supervisor {
 
 impl State {
     fn is_live(&self) -> bool {
-        matches!(self, State::Starting | State::Running { .. } | State::Stopping { .. })
+        matches!(self, State::Starting | State::Running { .. } | State::Stopping { .. } | State::Killed { .. })
     }
 }
 

@@ -110,6 +110,26 @@ fn a_stop_persists_and_escalates_to_sigkill() {
 }
 
 #[test]
+fn only_a_shutdown_abandons_a_service_that_survives_sigkill() {
+    let mut supervisor = history(&[
+        (0, Event::Target(Target::Worker), &[Spawn(A)]),
+        (0, Event::Started(A, 1), &[Spawn(B)]),
+        (0, Event::Started(B, 2), &[]),
+        (0, Event::Restart(B), &[Terminate(B)]),
+        (5_000, Event::Tick, &[Kill(B)]),
+        // A second process must not start beside the blocked one.
+        (60_000, Event::Tick, &[]),
+        (60_000, Event::StopAll, &[Terminate(A)]),
+        (65_000, Event::Tick, &[Kill(A)]),
+    ]);
+    assert_eq!(supervisor.deadline(), Some(75_000));
+    supervisor.step(Event::Tick, 74_999);
+    assert!(!supervisor.all_stopped());
+    supervisor.step(Event::Tick, 75_000);
+    assert!(supervisor.all_stopped());
+}
+
+#[test]
 fn admin_can_stop_a_dependency() {
     let supervisor = history(&[
         (0, Event::Target(Target::Worker), &[Spawn(A)]),

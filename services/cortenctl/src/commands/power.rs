@@ -12,8 +12,8 @@ use crate::Global;
 use crate::connect::{self, Client};
 use crate::machines::Machines;
 
-/// Time for a machine to stop its pods and services.
-const STOP_TIMEOUT: Duration = Duration::from_secs(180);
+/// Time for a machine to stop its pods and services. By default, the kubelet alone may take four and a half minutes.
+const STOP_TIMEOUT: Duration = Duration::from_secs(300);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Reboot {}

@@ -23,8 +23,9 @@ use crate::upgrade::{self, Error};
 
 /// The interval between health checks, and between feeds of the hardware watchdog.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(2);
-/// Time for pods and services to stop, before the software watchdog cuts a shutdown short.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(200);
+/// Time for pods and services to stop, before the software watchdog cuts a shutdown short. It allows for network
+/// volumes whose server is gone.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(420);
 /// The number of consecutive rounds of health checks that must succeed. One round is not enough, because a service that
 /// keeps crashing can look healthy for a moment.
 pub(crate) const ROUNDS: u32 = 3;
