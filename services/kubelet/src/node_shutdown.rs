@@ -4,8 +4,12 @@
 //! With a configured grace period, pods are terminated for good, as upstream does it. Without one, upstream leaves them
 //! to be killed. Here, they are then halted until the next boot, unless they would never restart.
 //!
+//! Without one, the pods that have network volumes also stop before all others, because their storage may be served by
+//! other pods of this node, as with Rook and Longhorn.
+//!
 //! A plain kubelet restart leaves pods alone. A marker file written by init distinguishes the two.
 
+use std::collections::HashSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,8 +23,23 @@ use crate::pod_workers::PodWorkers;
 use crate::shared::Shared;
 use crate::status::compute::PodFailure;
 
-/// A priority group and its grace period in seconds.
-type PriorityGroup = (Vec<Arc<Pod>>, u64);
+/// Pods that stop together.
+struct Stage {
+    pods: Vec<Arc<Pod>>,
+    /// The longest grace period of a pod, in seconds.
+    grace_limit: u64,
+    /// The time after which the next stage begins regardless.
+    timeout: Duration,
+}
+
+impl Stage {
+    fn grace_of(&self, pod: &Pod) -> i64 {
+        pod.grace_period().min(i64::try_from(self.grace_limit).unwrap_or(i64::MAX))
+    }
+}
+
+/// The time for unmounting network volumes, which a pod gets even if it uses up its grace period.
+const UNMOUNT_TIME: Duration = Duration::from_secs(15);
 
 /// The longest times for regular and for critical pods, if none are configured.
 const DEFAULT_PERIODS: [ShutdownPeriod; 2] = [
@@ -36,10 +55,22 @@ pub async fn run(shared: &Arc<Shared>, workers: &PodWorkers) {
     shared.shutting_down.send_replace(true);
     shared.node_event(false, "NodeShutdown", "Shutdown manager detected shutdown event");
     let configured = periods(&shared.config);
-    for (pods, seconds) in stages(shared.pod_allocations.pods(), or_default(&configured)) {
-        let returns = |pod: &Arc<Pod>| configured.is_empty() && pod.spec.restart_policy != RestartPolicy::Never;
-        let (halted, ended): (Vec<_>, Vec<_>) = pods.into_iter().partition(returns);
-        tokio::join!(halt_group(workers, &halted, seconds), terminate_group(shared, workers, &ended, seconds));
+    let pods = shared.pod_allocations.pods();
+    let mut storage_clients = HashSet::new();
+    for uid in pods.iter().map(|pod| &pod.metadata.uid) {
+        if shared.has_network_volumes(uid).await {
+            storage_clients.insert(uid.clone());
+        }
+    }
+    for stage in plan(pods, &storage_clients, &configured) {
+        let ends = |pod: &&Arc<Pod>| !configured.is_empty() || pod.spec.restart_policy == RestartPolicy::Never;
+        let ended: Vec<&Arc<Pod>> = stage.pods.iter().filter(ends).collect();
+        ended.iter().for_each(|pod| terminate(workers, pod, stage.grace_of(pod)));
+        // A pod that is terminating ignores the halt. For such a pod, the halt waits until its volumes are unmounted.
+        let stopped = async { tokio::join!(halt(workers, &stage), wait_until_terminated(shared, &ended)) };
+        if tokio::time::timeout(stage.timeout, stopped).await.is_err() {
+            tracing::warn!("pods are still running or have mounted volumes after {:?}", stage.timeout);
+        }
     }
     // Give the final status updates a moment to be sent.
     let deadline = Instant::now() + STATUS_FLUSH_TIMEOUT;
@@ -57,10 +88,8 @@ const MARGIN: Duration = Duration::from_secs(5);
 
 /// Asks init to extend the kubelet's stop timeout if the grace periods exceed it.
 pub async fn extend_stop_timeout(shared: Arc<Shared>) {
-    let configured = periods(&shared.config);
-    let seconds =
-        or_default(&configured).iter().fold(0_u64, |sum, p| sum.saturating_add(p.shutdown_grace_period_seconds));
-    let needed = Duration::from_secs(seconds).saturating_add(MARGIN);
+    let stages = plan(Vec::new(), &HashSet::new(), &periods(&shared.config));
+    let needed = stages.iter().fold(MARGIN, |sum, stage| sum.saturating_add(stage.timeout));
     if needed <= DEFAULT_STOP_TIMEOUT {
         return;
     }
@@ -87,59 +116,64 @@ fn periods(config: &KubeletConfiguration) -> Vec<ShutdownPeriod> {
     periods
 }
 
-fn or_default(configured: &[ShutdownPeriod]) -> &[ShutdownPeriod] {
-    if configured.is_empty() { &DEFAULT_PERIODS } else { configured }
+/// Returns the stages in their order. `storage_clients` has the UIDs of the pods with network volumes.
+fn plan(pods: Vec<Arc<Pod>>, storage_clients: &HashSet<String>, configured: &[ShutdownPeriod]) -> Vec<Stage> {
+    if !configured.is_empty() {
+        return by_priority(pods, configured, Duration::ZERO);
+    }
+    let (clients, others) = pods.into_iter().partition(|pod| storage_clients.contains(&pod.metadata.uid));
+    let mut stages = by_priority(clients, &DEFAULT_PERIODS, UNMOUNT_TIME);
+    stages.extend(by_priority(others, &DEFAULT_PERIODS, Duration::ZERO));
+    stages
 }
 
-/// Assigns each pod to the highest period that its priority reaches, or else to the lowest.
-fn stages(pods: Vec<Arc<Pod>>, periods: &[ShutdownPeriod]) -> Vec<PriorityGroup> {
-    let mut stages: Vec<PriorityGroup> =
-        periods.iter().map(|p| (Vec::new(), p.shutdown_grace_period_seconds)).collect();
+/// Assigns each pod to the highest period that its priority reaches, or else to the lowest. Each stage may take its
+/// period and `extra_time`.
+fn by_priority(pods: Vec<Arc<Pod>>, periods: &[ShutdownPeriod], extra_time: Duration) -> Vec<Stage> {
+    let stage = |period: &ShutdownPeriod| {
+        let grace_limit = period.shutdown_grace_period_seconds;
+        Stage { pods: Vec::new(), grace_limit, timeout: Duration::from_secs(grace_limit).saturating_add(extra_time) }
+    };
+    let mut stages: Vec<Stage> = periods.iter().map(stage).collect();
     for pod in pods {
         let priority = pod.spec.priority.unwrap_or(0);
         // Static pods are critical regardless of their priority.
         let priority = if pod.is_critical() { priority.max(CRITICAL_PRIORITY) } else { priority };
         let reached = periods.iter().take_while(|p| p.priority <= priority).count();
-        if let Some((members, _)) = stages.get_mut(reached.saturating_sub(1)) {
-            members.push(pod);
+        if let Some(stage) = stages.get_mut(reached.saturating_sub(1)) {
+            stage.pods.push(pod);
         }
     }
     stages
 }
 
-async fn halt_group(workers: &PodWorkers, pods: &[Arc<Pod>], seconds: u64) {
-    let limit = i64::try_from(seconds).unwrap_or(i64::MAX);
+/// Halts the pods, and waits until their workers are idle.
+async fn halt(workers: &PodWorkers, stage: &Stage) {
     let (busy, mut all_idle) = mpsc::channel(1);
-    for pod in pods {
-        workers.halt(&pod.metadata.uid, pod.grace_period().min(limit), busy.clone());
+    for pod in &stage.pods {
+        workers.halt(&pod.metadata.uid, stage.grace_of(pod), busy.clone());
     }
     drop(busy);
-    if tokio::time::timeout(Duration::from_secs(seconds), all_idle.recv()).await.is_err() {
-        tracing::warn!("pods are still running after the shutdown grace period of {seconds}s");
-    }
+    all_idle.recv().await;
 }
 
-async fn terminate_group(shared: &Shared, workers: &PodWorkers, pods: &[Arc<Pod>], seconds: u64) {
-    let limit = i64::try_from(seconds).unwrap_or(i64::MAX);
-    for pod in pods {
-        let failure = PodFailure {
-            reason: "Terminated".into(),
-            message: "Pod was terminated in response to imminent node shutdown.".into(),
-            disruption: true,
-        };
-        workers.kill(&pod.metadata.uid, failure, pod.grace_period().min(limit));
-    }
-    let deadline = Instant::now() + Duration::from_secs(seconds);
+fn terminate(workers: &PodWorkers, pod: &Pod, grace: i64) {
+    let failure = PodFailure {
+        reason: "Terminated".into(),
+        message: "Pod was terminated in response to imminent node shutdown.".into(),
+        disruption: true,
+    };
+    workers.kill(&pod.metadata.uid, failure, grace);
+}
+
+async fn wait_until_terminated(shared: &Shared, pods: &[&Arc<Pod>]) {
     loop {
         let left = shared.pod_allocations.removed.notified();
         let still = shared.pod_allocations.pods();
         if !pods.iter().any(|p| still.iter().any(|s| s.metadata.uid == p.metadata.uid)) {
             return;
         }
-        if timeout_at(deadline, left).await.is_err() {
-            tracing::warn!("pods are still running after the shutdown grace period of {seconds}s");
-            return;
-        }
+        left.await;
     }
 }
 
@@ -151,11 +185,13 @@ mod tests {
     fn ended(config: &str, pods: &[(&str, i64)]) -> Vec<(Vec<String>, u64)> {
         let config: KubeletConfiguration = apimachinery::config_file::parse_lenient(config).unwrap();
         let pod = |(name, priority): &(&str, i64)| {
-            Arc::new(Pod::from_value(&json!({"metadata": {"name": name}, "spec": {"priority": priority}})).unwrap())
+            let pod = json!({"metadata": {"name": name, "uid": name}, "spec": {"priority": priority}});
+            Arc::new(Pod::from_value(&pod).unwrap())
         };
-        let stages = stages(pods.iter().map(pod).collect(), &periods(&config));
+        let storage_clients = HashSet::from(["database".to_owned(), "metrics".to_owned()]);
+        let stages = plan(pods.iter().map(pod).collect(), &storage_clients, &periods(&config));
         let names = |pods: Vec<Arc<Pod>>| pods.iter().map(|p| p.metadata.name.clone()).collect();
-        stages.into_iter().map(|(pods, seconds)| (names(pods), seconds)).collect()
+        stages.into_iter().map(|stage| (names(stage.pods), stage.timeout.as_secs())).collect()
     }
 
     #[test]
@@ -165,7 +201,17 @@ mod tests {
         let web = vec!["web".to_owned(), "batch".to_owned()];
         let dns = vec!["dns".to_owned()];
         assert_eq!(ended(config, &pods), [(web, 15), (dns, 10)]);
-        assert!(ended("{}", &pods).is_empty());
+        assert!(periods(&apimachinery::config_file::parse_lenient("{}").unwrap()).is_empty());
+    }
+
+    #[test]
+    fn pods_with_network_volumes_stop_first_unless_periods_are_configured() {
+        let pods = [("osd", 2_000_001_000), ("metrics", 2_000_000_000), ("engine", 1_000_000_000), ("database", 0)];
+        let stage = |names: &str, seconds| (names.split(' ').map(str::to_owned).collect(), seconds);
+        let by_default = [stage("database", 105), stage("metrics", 45), stage("engine", 90), stage("osd", 30)];
+        assert_eq!(ended("{}", &pods), by_default);
+        let config = "{shutdownGracePeriod: 25s, shutdownGracePeriodCriticalPods: 10s}";
+        assert_eq!(ended(config, &pods), [stage("engine database", 15), stage("osd metrics", 10)]);
     }
 
     #[test]

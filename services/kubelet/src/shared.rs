@@ -96,6 +96,13 @@ impl Shared {
         self.record(&reference(pod), warning, reason.as_ref(), message.into());
     }
 
+    /// Returns true if the pod has mounted a volume that another machine or a pod may serve.
+    pub async fn has_network_volumes(&self, uid: &str) -> bool {
+        let (root, owned_uid) = (self.root.clone(), uid.to_owned());
+        self.csi.has_network_volumes(uid)
+            || daemon::task::blocking(move || crate::volumes::has_nfs_or_iscsi(&root, &owned_uid)).await
+    }
+
     pub fn node_event(&self, warning: bool, reason: &str, message: impl Into<String>) {
         // Until the Node is known its name stands in for the UID; `kubectl describe node` searches for both.
         let known = self.node.get("", &self.node_name);

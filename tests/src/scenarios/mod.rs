@@ -333,6 +333,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     own_machine("nvidia_layer", "a node in namespaces loads no modules", boot::layers::nvidia),
     own_machine("storage_host", "a node in namespaces has no block devices", disks::storage_host::run),
+    own_machine("network_volumes", "a node in namespaces has its host's kernel", faults::network_volumes::run),
     own_machine("hardware", "it needs emulated devices", boot::hardware::run),
     own_machine("backports_kernel", "it boots another kernel", boot::hardware::with_backports_kernel),
     own_machine("hardware_health", "it needs emulated faults", boot::hardware_health::run),

@@ -2,6 +2,7 @@
 //! and tools.
 
 pub mod bmc;
+pub mod busybox;
 pub mod device_lab;
 pub mod dhcp_server;
 pub mod digest;

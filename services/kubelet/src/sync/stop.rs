@@ -23,6 +23,10 @@ use crate::pod::{Container, Pod};
 use crate::shared::Shared;
 use crate::volumes;
 
+/// How often a shutdown tries to unmount a pod's network volumes, and how long it waits in between.
+const UNMOUNT_ATTEMPTS: u32 = 4;
+const UNMOUNT_RETRY_DELAY: Duration = Duration::from_secs(2);
+
 /// Tracks the running containers of a terminating pod, so that sidecars stop last.
 struct TerminationOrder(watch::Sender<BTreeSet<String>>);
 
@@ -102,7 +106,8 @@ impl PodSync {
         Ok(self.shared.claims.release(&pod.metadata.uid).await?)
     }
 
-    /// Stops a pod's containers for a node shutdown, and reports that they are not ready.
+    /// Stops a pod's containers for a node shutdown, reports that they are not ready, and unmounts its network
+    /// volumes.
     pub async fn halt(&mut self, pod: &Arc<Pod>, grace: i64) -> Result<(), SyncError> {
         let ballast = self.shared.ballast.clone();
         with_ballast(&ballast, grace, self.stop_containers(pod, grace)).await?;
@@ -110,7 +115,40 @@ impl PodSync {
         let after = self.shared.cri.observe(&pod.metadata.uid).await?;
         self.read_messages(&after);
         self.publish(pod, &after, false);
-        Ok(())
+        let uid = &pod.metadata.uid;
+        if !self.shared.has_network_volumes(uid).await {
+            return Ok(());
+        }
+        // The shutdown does not wait for the worker's own retries.
+        for _ in 1..UNMOUNT_ATTEMPTS {
+            let Err(error) = self.unmount_network_volumes(uid).await else { return Ok(()) };
+            tracing::warn!(pod = %pod.full_name(), %error, "failed to unmount network volumes; retrying");
+            tokio::time::sleep(UNMOUNT_RETRY_DELAY).await;
+        }
+        self.unmount_network_volumes(uid).await
+    }
+
+    /// Writes their data while the network, the CSI drivers and any storage servers on this node are still running.
+    async fn unmount_network_volumes(&self, uid: &str) -> Result<(), SyncError> {
+        self.unmount_sub_paths(uid).await?;
+        let built_in = |unmount: fn(&Path, &str) -> std::io::Result<()>| {
+            let (root, uid) = (self.shared.root.clone(), uid.to_owned());
+            on_own_thread("volume-teardown", move || unmount(&root, &uid))
+        };
+        // A server that is gone must not keep the volumes of another kind mounted.
+        let csi = self.shared.csi.release_network_volumes(uid);
+        let (nfs, iscsi, csi) = tokio::join!(built_in(volumes::unmount_nfs), built_in(volumes::unmount_iscsi), csi);
+        nfs.and(iscsi).map_err(SyncError::RemoveVolumes).and(csi.map_err(SyncError::ReleaseCsiVolumes))
+    }
+
+    /// The bind mounts of `subPath`s would keep a volume mounted that its driver is about to detach.
+    async fn unmount_sub_paths(&self, uid: &str) -> Result<(), SyncError> {
+        let sub_paths = volumes::sub_paths_dir(&self.shared.root, uid);
+        if !sub_paths.exists() {
+            return Ok(());
+        }
+        let unmounted = on_own_thread("volume-teardown", move || volumes::unmount_below(&sub_paths)).await;
+        unmounted.map_err(SyncError::RemoveVolumes)
     }
 
     /// Returns the pod as it was before. All preStop hooks run concurrently. Main containers stop in parallel, then
@@ -174,12 +212,7 @@ impl PodSync {
         self.shared.allocation.forget(uid).await;
         self.shared.pod_allocations.remove(uid);
         let root = self.shared.root.clone();
-        let sub_paths = volumes::sub_paths_dir(&root, uid);
-        if sub_paths.exists() {
-            // They would keep a volume mounted that its driver is about to detach.
-            let unmounted = on_own_thread("volume-teardown", move || volumes::unmount_below(&sub_paths)).await;
-            unmounted.map_err(SyncError::RemoveVolumes)?;
-        }
+        self.unmount_sub_paths(uid).await?;
         self.shared.csi.release(uid).await.map_err(SyncError::ReleaseCsiVolumes)?;
         let gone = uid.clone();
         let exclusive = Arc::clone(&self.shared.exclusive_volumes);

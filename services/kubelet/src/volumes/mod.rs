@@ -181,14 +181,35 @@ fn unsupported(volume_type: &str) -> VolumeError {
     VolumeError::Unsupported { volume_type: volume_type.to_owned() }
 }
 
+/// Returns true if the pod has an NFS or iSCSI volume that is set up. Does not block on the volume's server.
+pub fn has_nfs_or_iscsi(root: &Path, uid: &str) -> bool {
+    nfs_dir(root, uid).exists() || iscsi::is_used_by(root, uid)
+}
+
+/// Unmounts the pod's NFS volumes. Blocks, possibly on their servers. Safe to retry.
+pub fn unmount_nfs(root: &Path, uid: &str) -> std::io::Result<()> {
+    unmount_below(&nfs_dir(root, uid))
+}
+
+/// Unmounts the pod's iSCSI volumes, and ends the sessions that no other pod needs. Blocks like [`unmount_nfs`].
+pub fn unmount_iscsi(root: &Path, uid: &str) -> std::io::Result<()> {
+    iscsi::release(root, uid).map_err(std::io::Error::other)
+}
+
+fn nfs_dir(root: &Path, uid: &str) -> PathBuf {
+    pod_dir(root, uid).join("volumes/kubernetes.io~nfs")
+}
+
 /// Unmounts all volumes and removes the pod directory. Blocks, possibly on a network volume. Safe to retry.
 pub fn teardown(root: &Path, uid: &str) -> std::io::Result<()> {
     let dir = pod_dir(root, uid);
+    // These would keep an iSCSI volume mounted after its logout.
+    unmount_below(&sub_paths_dir(root, uid))?;
+    unmount_iscsi(root, uid)?;
     unmount_below(&dir)?;
-    iscsi::release(root, uid).map_err(std::io::Error::other)?;
     // An abandoned NFS mount may still be in flight. Removing its mount point first makes it fail, so the recursive
     // removal below can never reach files on the server.
-    for mount_point in std::fs::read_dir(dir.join("volumes/kubernetes.io~nfs")).into_iter().flatten().flatten() {
+    for mount_point in std::fs::read_dir(nfs_dir(root, uid)).into_iter().flatten().flatten() {
         std::fs::remove_dir(mount_point.path())?;
     }
     match crate::file_tree::remove(&dir) {

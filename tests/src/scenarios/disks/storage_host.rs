@@ -13,9 +13,9 @@ use super::volumes::patch;
 use crate::context::Context;
 use crate::scenarios::boot::layers::{self, Site};
 use crate::scenarios::pods::nfs;
+use crate::support::busybox;
 
 const SCRIPT: &str = include_str!("storage_host.sh");
-const SHELL_IMAGE: &str = "corten.local/busybox:v1";
 
 pub fn run(context: &Context) -> Result<()> {
     let for_lvm = Disk { bytes: 256 << 20, ..Disk::new(Controller::Virtio) };
@@ -52,10 +52,6 @@ fn set_up(machine: &Context) -> Result<()> {
     let board = &machine.artifacts.image.board;
     let storage = fs::read(image::build_storage_layer(&board.name)?.file)?;
     let targets = layers::build(machine, "targets")?;
-    let (_, busybox) = image::files_of(&["busybox-static"], &["usr/bin/busybox"])?.pop().context("no BusyBox")?;
-    let shell = image::oci::single_binary(SHELL_IMAGE, "/busybox", &busybox, &["sleep", "3600"]);
-    let archive = machine.cluster.folder.join("busybox.tar");
-    fs::write(&archive, image::oci::archive(board.arch, &shell)?)?;
 
     up::boot(&machine.cluster, &machine.artifacts, Instant::now())?;
     let site = Site::open(machine)?;
@@ -64,7 +60,7 @@ fn set_up(machine: &Context) -> Result<()> {
     site.all_are_mounted(&sources)?;
     let modules = ["target_core_file", "iscsi_target_mod", "nvmet_tcp"].map(|name| json!({"name": name}));
     patch(machine, &json!({"kernel": {"modules": modules}}), &["--mode", "no-reboot"])?;
-    machine.cortenctl(&["image", "import", &archive.display().to_string()])?;
+    busybox::import(machine)?;
     machine.prepare()
 }
 
@@ -73,7 +69,7 @@ fn start_shell(machine: &Context, name: &str) -> Result<()> {
     let volumes = paths.map(|(name, path, _)| json!({"name": name, "hostPath": {"path": path}}));
     let mounts =
         paths.map(|(name, _, at)| json!({"name": name, "mountPath": at, "mountPropagation": "HostToContainer"}));
-    let container = json!({"name": "main", "image": SHELL_IMAGE, "volumeMounts": mounts,
+    let container = json!({"name": "main", "image": busybox::IMAGE, "volumeMounts": mounts,
         "securityContext": {"privileged": true, "runAsUser": 0}});
     start(machine, name, json!({"hostPID": true, "hostNetwork": true, "containers": [container], "volumes": volumes}))
 }

@@ -3,6 +3,7 @@
 pub mod blocked_calls;
 pub mod control_plane_faults;
 pub mod kills;
+pub mod network_volumes;
 pub mod node_faults;
 pub mod orderly;
 pub mod power;

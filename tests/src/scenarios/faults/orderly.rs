@@ -2,11 +2,13 @@
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use qemu::Node;
 use serde_json::Value;
 
-use crate::context::Context;
+use crate::context::{Context, TIMEOUT};
 use crate::scenarios::pods::workload;
 
 pub fn run(context: &Context) -> Result<()> {
@@ -14,19 +16,9 @@ pub fn run(context: &Context) -> Result<()> {
     ensure!(kernel.contains("Linux version"), "dmesg: {kernel}");
     followed_log(context)?;
     workload::bring_up(context)?;
-    let before = boot_id(context)?;
-    context.cortenctl(&["reboot"])?;
-    context.eventually("another boot", || {
-        let now = boot_id(context)?;
-        ensure!(now != before, "still boot {now}");
-        Ok(())
-    })?;
+    reboot(context, context.node(), TIMEOUT)?;
     comes_back(context)?;
-    context.cortenctl(&["shutdown"])?;
-    context.eventually("a machine that is off", || {
-        ensure!(!context.driver().is_on(&context.cluster, context.node()), "it is on");
-        Ok(())
-    })?;
+    shut_down(context, context.node(), TIMEOUT)?;
     context.boot_again()?;
     comes_back(context)?;
     workload::take_down(context)
@@ -48,18 +40,36 @@ fn followed_log(context: &Context) -> Result<()> {
     Ok(())
 }
 
-/// Returns the kernel's boot ID as the kubelet reports it.
-fn boot_id(context: &Context) -> Result<String> {
-    context.kubectl(&format!(
-        "get node {} --request-timeout=10s -o jsonpath={{.status.nodeInfo.bootID}}",
-        context.node().name
-    ))
+/// Reboots a machine, and returns the time until its kubelet has reported another boot ID.
+pub fn reboot(context: &Context, node: &Node, limit: Duration) -> Result<Duration> {
+    let query = format!("get node {} --request-timeout=10s -o jsonpath={{.status.nodeInfo.bootID}}", node.name);
+    let before = context.kubectl(&query)?;
+    context.cortenctl_on(node, &["reboot"])?;
+    context.within(limit, "another boot", || {
+        let now = context.kubectl(&query)?;
+        ensure!(now != before, "still boot {now}");
+        Ok(())
+    })
+}
+
+/// Shuts a machine down, and returns the time until it is off.
+pub fn shut_down(context: &Context, node: &Node, limit: Duration) -> Result<Duration> {
+    context.cortenctl_on(node, &["shutdown"])?;
+    context.within(limit, "a machine that is off", || {
+        ensure!(!context.driver().is_on(&context.cluster, node), "it is on");
+        Ok(())
+    })
 }
 
 /// The node is Ready, the pods are back, and the data disk was left clean: nothing had to be repaired.
 fn comes_back(context: &Context) -> Result<()> {
     context.kubectl(&format!("wait --for=condition=Ready node/{} --timeout=300s", context.node().name))?;
     workload::comes_back(context)?;
+    had_a_clean_data_disk(context)
+}
+
+/// Checks that the current boot of a single machine has found the data disk as an unmount leaves it.
+pub fn had_a_clean_data_disk(context: &Context) -> Result<()> {
     let report: Value = serde_json::from_str(&context.cortenctl(&["boot-report", "-o", "json"])?)?;
     let disk = report.as_array().into_iter().flatten().find(|stage| stage["stage"] == "data disk");
     let detail = disk.and_then(|stage| stage["detail"].as_str()).unwrap_or_default();

@@ -40,7 +40,7 @@ use error::{CsiError, SecretError};
 use expand::ClaimWatch;
 pub use expand::Expanded;
 use mounter::{MountArgs, Mounter};
-use plan::{DriverSpec, VolumeSpec};
+use plan::{DriverSpec, VolumeData, VolumeSpec};
 
 const DRIVERS: Resource<'static> = Resource::new("storage.k8s.io", "v1", "csidrivers", "CSIDriver", false);
 const ATTACHMENTS: Resource<'static> =
@@ -228,6 +228,22 @@ impl CsiManager {
         self.claims.lock().retain(|(pod, _), _| pod != uid);
         self.waiting.lock().remove(uid);
         Ok(())
+    }
+
+    /// Returns true if the pod has mounted a volume for which [`VolumeData::is_network_volume`] holds.
+    pub fn has_network_volumes(&self, uid: &str) -> bool {
+        self.mounted.lock().iter().any(|((pod, _), mounted)| pod == uid && self.is_network_volume(mounted))
+    }
+
+    /// Tears down those volumes, and keeps the pod's others. Safe to retry.
+    pub async fn release_network_volumes(&self, uid: &str) -> Result<(), CsiError> {
+        self.mounter.release_matching(uid, VolumeData::is_network_volume).await?;
+        self.mounted.lock().retain(|(pod, _), mounted| pod != uid || !self.is_network_volume(mounted));
+        Ok(())
+    }
+
+    fn is_network_volume(&self, mounted: &Mounted) -> bool {
+        plan::record(&mounted.volume_spec, &self.node).is_network_volume()
     }
 
     pub fn republishes(&self, uid: &str) -> bool {

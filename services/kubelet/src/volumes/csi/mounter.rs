@@ -14,6 +14,7 @@ use cri_api::csi::node_service_capability::rpc::Type as NodeCapability;
 use cri_api::csi::{NodePublishVolumeRequest, NodeStageVolumeRequest, VolumeCapability};
 use daemon::fs::{WriteOptions, write_atomic};
 use daemon::task;
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 
 use super::driver::{Driver, path};
@@ -165,13 +166,19 @@ impl Mounter {
         Ok(())
     }
 
-    /// Tears down all CSI volumes of a pod. Stops at the first error and is safe to retry.
+    /// Tears down all CSI volumes of a pod. Returns the first error and is safe to retry.
     pub async fn release(&self, uid: &str) -> Result<(), CsiError> {
+        self.release_matching(uid, |_| true).await
+    }
+
+    /// Like [`Mounter::release`], but only for the volumes that `is_wanted` selects.
+    pub async fn release_matching(&self, uid: &str, is_wanted: fn(&VolumeData) -> bool) -> Result<(), CsiError> {
+        let mut volumes = Vec::new();
         let links = plan::pod_devices(&self.root, uid);
         for name in names(&links).await {
             let file = plan::base(&self.root).join("volumeDevices").join(&name).join("data").join(VOLUME_DATA_FILE);
             if exists(&file).await {
-                self.unmount(uid, &read(&file).await?, true).await?;
+                volumes.push((read(&file).await?, true));
             } else {
                 remove_file(&links.join(&name)).await.map_err(|e| PathError::new(&links, e))?;
             }
@@ -187,9 +194,11 @@ impl Mounter {
                 remove_dir(&dir.join(&name)).await.map_err(|e| PathError::new(&dir, e))?;
                 continue;
             }
-            self.unmount(uid, &read(&file).await?, false).await?;
+            volumes.push((read(&file).await?, false));
         }
-        Ok(())
+        volumes.retain(|(record, _)| is_wanted(record));
+        // Concurrently, so that a volume whose server is gone does not hold up the others.
+        join_all(volumes.iter().map(|(record, block)| self.unmount(uid, record, *block))).await.into_iter().collect()
     }
 
     async fn unmount(&self, uid: &str, record: &VolumeData, block: bool) -> Result<(), CsiError> {

@@ -251,6 +251,14 @@ pub struct VolumeData {
     pub volume_lifecycle_mode: String,
 }
 
+impl VolumeData {
+    /// Returns true if the volume may be stored on another machine or by a pod. The API does not tell, so this goes for
+    /// the persistent volumes of every driver but our own.
+    pub fn is_network_volume(&self) -> bool {
+        self.driver != storage_api::DRIVER && self.volume_lifecycle_mode != "Ephemeral"
+    }
+}
+
 pub fn record(volume_spec: &VolumeSpec, node: &str) -> VolumeData {
     VolumeData {
         name: volume_spec.name.clone(),

@@ -196,6 +196,11 @@ pub fn release(root: &Path, uid: &str) -> Result<(), IscsiError> {
         let _lock = Lock::take(&record.iqn);
         // An abandoned mount may have finished since the pod's others were unmounted.
         let target = volume_dir(root, uid, PLUGIN, &file.file_name().unwrap_or_default().to_string_lossy());
+        // A pod with a host path may hold a copy of the mount. Unmounting then writes nothing, and the logout would
+        // discard the data. A failure must not keep the volume for ever.
+        if let Err(error) = flush(&target) {
+            tracing::warn!(volume = %target.display(), %error, "failed to flush an iSCSI volume");
+        }
         mounts::unmount_below(&target)?;
         let all = all_records(root).filter(|(other, _)| *other != file).map(|(_, other)| other);
         let others: Vec<Record> = all.filter(|other| other.shares_target(&record)).collect();
@@ -210,9 +215,22 @@ pub fn release(root: &Path, uid: &str) -> Result<(), IscsiError> {
     Ok(())
 }
 
+#[expect(clippy::disallowed_methods, reason = "pods' volumes are torn down on threads of their own")]
+fn flush(target: &Path) -> Result<(), IscsiError> {
+    if linux::mount::is_mount_point(target)? {
+        nix::unistd::syncfs(fs::File::open(target)?).map_err(io::Error::from)?;
+    }
+    Ok(())
+}
+
 /// Returns the names for the Node's `volumesInUse`. Blocks while it reads the directories of all pods.
 pub fn in_use(root: &Path) -> impl Iterator<Item = String> {
     all_records(root).filter_map(|(_, record)| record.unique_name)
+}
+
+/// Returns true if the pod has begun to set up an iSCSI volume. Blocks while it reads the pod's directory.
+pub fn is_used_by(root: &Path, uid: &str) -> bool {
+    !records(root, uid).is_empty()
 }
 
 fn all_records(root: &Path) -> impl Iterator<Item = (PathBuf, Record)> {
