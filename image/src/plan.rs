@@ -39,6 +39,10 @@ const PROGRAMS: &[(&str, &str)] = &[
     ("usr/bin/containerd-shim-runc-v2", "usr/bin/containerd-shim-runc-v2"),
     ("usr/bin/crun", "usr/bin/crun"),
     ("usr/sbin/runc", "usr/sbin/runc"),
+    // Flannel delegates to these CNI plugins and does not install them.
+    ("usr/lib/cni/bridge", "usr/lib/cni/bridge"),
+    ("usr/lib/cni/host-local", "usr/lib/cni/host-local"),
+    ("usr/lib/cni/portmap", "usr/lib/cni/portmap"),
     ("usr/sbin/nft", "usr/sbin/nft"),
     ("usr/sbin/mke2fs", "usr/sbin/mke2fs"),
     ("usr/sbin/e2fsck", "usr/sbin/e2fsck"),

@@ -84,13 +84,15 @@ impl Context {
 
     /// Applies a JSON merge patch to the configurations of all nodes of a cluster that has not booted yet.
     pub fn patch_configs(&self, patch: &Value) -> Result<()> {
-        for node in &self.cluster.nodes {
-            let file = self.cluster.machine_config(node);
-            let config = serde_json::from_slice(&std::fs::read(&file).with_context(|| file.display().to_string())?)?;
-            let patched = apimachinery::patch::merge(config, patch)?;
-            qemu::cluster::write_secret(&file, &serde_json::to_vec_pretty(&patched)?)?;
-        }
-        Ok(())
+        self.cluster.nodes.iter().try_for_each(|node| self.patch_config(node, patch))
+    }
+
+    /// As [`Context::patch_configs`], for one node.
+    pub fn patch_config(&self, node: &Node, patch: &Value) -> Result<()> {
+        let file = self.cluster.machine_config(node);
+        let config = serde_json::from_slice(&std::fs::read(&file).with_context(|| file.display().to_string())?)?;
+        let patched = apimachinery::patch::merge(config, patch)?;
+        qemu::cluster::write_secret(&file, &serde_json::to_vec_pretty(&patched)?)
     }
 
     /// Runs `trial` on this cluster, prints the consoles if it fails, and removes the cluster.

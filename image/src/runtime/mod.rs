@@ -15,14 +15,20 @@ use std::process::Command;
 /// containerd's configuration has keys of this version.
 const OLDEST_CONTAINERD: &str = "2.1";
 /// Each package with its oldest usable version. Before 1.24, crun can change the owner of the machine's /dev/null.
-const PACKAGES: [(&str, &str); 4] =
-    [("containerd", OLDEST_CONTAINERD), ("crun", "1.24"), ("libblake3-0", "1"), ("runc", "1.3")];
+/// Before 1.6, the CNI plugin `portmap` needs the program iptables, which the image lacks.
+const PACKAGES: [(&str, &str); 5] = [
+    ("containerd", OLDEST_CONTAINERD),
+    ("containernetworking-plugins", "1.6"),
+    ("crun", "1.24"),
+    ("libblake3-0", "1"),
+    ("runc", "1.3"),
+];
 
 /// Adds the runtime to the packages of an image.
 pub fn add(mut image: Packages, cache: &Path, refresh: bool) -> Result<Packages> {
     let names = PACKAGES.map(|(name, _)| name.to_owned());
     let next = packages::fetch(cache, Archive::NEXT, image.arch, &names, refresh)
-        .with_context(|| format!("an image needs containerd, crun and runc from Debian testing ({NEXT_SUITE})"))?;
+        .with_context(|| format!("an image needs its container runtime from Debian testing ({NEXT_SUITE})"))?;
     image.all.extend(next.all.into_iter().filter(|package| names.contains(&package.name)));
     let versions: Vec<_> = image.all.iter().map(|package| (package.name.as_str(), package.version.as_str())).collect();
     for (name, oldest) in PACKAGES {
@@ -48,7 +54,7 @@ fn check(who: &str, relation: &str, versions: &[(&str, &str)]) -> Result<()> {
     };
     ensure!(
         is_met,
-        "{who} needs {relation}, but the image would have {}. It takes containerd, crun and runc from Debian \
+        "{who} needs {relation}, but the image would have {}. It takes the container runtime from Debian \
          {NEXT_SUITE} and their libraries from {SUITE}; --refresh fetches the current packages",
         found.unwrap_or("none")
     );

@@ -15,7 +15,7 @@ mod flags;
 mod flood;
 mod golden;
 mod handover;
-mod helm;
+pub mod helm;
 mod history;
 mod hostile;
 mod identity;

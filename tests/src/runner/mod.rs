@@ -3,6 +3,7 @@
 
 mod options;
 mod selection;
+mod steps;
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
@@ -12,6 +13,7 @@ use libtest_mimic::{Arguments, Completion, Trial};
 
 pub use options::{Options, options};
 pub use selection::Selection;
+pub use steps::Steps;
 
 /// Why the running test has left something out.
 static SKIPPED: Mutex<Option<String>> = Mutex::new(None);

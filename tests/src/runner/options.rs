@@ -17,7 +17,8 @@ pub struct Options {
     /// Run the slow cases of `twin` and `identity` too.
     #[arg(long, global = true)]
     pub thorough: bool,
-    /// When a step of the scenario `rack` fails, keep everything running, and go on after a line on the input.
+    /// When a step of `rack` or of a scenario with outside software fails, keep everything running, and go on after a
+    /// line on the input.
     #[arg(long, global = true)]
     pub pause: bool,
     /// Run only these files of the check `extension`, or faults of the scenario `rollback`.
@@ -39,6 +40,9 @@ pub struct Options {
     /// The directory of cri-dockerd's unpacked release, which has the program cri-dockerd, for the scenario `docker`.
     #[arg(long, global = true, value_name = "DIRECTORY")]
     pub cri_dockerd: Option<PathBuf>,
+    /// The charts and image archives for scenarios such as `flannel`, in a subdirectory that has the scenario's name.
+    #[arg(long, global = true, value_name = "DIRECTORY")]
+    pub software: Option<PathBuf>,
     /// Take the images and cortenctl of the scenarios from this release.
     #[arg(long, global = true, value_name = "DIRECTORY|URL")]
     pub from_release: Option<String>,

@@ -9,6 +9,7 @@ mod cluster;
 mod config;
 mod devices;
 mod disks;
+mod ecosystem;
 mod faults;
 mod ingress;
 mod network;
@@ -334,6 +335,8 @@ pub const SCENARIOS: &[Scenario] = &[
     own_machine("nvidia_layer", "a node in namespaces loads no modules", boot::layers::nvidia),
     own_machine("storage_host", "a node in namespaces has no block devices", disks::storage_host::run),
     own_machine("network_volumes", "a node in namespaces has its host's kernel", faults::network_volumes::run),
+    Scenario { needs_cluster: false, ..everywhere("flannel", ecosystem::cni::flannel) },
+    Scenario { needs_cluster: false, ..everywhere("keda", ecosystem::keda::run) },
     own_machine("hardware", "it needs emulated devices", boot::hardware::run),
     own_machine("backports_kernel", "it boots another kernel", boot::hardware::with_backports_kernel),
     own_machine("hardware_health", "it needs emulated faults", boot::hardware_health::run),
@@ -371,6 +374,8 @@ pub const ONLY_BY_NAME: &[&str] = &[
     "crio",
     "data_safety_long",
     "docker",
+    "flannel",
+    "keda",
     "sleep_long",
     "ipv6_first",
     "hostile_tenant_long",

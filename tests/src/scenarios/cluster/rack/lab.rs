@@ -34,7 +34,7 @@ pub struct Rack<'a> {
     pub bmc: Bmc,
     pub control_plane_bmc: Bmc,
     pub router: Router<'a>,
-    start: Instant,
+    pub start: Instant,
     dnsmasq: Child,
     _nfs: nfs::Server,
 }

@@ -8,13 +8,13 @@ mod provisioning;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use qemu::drivers::namespace::segment;
 use qemu::up;
 
 use self::lab::Rack;
 use crate::context::Context;
-use crate::runner;
+use crate::runner::Steps;
 
 type Step = fn(&Rack<'_>) -> Result<()>;
 
@@ -53,21 +53,10 @@ pub fn signed(context: &Context) -> Result<()> {
 fn run_steps(context: &Context, secure_boot: bool, steps: &[(&'static str, Step)]) -> Result<()> {
     lab::configure(context, secure_boot)?.run_and_remove(|context| {
         let rack = Rack::start(context)?;
-        let mut outcome = Ok(());
-        for (name, step) in steps {
-            rack.say(name);
-            let Err(error) = step(&rack).context(*name) else { continue };
-            rack.explain();
-            if !runner::options().pause {
-                return Err(error);
-            }
-            rack.say(&format!("{error:#}\npaused in {}; Enter goes on", context.cluster.folder.display()));
-            outcome = outcome.and(Err(error));
-            if std::io::stdin().read_line(&mut String::new())? == 0 {
-                break;
-            }
-        }
-        outcome
+        let explain = || rack.explain();
+        let mut progress = Steps::new(rack.start, &explain);
+        steps.iter().try_for_each(|(name, step)| progress.run(name, || step(&rack)))?;
+        progress.finish()
     })
 }
 

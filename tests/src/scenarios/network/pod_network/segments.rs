@@ -154,7 +154,7 @@ fn ask_from_outside(trio: &Context, door: SocketAddr) -> Result<()> {
 }
 
 /// Sends a probe of this size from the calling thread's network, and expects the answer of `pod`.
-pub(super) fn ask(door: SocketAddr, bytes: u32, pod: &str) -> Result<()> {
+pub fn ask(door: SocketAddr, bytes: u32, pod: &str) -> Result<()> {
     let mut stream = TcpStream::connect_timeout(&door, TIMEOUT)?;
     let mut answer = String::new();
     stream.set_read_timeout(Some(TIMEOUT))?;
