@@ -205,8 +205,9 @@ pub fn teardown(root: &Path, uid: &str) -> std::io::Result<()> {
     let dir = pod_dir(root, uid);
     // These would keep an iSCSI volume mounted after its logout.
     unmount_below(&sub_paths_dir(root, uid))?;
-    unmount_iscsi(root, uid)?;
-    unmount_below(&dir)?;
+    // A logout that fails must not keep the other volumes mounted.
+    let iscsi = unmount_iscsi(root, uid);
+    unmount_below(&dir).and(iscsi)?;
     // An abandoned NFS mount may still be in flight. Removing its mount point first makes it fail, so the recursive
     // removal below can never reach files on the server.
     for mount_point in std::fs::read_dir(nfs_dir(root, uid)).into_iter().flatten().flatten() {

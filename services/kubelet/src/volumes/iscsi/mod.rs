@@ -194,7 +194,6 @@ async fn on_thread(
 pub fn release(root: &Path, uid: &str) -> Result<(), IscsiError> {
     for (file, record) in records(root, uid) {
         let _lock = Lock::take(&record.iqn);
-        // An abandoned mount may have finished since the pod's others were unmounted.
         let target = volume_dir(root, uid, PLUGIN, &file.file_name().unwrap_or_default().to_string_lossy());
         // A pod with a host path may hold a copy of the mount. Unmounting then writes nothing, and the logout would
         // discard the data. A failure must not keep the volume for ever.
