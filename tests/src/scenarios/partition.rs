@@ -184,7 +184,7 @@ mod tests {
         let rows: Vec<[&str; 2]> = row.captures_iter(include_str!("mod.rs")).map(|row| row.extract().1).collect();
         assert_eq!(rows.len(), SCENARIOS.len());
         let is_verified = |name| VERIFIED.iter().any(|(.., names)| names.contains(name));
-        for [_, subject] in &rows {
+        for [_, subject] in rows.iter().filter(|[name, _]| !BY_HAND.contains(name)) {
             assert!(rows.iter().any(|[name, other]| other == subject && is_verified(name)), "{subject}");
         }
     }

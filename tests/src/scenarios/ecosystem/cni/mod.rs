@@ -63,7 +63,7 @@ fn check_traffic<'a>(context: &'a Context, steps: &mut Steps<'_>) -> Result<Traf
     steps.run("pods start on both nodes", || traffic.start_pods())?;
     steps.run("pods reach each other", || traffic.between_pods())?;
     steps.run("Services and DNS", || traffic.through_service())?;
-    steps.run("the virtual IP, the load balancer and the firewall", || traffic.from_outside())?;
+    steps.run("the virtual IP, the load balancer and the firewall", || traffic.with_outside_client())?;
     steps.run("the machines are healthy", || context.cortenctl(&["health", "--wait", "5m"]).map(drop))?;
     Ok(traffic)
 }

@@ -89,7 +89,7 @@ impl<'a> Traffic<'a> {
         ["pod-1", "host-1", "host-2"].iter().try_for_each(|from| self.probes.expect(from, STREAM_BYTES, &answer))
     }
 
-    pub fn from_outside(&self) -> Result<()> {
+    pub fn with_outside_client(&self) -> Result<()> {
         let context = self.context;
         let (first, second) = (context.node().address, context.cluster.nodes[1].address);
         for (address, port, server) in [
