@@ -19,9 +19,21 @@ const HEAD_START: Duration = Duration::from_millis(250);
 
 type Work = fn(&Path) -> linux::Result<()>;
 
-/// Calls `work` for each path, and reports on the console the calls that fail or stall for `stall_timeout`.
-pub fn for_each(paths: Vec<PathBuf>, work: Work, stall_timeout: Duration, console: &mut Console) {
-    run_all(paths, work, unwritten_kib, stall_timeout).iter().for_each(|problem| console.line(problem));
+/// Calls `work` for each path. Returns the calls that fail or stall for `stall_timeout`, and reports them on the
+/// console.
+pub fn for_each(paths: Vec<PathBuf>, work: Work, stall_timeout: Duration, console: &mut Console) -> Problems {
+    let problems = run_all(paths, work, unwritten_kib, stall_timeout);
+    problems.errors.iter().for_each(|error| console.line(&error.to_string()));
+    for path in &problems.abandoned {
+        console.line(&format!("{} does not respond; any unwritten data is lost", path.display()));
+    }
+    problems
+}
+
+#[derive(Debug, Default)]
+pub struct Problems {
+    pub errors: Vec<linux::Error>,
+    pub abandoned: Vec<PathBuf>,
 }
 
 struct Call {
@@ -44,9 +56,9 @@ impl Call {
     }
 
     /// Returns false if the call is still running after `timeout`.
-    fn has_ended(&self, timeout: Duration, problems: &mut Vec<String>) -> bool {
+    fn has_ended(&self, timeout: Duration, errors: &mut Vec<linux::Error>) -> bool {
         match self.outcome.recv_timeout(timeout) {
-            Ok(outcome) => problems.extend(outcome.err().map(|error| error.to_string())),
+            Ok(outcome) => errors.extend(outcome.err()),
             Err(RecvTimeoutError::Disconnected) => {}
             Err(RecvTimeoutError::Timeout) => return false,
         }
@@ -54,24 +66,23 @@ impl Call {
     }
 }
 
-/// Waits for as long as `unwritten` keeps reaching new lows. Returns a message for each call that has failed or was
-/// abandoned.
-fn run_all(paths: Vec<PathBuf>, work: Work, mut unwritten: impl FnMut() -> u64, timeout: Duration) -> Vec<String> {
-    let mut problems = Vec::new();
+/// Waits for as long as `unwritten` keeps reaching new lows.
+fn run_all(paths: Vec<PathBuf>, work: Work, mut unwritten: impl FnMut() -> u64, timeout: Duration) -> Problems {
+    let mut problems = Problems::default();
     let calls = paths.into_iter().map(|path| Call::start(path, work));
-    let running: Vec<Call> = calls.filter(|call| !call.has_ended(HEAD_START, &mut problems)).collect();
+    let running: Vec<Call> = calls.filter(|call| !call.has_ended(HEAD_START, &mut problems.errors)).collect();
     let (mut lowest, mut last_progress) = (u64::MAX, Instant::now());
     for call in running {
         loop {
             let left = timeout.saturating_sub(last_progress.elapsed());
-            if call.has_ended(left.min(PROGRESS_INTERVAL), &mut problems) {
+            if call.has_ended(left.min(PROGRESS_INTERVAL), &mut problems.errors) {
                 break;
             }
             let amount = unwritten();
             if amount < lowest {
                 (lowest, last_progress) = (amount, Instant::now());
             } else if left.is_zero() {
-                problems.push(format!("{} does not respond; any unwritten data is lost", call.path.display()));
+                problems.abandoned.push(call.path);
                 break;
             }
         }
@@ -99,14 +110,14 @@ mod tests {
     #[test]
     fn only_blocked_calls_are_abandoned() {
         let paths = ["600000", "0", "600001"].map(PathBuf::from).into();
-        let lost = |path| format!("{path} does not respond; any unwritten data is lost");
-        assert_eq!(run_all(paths, sleep, || 7, Duration::from_secs(1)), [lost("600000"), lost("600001")]);
+        let problems = run_all(paths, sleep, || 7, Duration::from_secs(1));
+        assert_eq!(problems.abandoned, ["600000", "600001"].map(PathBuf::from));
     }
 
     #[test]
     fn a_slow_disk_gets_the_time_that_it_needs() {
         let mut amounts = (0..u64::MAX).rev();
         let problems = run_all(vec!["1000".into()], sleep, || amounts.next().unwrap(), Duration::from_millis(50));
-        assert_eq!(problems, [""; 0]);
+        assert!(problems.errors.is_empty() && problems.abandoned.is_empty(), "{problems:?}");
     }
 }

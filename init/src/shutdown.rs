@@ -55,7 +55,13 @@ pub fn finish(power_action: PowerAction, state: &mut BootState) -> ! {
     }
     disable_swap_file(state);
     detach_loop_devices(state);
-    unmount::all(&mut state.console);
+    // A blocked process can hold the last mount of a volume in a namespace of its own, where PID 1 does not see it.
+    let is_complete = unmount::dependents(&mut state.console) && wait_for_all(now_ms() + KILL_TIMEOUT_MS);
+    if !is_complete {
+        let marker = vec![init_api::INCOMPLETE_SHUTDOWN.into()];
+        bounded::for_each(marker, copy_boot_id, STALL_TIMEOUT, &mut state.console);
+    }
+    unmount::disks(&mut state.console);
     if power_action == PowerAction::Reset
         && let Storage::Mounted(volumes) = &state.storage
         && let Err(error) = volumes.erase()
@@ -70,6 +76,11 @@ pub fn finish(power_action: PowerAction, state: &mut BootState) -> ! {
     let Err(errno) = reboot(mode);
     state.console.line(&format!("{power_action}: {errno}"));
     std::process::exit(1);
+}
+
+fn copy_boot_id(target: &Path) -> linux::Result<()> {
+    let copied = std::fs::copy(init_api::BOOT_ID, target);
+    copied.map(drop).map_err(|error| linux::Error::new("write", target.display().to_string(), error))
 }
 
 /// A process that writes to a frozen file system cannot be killed, and the file system keeps its loop device even after

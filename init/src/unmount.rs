@@ -3,7 +3,7 @@
 //! It does without sync(2), which visits every file system and so blocks on the first whose server is gone.
 
 use std::os::fd::OwnedFd;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use linux::mount::{self, Mounted};
@@ -14,18 +14,25 @@ use crate::bounded::{self, STALL_TIMEOUT};
 use crate::console::Console;
 
 const DATA: &str = "/var";
+const SYNCFS: &str = "syncfs";
 /// The machine's own disks get more time, because writing a journal or a disk's cache does not show as progress.
 const DISK_STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Unmounts what keeps the data disk busy, newest first. Then flushes the remaining disks, and unmounts the data disk
-/// to leave its journal clean.
-pub fn all(console: &mut Console) {
-    let mounted = mount::mounted().unwrap_or_default().into_iter().rev();
-    let (dependents, mut disks): (Vec<_>, Vec<_>) = mounted.partition(|entry| may_depend_on_data(&entry.target));
-    disks.retain(|entry| entry.source.starts_with("/dev/"));
-    let targets = |mounts: Vec<Mounted>| mounts.into_iter().map(|entry| entry.target).collect();
-    bounded::for_each(targets(dependents), detach, STALL_TIMEOUT, console);
-    bounded::for_each(targets(disks), finish_disk, DISK_STALL_TIMEOUT, console);
+/// Unmounts what keeps the data disk busy, newest first. Returns false if a file system could not be flushed.
+pub fn dependents(console: &mut Console) -> bool {
+    let targets = newest_first(|entry| may_depend_on_data(&entry.target));
+    let problems = bounded::for_each(targets, detach, STALL_TIMEOUT, console);
+    problems.abandoned.is_empty() && problems.errors.iter().all(|error| error.op != SYNCFS)
+}
+
+/// Flushes the machine's own disks, and unmounts the data disk to leave its journal clean.
+pub fn disks(console: &mut Console) {
+    let is_disk = |entry: &Mounted| entry.source.starts_with("/dev/") && !may_depend_on_data(&entry.target);
+    bounded::for_each(newest_first(is_disk), finish_disk, DISK_STALL_TIMEOUT, console);
+}
+
+fn newest_first(is_wanted: impl Fn(&Mounted) -> bool) -> Vec<PathBuf> {
+    mount::mounted().unwrap_or_default().into_iter().rev().filter(is_wanted).map(|entry| entry.target).collect()
 }
 
 /// The root file systems of containers are under /run, and have their layers on the data disk.
@@ -64,7 +71,7 @@ fn locate(target: &Path) -> Option<OwnedFd> {
 fn flush(root: Option<OwnedFd>, target: &Path) -> linux::Result<()> {
     let directory = root.and_then(|root| openat(root, ".", OFlag::O_RDONLY, Mode::empty()).ok());
     let flushed = directory.map_or(Ok(()), nix::unistd::syncfs);
-    flushed.map_err(|errno| linux::Error::new("syncfs", target.display().to_string(), errno))
+    flushed.map_err(|errno| linux::Error::new(SYNCFS, target.display().to_string(), errno))
 }
 
 #[cfg(test)]

@@ -29,6 +29,14 @@ pub const FROZEN: &str = "/run/corten/frozen";
 /// Marker file that PID 1 leaves if it has thawed the file systems because machined has exited or the freeze timed out.
 pub const THAWED_BY_INIT: &str = "/run/corten/thawed-by-init";
 
+/// Holds the random ID that machined gives this boot. The kernel's boot ID would not change on a machine that shares
+/// its host's kernel.
+pub const BOOT_ID: &str = "/run/corten/boot";
+
+/// Holds the [`BOOT_ID`] of the last boot whose shutdown has given up on a volume or a process. It is on the data disk,
+/// since STATE is unmounted by then.
+pub const INCOMPLETE_SHUTDOWN: &str = "/var/.incomplete-shutdown";
+
 /// Marker file that asks the namespace driver to empty the node's data directory before the next boot.
 pub const RESET: &str = "/var/.reset";
 

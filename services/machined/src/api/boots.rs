@@ -18,9 +18,9 @@ pub(super) async fn call(machine: &Machine, is_admin: bool) -> BootsResponse {
 }
 
 fn message(boot: Boot, is_current: bool, is_admin: bool) -> BootRecord {
-    let (cause, detail) = match boot.ending {
+    let (cause, detail) = match &boot.ending {
         _ if is_current => ("running", String::new()),
-        Some(ending) => (ending.cause.name(), ending.detail),
+        Some(ending) => (ending.cause.name(), boot.detail()),
         // The history could not be written in this boot, so the end of the last recorded one was never settled.
         None => ("unknown", String::new()),
     };

@@ -1,15 +1,17 @@
 //! A machine with a mounted NFS volume reboots without losing data while a pod of its own provides the volume, and
-//! shuts down in bounded time while the server is gone.
+//! shuts down and upgrades in bounded time while the server is gone.
 
 use std::fs;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use nix::sys::signal::Signal;
-use qemu::{Hardware, up};
+use qemu::hardware::Boot;
+use qemu::{Hardware, Node, up};
 
 use super::orderly;
 use crate::context::{Context, TIMEOUT};
+use crate::scenarios::boot::upgrade::images::Images;
 use crate::scenarios::pods::nfs;
 use crate::support::busybox;
 
@@ -60,7 +62,8 @@ spec:
 "#;
 
 pub fn run(context: &Context) -> Result<()> {
-    context.on_machine("e2enetworkvolumes", &Hardware::default(), |machine| {
+    let hardware = Hardware { boot: Boot::Disk, watchdog: true, ..Hardware::default() };
+    context.on_machine("e2enetworkvolumes", &hardware, |machine| {
         let start = Instant::now();
         let server = nfs::Server::start(machine)?;
         up::boot(&machine.cluster, &machine.artifacts, start)?;
@@ -72,7 +75,7 @@ pub fn run(context: &Context) -> Result<()> {
         up::progress(start, "a reboot, with the server in a pod");
         orderly::reboot(machine, machine.node(), TIMEOUT)?;
         wait_for_log(machine, "started\nstopped\nstarted\n")?;
-        ensure!(!machine.console().contains("does not respond"), "the volume was still mounted after its server");
+        ensure!(incomplete_shutdowns(machine, machine.node())? == 0, "the volume was still mounted after its server");
         orderly::had_a_clean_data_disk(machine)?;
 
         up::progress(start, "a shutdown, with the server gone");
@@ -82,8 +85,34 @@ pub fn run(context: &Context) -> Result<()> {
         server.signal(Signal::SIGCONT)?;
         machine.boot_again()?;
         wait_for_log(machine, "started\nstopped\nstarted\nstarted\n")?;
+        ensure!(incomplete_shutdowns(machine, machine.node())? == 1, "the loss is not reported");
+        orderly::had_a_clean_data_disk(machine)?;
+
+        up::progress(start, "an upgrade, with the server gone");
+        upgrade_without_server(machine, &server)?;
+        wait_for_log(machine, "started\nstopped\nstarted\nstarted\nstarted\n")?;
         orderly::had_a_clean_data_disk(machine)
     })
+}
+
+fn upgrade_without_server(machine: &Context, server: &nfs::Server) -> Result<()> {
+    let images = Images::new(machine)?;
+    images.trust()?;
+    let newer = images.sign("newer", &images.of_version(9)?)?;
+    server.signal(Signal::SIGSTOP)?;
+    let start = Instant::now();
+    let said = machine.cortenctl(&["upgrade", "--image", &newer]);
+    server.signal(Signal::SIGCONT)?;
+    let (said, duration) = (said?, start.elapsed());
+    println!("  the upgrade took {duration:.0?}");
+    ensure!(said.contains("in slot b is marked good") && duration < SHUTDOWN_LIMIT + TIMEOUT, "{said}");
+    ensure!(incomplete_shutdowns(machine, machine.node())? == 2, "the loss is not reported");
+    Ok(())
+}
+
+/// Counts the boots that `cortenctl boots` shows as having given up on a volume.
+pub fn incomplete_shutdowns(context: &Context, node: &Node) -> Result<usize> {
+    Ok(context.cortenctl_on(node, &["boots"])?.matches("the shutdown gave up on a volume").count())
 }
 
 fn wait_for_log(machine: &Context, expected: &str) -> Result<()> {

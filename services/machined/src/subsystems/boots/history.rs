@@ -13,6 +13,8 @@ use crate::machine::ending::{Cause, Ending};
 const CAPACITY: usize = 20;
 const UNEXPLAINED: &str = "there was no shutdown and no crash record, as after a power cut, a press of the reset \
                            button, or a reset by a watchdog that does not report it";
+pub(super) const INCOMPLETE_SHUTDOWN: &str =
+    "the shutdown gave up on a volume or a process, so unsynced data may be lost";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -40,6 +42,16 @@ pub(crate) struct Boot {
     pub(crate) bmc_log_start: Option<Position>,
     /// The last events that the BMC has logged between the start of this boot and that of the next.
     pub(crate) bmc_events: Vec<String>,
+    /// Whether its shutdown has given up on a volume or a process.
+    pub(crate) had_incomplete_shutdown: bool,
+}
+
+impl Boot {
+    /// Returns one line about the end of this boot, for the administrator.
+    pub(crate) fn detail(&self) -> String {
+        let reason = self.ending.iter().map(|ending| ending.detail.as_str());
+        reason.chain(self.had_incomplete_shutdown.then_some(INCOMPLETE_SHUTDOWN)).collect::<Vec<_>>().join("; ")
+    }
 }
 
 /// What a boot finds out about the end of the boots before it.
@@ -49,6 +61,8 @@ pub(super) struct Evidence {
     pub(super) panics: Vec<Panic>,
     /// The cause of the last reset according to a watchdog's driver.
     pub(super) reset: Option<Ending>,
+    /// The ID of the last boot whose shutdown has given up on a volume or a process. That may be long ago.
+    pub(super) incomplete_shutdown: Option<String>,
 }
 
 impl History {
@@ -57,6 +71,9 @@ impl History {
     pub(super) fn begin(&mut self, current: Boot, evidence: Evidence) -> bool {
         if self.find(&current.id).is_some() {
             return false;
+        }
+        if let Some(boot) = evidence.incomplete_shutdown.filter(|id| !id.is_empty()).and_then(|id| self.find(&id)) {
+            boot.had_incomplete_shutdown = true;
         }
         for panic in evidence.panics {
             // A dump is found twice if the machine stopped between saving the history and deleting the dump.
@@ -152,6 +169,7 @@ mod tests {
             let evidence = Evidence {
                 panics: panics.iter().copied().map(panic_at).collect(),
                 reset: reset.map(|cause| Ending::new(cause, "")),
+                incomplete_shutdown: None,
             };
             assert!(history.begin(boot("b"), evidence));
             assert_eq!(causes(&history), expected, "{requested:?} {panics:?} {reset:?}");
@@ -161,13 +179,24 @@ mod tests {
 
     #[test]
     fn neither_a_boot_nor_a_panic_is_recorded_twice() {
-        let evidence = || Evidence { panics: vec![panic_at(500)], reset: None };
+        let evidence = || Evidence { panics: vec![panic_at(500)], ..Evidence::default() };
         let mut history = History::default();
         history.begin(boot("a"), Evidence::default());
         assert!(history.begin(boot("b"), evidence()));
         assert!(!history.begin(boot("b"), evidence()));
         assert!(history.begin(boot("c"), evidence()));
         assert_eq!(causes(&history), [Cause::Panic, Cause::Unknown]);
+    }
+
+    #[test]
+    fn an_incomplete_shutdown_is_noted_only_for_its_own_boot() {
+        let mut history = History::default();
+        for id in ["a", "b", "c"] {
+            let evidence = Evidence { incomplete_shutdown: Some("a".to_owned()), ..Evidence::default() };
+            history.begin(Boot { ending: Some(Ending::requested("reboot")), ..boot(id) }, evidence);
+        }
+        let details: Vec<String> = history.boots.iter().map(Boot::detail).collect();
+        assert_eq!(details, [&format!("reboot; {INCOMPLETE_SHUTDOWN}"), "reboot", "reboot"]);
     }
 
     #[test]

@@ -17,7 +17,7 @@ use jiff::Timestamp;
 
 use self::history::Evidence;
 pub(crate) use self::history::{Boot, History};
-use crate::host::blocking::{STATE_WRITES, SYSTEM};
+use crate::host::blocking::{STATE_READS, STATE_WRITES, SYSTEM};
 use crate::host::files::{self, FileError};
 use crate::host::watchdogs;
 use crate::machine::ending::{Cause, Ending};
@@ -25,8 +25,6 @@ use crate::machine::{Machine, Paths};
 use crate::upgrade;
 
 const HISTORY: &str = "/var/lib/corten/boots.json";
-/// Holds a random ID of this boot. The kernel's boot ID would not change on a machine that shares its host's kernel.
-const CURRENT_ID: &str = "/run/corten/boot";
 /// How long the shutdown waits for the last write, since a disk that hangs may be the reason for the reboot.
 const LAST_WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -77,14 +75,18 @@ async fn begin(machine: &Arc<Machine>) -> Result<(), FileError> {
     // On a shared kernel, the crash records and the watchdogs are those of the host.
     let (records, reset) =
         if machine.owns_kernel { SYSTEM.run_with(&machine.paths, gather).await } else { (Vec::new(), None) };
-    let evidence = Evidence { panics: pstore::panics(&records), reset };
+    let read_marker = |paths: &Paths| std::fs::read_to_string(paths.at(init_api::INCOMPLETE_SHUTDOWN)).ok();
+    let incomplete_shutdown = STATE_READS.run_with(&machine.paths, read_marker).await;
+    let evidence = Evidence { panics: pstore::panics(&records), reset, incomplete_shutdown };
     let mut current = Boot { id: create_id(&machine.paths)?, version: upgrade::version(machine), ..Boot::default() };
     set_times(&mut current);
-    let add = move |history: &mut History| {
-        if history.begin(current, evidence) { history.previous()?.ending.clone() } else { None }
-    };
-    if let Some(ending) = update(&machine.paths, add).await? {
-        announce(machine, &ending);
+    let add =
+        move |history: &mut History| if history.begin(current, evidence) { history.previous().cloned() } else { None };
+    if let Some(previous) = update(&machine.paths, add).await? {
+        previous.ending.iter().for_each(|ending| announce(machine, ending));
+        if previous.had_incomplete_shutdown {
+            machine.console_warn(&format!("before this boot, {}", history::INCOMPLETE_SHUTDOWN));
+        }
     }
     // The records are deleted only now that the history has them.
     SYSTEM.run(move || records.iter().try_for_each(|record| files::remove(&record.path))).await
@@ -130,13 +132,13 @@ fn set_times(boot: &mut Boot) {
 
 /// Returns the ID that this boot has in the history.
 pub(crate) fn current_id(paths: &Paths) -> Option<String> {
-    std::fs::read_to_string(paths.at(CURRENT_ID)).ok()
+    std::fs::read_to_string(paths.at(init_api::BOOT_ID)).ok()
 }
 
 /// Like [`current_id`], but creates the ID if this boot has none yet.
 fn create_id(paths: &Paths) -> Result<String, FileError> {
     let id = current_id(paths).unwrap_or_else(|| format!("{:032x}", rand::random::<u128>()));
-    files::replace(&paths.at(CURRENT_ID), id.as_bytes(), WriteOptions::PUBLIC)?;
+    files::replace(&paths.at(init_api::BOOT_ID), id.as_bytes(), WriteOptions::PUBLIC)?;
     Ok(id)
 }
 
