@@ -17,12 +17,12 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
-use crate::blocking::on_own_thread;
 use crate::metrics::{RELIST_DURATION, RELIST_INTERVAL};
 use crate::observed::labels;
 use crate::pod_workers::PodWorkers;
 use crate::runtime::ListEntry;
 use crate::shared::Shared;
+use crate::sync::remove_volumes;
 use crate::volumes;
 
 /// Initial relist interval after events may have been missed; doubles with each relist.
@@ -197,14 +197,10 @@ impl Pleg {
         self.teardowns.retain(|_, teardown| !teardown.is_finished());
         for uid in volumes::pod_uids(&shared.root).into_iter().filter(is_orphan) {
             clean = false;
-            let root = shared.root.clone();
-            let exclusive = Arc::clone(&shared.exclusive_volumes);
+            let shared = Arc::clone(shared);
             self.teardowns.entry(uid.clone()).or_insert_with(|| {
-                let remove = move || {
-                    log_cleanup_error(&uid, "directory", volumes::teardown(&root, &uid));
-                    exclusive.wake_waiting_pods();
-                };
-                tokio::spawn(task::isolated(on_own_thread("volume-teardown", remove)))
+                let remove = async move { log_cleanup_error(&uid, "directory", remove_volumes(&shared, &uid).await) };
+                tokio::spawn(task::isolated(remove))
             });
         }
         if let Some(cgroups) = &shared.cgroups {

@@ -35,6 +35,7 @@ use crate::status::StatusManager;
 use crate::tokens::TokenManager;
 use crate::volumes::csi::CsiManager;
 use crate::volumes::exclusive::ExclusiveVolumes;
+use crate::volumes::in_use::VolumesInUse;
 use crate::volumes::trust_bundle::TrustBundles;
 
 #[derive(Debug)]
@@ -62,6 +63,7 @@ pub struct Shared {
     pub ballast: StopBallast,
     pub objects: ObjectCache,
     pub csi: Arc<CsiManager>,
+    pub volumes_in_use: VolumesInUse,
     pub exclusive_volumes: Arc<ExclusiveVolumes>,
     pub trust_bundles: TrustBundles,
     pub tokens: TokenManager,
@@ -98,9 +100,8 @@ impl Shared {
 
     /// Returns true if the pod has mounted a volume that another machine or a pod may serve.
     pub async fn has_network_volumes(&self, uid: &str) -> bool {
-        let (root, owned_uid) = (self.root.clone(), uid.to_owned());
-        self.csi.has_network_volumes(uid)
-            || daemon::task::blocking(move || crate::volumes::has_nfs_or_iscsi(&root, &owned_uid)).await
+        let (root, uid) = (self.root.clone(), uid.to_owned());
+        daemon::task::blocking(move || crate::volumes::has_network_volumes(&root, &uid)).await
     }
 
     pub fn node_event(&self, warning: bool, reason: &str, message: impl Into<String>) {

@@ -22,7 +22,6 @@ use tokio::time::Instant;
 
 use crate::config::Flags;
 use crate::shared::Shared;
-use crate::volumes::iscsi;
 use drift::{Drift, Written};
 pub use lease::renew;
 use object::ReadinessError;
@@ -48,7 +47,7 @@ pub async fn run(shared: Arc<Shared>, flags: Flags, network: watch::Sender<bool>
     let mut pressure = shared.pressure.clone();
     let mut devices = shared.allocation.devices.changes();
     let mut shutting_down = shared.shutting_down.subscribe();
-    let mut node = Reporter::new(shared, flags, network);
+    let mut node = Reporter::new(shared.clone(), flags, network);
     let mut failures = Backoff::new(NOT_READY_INTERVAL, MAX_RETRY_DELAY);
     loop {
         let is_last = *shutting_down.borrow_and_update();
@@ -82,6 +81,7 @@ pub async fn run(shared: Arc<Shared>, flags: Flags, network: watch::Sender<bool>
             () = reconnected.notified() => node.is_cache_suspect = true,
             Ok(()) = pressure.changed() => {}
             Ok(()) = devices.changed() => {}
+            () = shared.volumes_in_use.update_needed.notified() => {}
         }
     }
 }
@@ -174,6 +174,7 @@ impl Reporter {
             None => true,
         };
         if !is_due && !self.is_cache_suspect && cached.is_some_and(|node| self.drift(&node).is_none()) {
+            self.shared.volumes_in_use.confirm(snapshot.volumes_in_use);
             return Ok(synced);
         }
         // The cache may only be lagging, so the API server decides whether the Node has drifted.
@@ -193,6 +194,7 @@ impl Reporter {
             self.write(desired, &current).await?;
         }
         self.is_cache_suspect = false;
+        self.shared.volumes_in_use.confirm(snapshot.volumes_in_use);
         Ok(synced)
     }
 
@@ -266,8 +268,6 @@ impl Reporter {
         let (mut capacity, mut allocatable) = self.shared.allocation.devices.amounts();
         capacity.append(&mut self.shared.machine.capacity(config));
         allocatable.append(&mut self.shared.machine.allocatable(config));
-        let root = self.shared.root.clone();
-        let iscsi_volumes: Vec<String> = daemon::task::blocking(move || iscsi::in_use(&root).collect()).await;
         object::NodeSnapshot {
             now: apimachinery::time::now_rfc3339(),
             name: self.shared.node_name.clone(),
@@ -276,7 +276,7 @@ impl Reporter {
             allocatable,
             machine: self.shared.machine.clone(),
             pressure,
-            volumes_in_use: self.shared.csi.in_use().into_iter().chain(iscsi_volumes).collect(),
+            volumes_in_use: self.shared.volumes_in_use.list().await,
             shutting_down,
             port: config.port,
             runtime_version: cri.version().await.map(|version| version.to_string()).unwrap_or_default(),

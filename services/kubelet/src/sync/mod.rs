@@ -51,6 +51,7 @@ use crate::volumes::{Mounted, csi};
 use cancel::Cancel;
 use error::SyncError;
 use plan::KillReason;
+pub use stop::remove_volumes;
 
 /// Per-pod state that persists between syncs.
 pub struct PodSync {

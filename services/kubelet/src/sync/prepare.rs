@@ -202,7 +202,8 @@ impl PodSync {
     async fn mount_iscsi_volumes(&self, pod: &Pod) -> Result<volumes::Mounted, MountError> {
         let shared = &self.shared;
         let node = (&shared.node, shared.node_name.as_str());
-        let initiator = volumes::iscsi::Initiator { root: &shared.root, client: &shared.client, node };
+        let in_use = &shared.volumes_in_use;
+        let initiator = volumes::iscsi::Initiator { root: &shared.root, client: &shared.client, node, in_use };
         let mut mounted = volumes::Mounted::new();
         for volume in &pod.spec.volumes {
             let start = Instant::now();
@@ -223,7 +224,7 @@ impl PodSync {
             self.cancel.check()?;
             let pv = self.claims.get(&volume.name).map(|pv| &**pv);
             let start = Instant::now();
-            let source = csi.mount(pod, volume, pv, tokens).await;
+            let source = csi.mount(pod, volume, pv, tokens, &self.shared.volumes_in_use).await;
             self.observe_first_mount(volume, start, &source);
             let source = source.map_err(|e| MountError::set_up(volume, e))?;
             if let Some(source) = source {

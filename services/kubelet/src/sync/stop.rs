@@ -130,7 +130,7 @@ impl PodSync {
 
     /// Writes their data while the network, the CSI drivers and any storage servers on this node are still running.
     async fn unmount_network_volumes(&self, uid: &str) -> Result<(), SyncError> {
-        self.unmount_sub_paths(uid).await?;
+        unmount_sub_paths(&self.shared, uid).await?;
         let built_in = |unmount: fn(&Path, &str) -> std::io::Result<()>| {
             let (root, uid) = (self.shared.root.clone(), uid.to_owned());
             on_own_thread("volume-teardown", move || unmount(&root, &uid))
@@ -139,16 +139,6 @@ impl PodSync {
         let csi = self.shared.csi.release_network_volumes(uid);
         let (nfs, iscsi, csi) = tokio::join!(built_in(volumes::unmount_nfs), built_in(volumes::unmount_iscsi), csi);
         nfs.and(iscsi).map_err(SyncError::RemoveVolumes).and(csi.map_err(SyncError::ReleaseCsiVolumes))
-    }
-
-    /// The bind mounts of `subPath`s would keep a volume mounted that its driver is about to detach.
-    async fn unmount_sub_paths(&self, uid: &str) -> Result<(), SyncError> {
-        let sub_paths = volumes::sub_paths_dir(&self.shared.root, uid);
-        if !sub_paths.exists() {
-            return Ok(());
-        }
-        let unmounted = on_own_thread("volume-teardown", move || volumes::unmount_below(&sub_paths)).await;
-        unmounted.map_err(SyncError::RemoveVolumes)
     }
 
     /// Returns the pod as it was before. All preStop hooks run concurrently. Main containers stop in parallel, then
@@ -211,13 +201,7 @@ impl PodSync {
         self.certificates = None;
         self.shared.allocation.forget(uid).await;
         self.shared.pod_allocations.remove(uid);
-        let root = self.shared.root.clone();
-        self.unmount_sub_paths(uid).await?;
-        self.shared.csi.release(uid).await.map_err(SyncError::ReleaseCsiVolumes)?;
-        let gone = uid.clone();
-        let exclusive = Arc::clone(&self.shared.exclusive_volumes);
-        let remove = move || volumes::teardown(&root, &gone).map(|()| exclusive.wake_waiting_pods());
-        on_own_thread("volume-teardown", remove).await.map_err(SyncError::RemoveVolumes)?;
+        remove_volumes(&self.shared, uid).await?;
         self.mounted = None;
         self.counted_volumes = volumes::metrics::CountedVolumes::default();
         if let Some(cgroups) = self.shared.cgroups.clone() {
@@ -338,6 +322,26 @@ impl ContainerStopper {
         }
         Ok(())
     }
+}
+
+/// Tears down the volumes of a pod and removes its directory. CSI drivers come first, since that directory has the only
+/// record of their volumes.
+pub async fn remove_volumes(shared: &Shared, uid: &str) -> Result<(), SyncError> {
+    unmount_sub_paths(shared, uid).await?;
+    shared.csi.release(uid).await.map_err(SyncError::ReleaseCsiVolumes)?;
+    let (root, uid, exclusive) = (shared.root.clone(), uid.to_owned(), Arc::clone(&shared.exclusive_volumes));
+    let remove = move || volumes::teardown(&root, &uid).map(|()| exclusive.wake_waiting_pods());
+    on_own_thread("volume-teardown", remove).await.map_err(SyncError::RemoveVolumes)
+}
+
+/// The bind mounts of `subPath`s would keep a volume mounted that its driver is about to detach.
+async fn unmount_sub_paths(shared: &Shared, uid: &str) -> Result<(), SyncError> {
+    let sub_paths = volumes::sub_paths_dir(&shared.root, uid);
+    if !sub_paths.exists() {
+        return Ok(());
+    }
+    let unmounted = on_own_thread("volume-teardown", move || volumes::unmount_below(&sub_paths)).await;
+    unmounted.map_err(SyncError::RemoveVolumes)
 }
 
 #[cfg(test)]

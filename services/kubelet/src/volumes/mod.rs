@@ -2,7 +2,7 @@
 //!
 //! Each type has a module: [`empty_dir`], [`host_path`], [`claim`], [`nfs`], [`iscsi`] and [`csi`]. For generated
 //! volumes, [`payload`] computes the files and [`atomic`] writes them. [`sub_path`] and [`exclusive`] apply to all
-//! types.
+//! types, and [`in_use`] to those that are attached to the node.
 //!
 //! # Adding a volume type
 //!
@@ -31,6 +31,7 @@ mod empty_dir;
 pub mod error;
 pub mod exclusive;
 mod host_path;
+pub mod in_use;
 pub mod iscsi;
 pub mod metrics;
 pub mod mounts;
@@ -181,9 +182,9 @@ fn unsupported(volume_type: &str) -> VolumeError {
     VolumeError::Unsupported { volume_type: volume_type.to_owned() }
 }
 
-/// Returns true if the pod has an NFS or iSCSI volume that is set up. Does not block on the volume's server.
-pub fn has_nfs_or_iscsi(root: &Path, uid: &str) -> bool {
-    nfs_dir(root, uid).exists() || iscsi::is_used_by(root, uid)
+/// Returns true if the pod has set up an NFS, iSCSI or remote CSI volume. Does not block on the volume's server.
+pub fn has_network_volumes(root: &Path, uid: &str) -> bool {
+    nfs_dir(root, uid).exists() || iscsi::is_used_by(root, uid) || csi::has_network_volumes(root, uid)
 }
 
 /// Unmounts the pod's NFS volumes. Blocks, possibly on their servers. Safe to retry.

@@ -1,9 +1,10 @@
 //! Persistent, inline CSI and local volumes. The CSI driver is a host process in the node's mount namespace.
 
 use std::fs;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::single_pod_access;
 use crate::context::Context;
@@ -142,12 +143,20 @@ pub fn run(context: &Context) -> Result<()> {
     context.apply(MANIFEST)?;
     attach(context)?;
     context.kubectl("wait --for=condition=Ready pod/storage --timeout=120s")?;
+    // Without waiting: the kubelet must have reported them before it mounted them.
+    let in_use = context.kubectl(&format!("get node {} -o jsonpath={{.status.volumesInUse}}", context.node().name))?;
+    ensure!(in_use.matches(DRIVER).count() == 2, "volumesInUse is {in_use}");
     content(context)?;
     volume_stats(context)?;
     expansion(context)?;
     volume_limit(context)?;
     single_pod_access::start_first_pod(context)?;
+    let staging = leave_orphan(&driver.root.join("var/lib/kubelet"))?;
     inspector::with_inspector(context, || restart_and_removal(context))?;
+    context.eventually("the unstaging of an orphaned volume", || {
+        ensure!(!staging.exists(), "{} is left", staging.display());
+        Ok(())
+    })?;
     single_pod_access::hand_over(context)?;
     // Simulate a graceful exit of the driver's pod.
     let socket = driver.root.join("var/lib/kubelet/plugins_registry").join(format!("{DRIVER}-reg.sock"));
@@ -158,6 +167,22 @@ pub fn run(context: &Context) -> Result<()> {
         Ok(())
     })?;
     Ok(())
+}
+
+/// Writes what remains of a pod with a block volume that was deleted while the kubelet was down, before it had a
+/// sandbox. Returns the volume's staging directory.
+fn leave_orphan(kubelet: &Path) -> Result<PathBuf> {
+    let devices = kubelet.join("plugins/kubernetes.io/csi/volumeDevices");
+    let (staging, data) = (devices.join("staging/orphan"), devices.join("orphan/data"));
+    fs::create_dir_all(&staging)?;
+    fs::create_dir_all(&data)?;
+    let record = json!({"specVolID": "orphan", "volumeHandle": "orphan", "driverName": DRIVER, "nodeName": "",
+        "attachmentID": "", "volumeLifecycleMode": "Persistent"});
+    fs::write(data.join("vol_data.json"), record.to_string())?;
+    let links = kubelet.join("pods/0a1b2c3d-0000-4000-8000-000000000000/volumeDevices/kubernetes.io~csi");
+    fs::create_dir_all(&links)?;
+    fs::write(links.join("orphan"), "")?;
+    Ok(staging)
 }
 
 /// The test driver's entry in the CSINode, which also lists the built-in driver. Null if there is none.

@@ -51,6 +51,8 @@ pub enum CsiError {
     GetAttachment { handle: String, source: client::Error },
     #[error("volume attachment {name}: {message}")]
     NotAttached { name: String, message: String },
+    #[error(transparent)]
+    NotReported(#[from] crate::volumes::in_use::NotReported),
     #[error("failed to find the secret {name} in the namespace {namespace}: {source}")]
     Secret { name: String, namespace: String, source: Box<SecretError> },
     #[error("applyFSGroup failed for vol {path}: {source}")]

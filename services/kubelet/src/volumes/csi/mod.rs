@@ -30,6 +30,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::{Notify, mpsc};
 
+use super::in_use::VolumesInUse;
 use super::{Source, ownership};
 use crate::plugins::{Handler, HandlerError, Plugin};
 use crate::pod::{Pod, Volume};
@@ -40,6 +41,7 @@ use error::{CsiError, SecretError};
 use expand::ClaimWatch;
 pub use expand::Expanded;
 use mounter::{MountArgs, Mounter};
+pub use mounter::{has_network_volumes, in_use};
 use plan::{DriverSpec, VolumeData, VolumeSpec};
 
 const DRIVERS: Resource<'static> = Resource::new("storage.k8s.io", "v1", "csidrivers", "CSIDriver", false);
@@ -104,6 +106,7 @@ impl CsiManager {
         volume: &Volume,
         pv: Option<&Value>,
         tokens: &TokenManager,
+        in_use: &VolumesInUse,
     ) -> Result<Option<Source>, CsiError> {
         let Some(volume_spec) = plan::volume_spec(pod, volume, pv) else { return Ok(None) };
         let volume_spec = volume_spec?;
@@ -117,6 +120,13 @@ impl CsiManager {
         let driver = self.mounter.driver(&volume_spec.driver).inspect_err(|_| {
             self.waiting.lock().insert(key.0.clone());
         })?;
+        let _announcement = if before.is_none() && driver_spec.attach_required && !volume_spec.inline {
+            // `mount_args` checks this again after the report. The first check only spares the Node needless updates.
+            self.attached(&volume_spec).await?;
+            Some(in_use.announce(&plan::record(&volume_spec, &self.node).unique_name()).await?)
+        } else {
+            None
+        };
         let group = pod.spec.security_context.fs_group.and_then(|g| u32::try_from(g).ok());
         let mount_args = self.mount_args(pod, &volume_spec, &driver_spec, &driver, group, tokens).await?;
         let block = mount_args.block;
@@ -192,13 +202,7 @@ impl CsiManager {
         let name = plan::attachment(volume_spec, &self.node);
         let found = self.client.get(ATTACHMENTS, None, &name).await;
         let found = found.map_err(|source| CsiError::GetAttachment { handle: volume_spec.handle.clone(), source })?;
-        let status = &found["status"];
-        if status["attached"] != true {
-            let reason = status["attachError"]["message"].as_str().unwrap_or("it is not attached yet");
-            return Err(CsiError::NotAttached { name, message: reason.to_owned() });
-        }
-        let metadata = status["attachmentMetadata"].as_object().into_iter().flatten();
-        Ok(metadata.filter_map(|(k, v)| Some((k.clone(), v.as_str()?.to_owned()))).collect())
+        plan::publish_context(&found).map_err(|message| CsiError::NotAttached { name, message: message.to_owned() })
     }
 
     async fn secret(&self, volume_spec: &VolumeSpec, which: usize) -> Result<HashMap<String, String>, CsiError> {
@@ -230,12 +234,8 @@ impl CsiManager {
         Ok(())
     }
 
-    /// Returns true if the pod has mounted a volume for which [`VolumeData::is_network_volume`] holds.
-    pub fn has_network_volumes(&self, uid: &str) -> bool {
-        self.mounted.lock().iter().any(|((pod, _), mounted)| pod == uid && self.is_network_volume(mounted))
-    }
-
-    /// Tears down those volumes, and keeps the pod's others. Safe to retry.
+    /// Tears down the volumes for which [`VolumeData::is_network_volume`] holds, and keeps the pod's others. Safe to
+    /// retry.
     pub async fn release_network_volumes(&self, uid: &str) -> Result<(), CsiError> {
         self.mounter.release_matching(uid, VolumeData::is_network_volume).await?;
         self.mounted.lock().retain(|(pod, _), mounted| pod != uid || !self.is_network_volume(mounted));
@@ -248,13 +248,6 @@ impl CsiManager {
 
     pub fn republishes(&self, uid: &str) -> bool {
         self.mounted.lock().iter().any(|((pod, _), m)| pod == uid && m.republished)
-    }
-
-    /// Returns the unique volume names for the Node's `volumesInUse`.
-    pub fn in_use(&self) -> BTreeSet<String> {
-        let mounted = self.mounted.lock();
-        let lasting = mounted.values().filter(|m| !m.volume_spec.inline);
-        lasting.map(|m| format!("kubernetes.io/csi/{}^{}", m.volume_spec.driver, m.volume_spec.handle)).collect()
     }
 
     /// Returns usage by volume name, omitting volumes whose driver reports none.

@@ -176,7 +176,7 @@ impl Mounter {
         let mut volumes = Vec::new();
         let links = plan::pod_devices(&self.root, uid);
         for name in names(&links).await {
-            let file = plan::base(&self.root).join("volumeDevices").join(&name).join("data").join(VOLUME_DATA_FILE);
+            let file = plan::block_record(&self.root, &name);
             if exists(&file).await {
                 volumes.push((read(&file).await?, true));
             } else {
@@ -296,6 +296,24 @@ impl Mounter {
             }
         }
     }
+}
+
+/// Returns the names for the Node's `volumesInUse`. Blocks while it reads the directories of all pods.
+pub fn in_use(root: &Path) -> impl Iterator<Item = String> {
+    let all = super::super::pod_uids(root).into_iter().flat_map(move |uid| records(root, &uid));
+    all.filter(|record| !record.is_inline()).map(|record| record.unique_name())
+}
+
+/// Returns true if the pod has begun to set up a network volume. Blocks while it reads the pod's directory.
+pub fn has_network_volumes(root: &Path, uid: &str) -> bool {
+    records(root, uid).iter().any(VolumeData::is_network_volume)
+}
+
+fn records(root: &Path, uid: &str) -> Vec<VolumeData> {
+    let volumes = plan::pod_volumes(root, uid);
+    let file_systems = names_blocking(&volumes).into_iter().map(|name| volumes.join(name).join(VOLUME_DATA_FILE));
+    let devices = names_blocking(&plan::pod_devices(root, uid)).into_iter().map(|name| plan::block_record(root, name));
+    file_systems.chain(devices).filter_map(|file| read_blocking(&file).ok()).collect()
 }
 
 /// Returns the `vol_data.json` next to the staging mount point.

@@ -255,8 +255,31 @@ impl VolumeData {
     /// Returns true if the volume may be stored on another machine or by a pod. The API does not tell, so this goes for
     /// the persistent volumes of every driver but our own.
     pub fn is_network_volume(&self) -> bool {
-        self.driver != storage_api::DRIVER && self.volume_lifecycle_mode != "Ephemeral"
+        self.driver != storage_api::DRIVER && !self.is_inline()
     }
+
+    pub fn is_inline(&self) -> bool {
+        self.volume_lifecycle_mode == "Ephemeral"
+    }
+
+    /// Returns the name that the volume has in the status of a Node.
+    pub fn unique_name(&self) -> String {
+        format!("kubernetes.io/csi/{}^{}", self.driver, self.handle)
+    }
+}
+
+/// Returns the metadata of a VolumeAttachment, or the reason why its volume must not be mounted.
+pub fn publish_context(attachment: &Value) -> Result<HashMap<String, String>, &str> {
+    let status = &attachment["status"];
+    // It says `attached` until the driver has finished, and would then be taken from the new pod.
+    if attachment["metadata"]["deletionTimestamp"].is_string() {
+        return Err("it is being detached");
+    }
+    if status["attached"] != true {
+        return Err(status["attachError"]["message"].as_str().unwrap_or("it is not attached yet"));
+    }
+    let metadata = status["attachmentMetadata"].as_object().into_iter().flatten();
+    Ok(metadata.filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned()))).collect())
 }
 
 pub fn record(volume_spec: &VolumeSpec, node: &str) -> VolumeData {
@@ -297,12 +320,17 @@ pub fn pod_devices(root: &Path, uid: &str) -> PathBuf {
     super::super::pod_dir(root, uid).join("volumeDevices/kubernetes.io~csi")
 }
 
+/// Returns the record of a block volume, which all its pods share.
+pub fn block_record(root: &Path, name: impl AsRef<Path>) -> PathBuf {
+    base(root).join("volumeDevices").join(name).join("data").join(VOLUME_DATA_FILE)
+}
+
 pub fn paths(root: &Path, uid: &str, record: &VolumeData, block: bool) -> VolumePaths {
     let name = &record.name;
     if block {
         let devices = base(root).join("volumeDevices");
         return VolumePaths {
-            record: devices.join(name).join("data").join(VOLUME_DATA_FILE),
+            record: block_record(root, name),
             target: devices.join("publish").join(name).join(uid),
             staging: devices.join("staging").join(name),
             link: Some(pod_devices(root, uid).join(name)),

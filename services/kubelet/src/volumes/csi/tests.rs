@@ -374,6 +374,37 @@ async fn driver_failures_are_reported_and_leak_nothing() {
 }
 
 #[tokio::test]
+async fn a_volume_is_in_use_from_its_first_call_until_it_is_unstaged() {
+    let world = World::new("in-use").await;
+    let state = || (super::in_use(&world.root).collect::<Vec<_>>(), super::has_network_volumes(&world.root, "u1"));
+    for block in [false, true] {
+        let mut volume_spec = VolumeSpec { block, ..persistent() };
+        volume_spec.attributes.insert("refuse".into(), "yes".into());
+        world.mounter().mount(&world.driver, "u1", mount_args(&volume_spec)).await.unwrap_err();
+        // Each new mounter stands for a restarted kubelet.
+        *world.fake.1.lock() = true;
+        world.mounter().release("u1").await.unwrap_err();
+        assert_eq!(state(), (vec!["kubernetes.io/csi/d^h".to_owned()], true));
+        world.mounter().release("u1").await.unwrap();
+        assert_eq!(state(), (Vec::new(), false));
+    }
+    let inline = VolumeSpec { inline: true, ..persistent() };
+    world.mounter().mount(&world.driver, "u1", mount_args(&inline)).await.unwrap();
+    assert_eq!(state(), (Vec::new(), false));
+    std::fs::remove_dir_all(&world.root).unwrap();
+}
+
+#[test]
+fn only_an_attachment_that_stays_can_be_mounted() {
+    let mut attachment = json!({"status": {"attached": false}});
+    assert_eq!(plan::publish_context(&attachment), Err("it is not attached yet"));
+    attachment["status"] = json!({"attached": true, "attachmentMetadata": {"slot": "7"}});
+    assert_eq!(plan::publish_context(&attachment).unwrap()["slot"], "7");
+    attachment["metadata"] = json!({"deletionTimestamp": "2027-01-01T00:00:00Z"});
+    assert_eq!(plan::publish_context(&attachment), Err("it is being detached"));
+}
+
+#[tokio::test]
 async fn a_replaced_volume_is_torn_down_before_its_successor_is_mounted() {
     let world = World::new("replaced").await;
     let mounter = world.mounter();

@@ -20,6 +20,7 @@ use serde_json::Value;
 use tokio::sync::oneshot;
 
 use super::error::VolumeError;
+use super::in_use::{NotReported, VolumesInUse};
 use super::{Source, mounts, ownership, pod_dir, pod_uids, volume_dir};
 use crate::pod::{Pod, Volume};
 use spec::{Record, Spec};
@@ -35,6 +36,8 @@ pub enum IscsiError {
     NoInitiator,
     #[error("it is not yet attached according to node status, as while another node uses it")]
     NotAttached,
+    #[error(transparent)]
+    NotReported(#[from] NotReported),
     #[error("iqn and iscsiInterface must not contain a slash")]
     Slash,
     #[error("targetPortal {portal}: {source}")]
@@ -67,6 +70,7 @@ pub struct Initiator<'a> {
     pub client: &'a Client,
     /// Watches the object of the node with this name.
     pub node: (&'a Informer, &'a str),
+    pub in_use: &'a VolumesInUse,
 }
 
 impl Initiator<'_> {
@@ -123,9 +127,14 @@ impl Initiator<'_> {
         if spec.iqn.contains('/') || spec.interface.contains('/') {
             return Err(IscsiError::Slash);
         }
-        if let Some(name) = &spec.unique_name {
-            tokio::time::timeout(ATTACH_TIMEOUT, self.attached(name)).await.map_err(|_| IscsiError::NotAttached)?;
-        }
+        let _announcement = match &spec.unique_name {
+            Some(name) => {
+                let announcement = self.in_use.announce(name).await?;
+                tokio::time::timeout(ATTACH_TIMEOUT, self.attached(name)).await.map_err(|_| IscsiError::NotAttached)?;
+                Some(announcement)
+            }
+            None => None,
+        };
         let mut chap = Vec::new();
         if let Some((namespace, name)) = &spec.secret {
             let secret = self.client.get(resource::SECRETS, Some(namespace), name).await;
