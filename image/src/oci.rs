@@ -40,7 +40,11 @@ pub fn of_files(
     files: &[(String, u32, Vec<u8>)],
 ) -> Result<Vec<u8>> {
     // Uncompressed: the enclosing root file system is compressed already, and decompressing costs time on the node.
-    let layer = tar_of(files)?;
+    of_layer(arch, name, entry_point, arguments, tar_of(files)?)
+}
+
+/// Returns the archive of an image whose only layer is this uncompressed tar archive.
+pub fn of_layer(arch: &Arch, name: &str, entry_point: &str, arguments: &[&str], layer: Vec<u8>) -> Result<Vec<u8>> {
     let layer_digest = digest(&layer);
     let created = jiff::Timestamp::from_second(source_date_epoch()).context("SOURCE_DATE_EPOCH")?.to_string();
     let config = to_bytes(&json!({

@@ -1,5 +1,6 @@
 //! A machine's disks: volumes, encryption, and disks that are full or slow.
 
+pub mod ceph;
 pub mod data;
 pub mod encryption;
 pub mod full_disk;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use qemu::drivers::namespace::{BRIDGE_ADDRESS, segment};
-use qemu::{Cluster, DriverName, Hardware, down, setup};
+use qemu::drivers::namespace::{BRIDGE_ADDRESS, ip, segment};
+use qemu::{Cluster, DriverName, Hardware, Node, down, setup};
 use serde_json::json;
 
 use crate::context::Context;
@@ -44,6 +44,12 @@ pub fn on_cluster(
 /// Runs `work` as a host on the machines' segment, with the address [`BRIDGE_ADDRESS`].
 pub fn on_segment<T: Send>(context: &Context, work: impl FnOnce() -> Result<T> + Send) -> Result<T> {
     linux::netns::run_in(&segment(&context.cluster), work)?
+}
+
+/// Lets the servers of this host connect to the pods of a node.
+pub fn route_to_pods(context: &Context, node: &Node) -> Result<()> {
+    let pods = context.kubectl(&format!("get node {} -o jsonpath={{.spec.podCIDR}}", node.name))?;
+    ip(&segment(&context.cluster), &format!("route replace {pods} via {}", node.address)).map(drop)
 }
 
 /// Runs `kubectl wait` with these words until it succeeds, also while the object or the API server is missing.

@@ -1,11 +1,12 @@
-//! Other people's software on Corten: CNI plugins and KEDA. All of these scenarios follow `--pause`.
+//! Other people's software on Corten: CNI plugins, ceph-csi and KEDA. All of these scenarios follow `--pause`.
 //!
 //! They take their machine patches and chart values from the guides, so the guides' recipes are what is tested. The
 //! directory `values/` adds what emulated machines without a registry need. The scenarios need `--software`, and
 //! `docs/compatibility.md` records their results.
 
+pub mod ceph_csi;
 pub mod cni;
 pub mod keda;
-mod lab;
+pub mod lab;
 mod recipe;
 mod software;

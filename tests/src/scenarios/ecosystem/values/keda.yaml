@@ -6,5 +6,5 @@ operator: &probes
 metricsServer: *probes
 webhooks: *probes
 env:
-  - {name: KEDA_OPERATOR_LEADER_ELECTION_LEASE_DURATION, value: 300s}
-  - {name: KEDA_OPERATOR_LEADER_ELECTION_RENEW_DEADLINE, value: 240s}
+  - {name: KEDA_OPERATOR_LEADER_ELECTION_LEASE_DURATION, value: 60s}
+  - {name: KEDA_OPERATOR_LEADER_ELECTION_RENEW_DEADLINE, value: 50s}

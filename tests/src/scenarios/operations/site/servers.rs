@@ -36,9 +36,10 @@ impl Site {
         }
         fs::write(root.join("etc/passwd"), "root:x:0:0::/:/bin/sh\n")?;
         fs::write(root.join("etc/group"), "root:x:0:\n")?;
-        // Virtual machines have no bridge, and reach this host's loopback instead.
+        // Virtual machines without a bridge reach this host's loopback instead.
+        let has_bridge = cluster.driver == DriverName::Namespace || cluster.is_bridged;
         let host = || format!("/proc/{}/ns/net", std::process::id()).into();
-        Ok(Self { root, network: if cluster.driver == DriverName::Qemu { host() } else { segment(cluster) } })
+        Ok(Self { root, network: if has_bridge { segment(cluster) } else { host() } })
     }
 
     /// Prepares a line of the shell. It cannot set this host's clock.

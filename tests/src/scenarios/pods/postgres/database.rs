@@ -1,14 +1,15 @@
 //! The database, the load on it, and the proof that a copy of it is whole.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::{Child, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
-use qemu::DriverName;
+use qemu::{DriverName, Node};
 use serde_json::{Value, json};
 
-use crate::context::Context;
+use crate::context::{Context, condition};
 use crate::support::{postgres, volumes};
 
 pub const POD: &str = "postgres-0";
@@ -70,9 +71,22 @@ pub fn load(context: &Context) -> Result<Background> {
     Background::in_pod(context, "pgbench", &format!("exec pgbench --no-vacuum --client=2 --rate={rate} --time=7200"))
 }
 
-/// Prints the number of transactions several times a second, for as long as the node lives.
-pub fn follow(context: &Context) -> Result<Background> {
-    Background::in_pod(context, "counts", &format!(r"printf '%s\n' '{COUNT} \watch 0.1' | psql -XAtq"))
+/// Cuts the power of the database's node while it is under load. Returns the last number of transactions that was seen.
+pub fn cut_power(context: &Context, node: &Node) -> Result<u64> {
+    let follower = Background::in_pod(context, "counts", &format!(r"printf '%s\n' '{COUNT} \watch 0.1' | psql -XAtq"))?;
+    let counts = || follower.output().lines().filter_map(|line| line.parse().ok()).collect::<BTreeSet<u64>>();
+    volumes::wait(context, "transactions up to the cut", || {
+        ensure!(counts().len() >= 3, "psql says: {}", follower.output());
+        Ok(())
+    })?;
+    context.driver().power_off(&context.cluster, node)?;
+    // By then the last counts have arrived.
+    volumes::wait(context, "a Node that is not ready", || {
+        let node = context.get(&format!("node {}", node.name))?;
+        ensure!(condition(&node, "Ready").is_some_and(|ready| ready["status"] != "True"), "it is ready");
+        Ok(())
+    })?;
+    Ok(counts().pop_last().unwrap_or_default())
 }
 
 pub fn committed(context: &Context, pod: &str) -> Result<u64> {

@@ -1,7 +1,5 @@
 //! The worker loses its power and later its disk.
 
-use std::collections::BTreeSet;
-
 use anyhow::{Result, ensure};
 use qemu::Node;
 use qemu::kubectl::with_deadline;
@@ -12,15 +10,8 @@ use crate::scenarios::operations::health;
 use crate::support::volumes;
 
 pub fn cut_power(context: &Context, worker: &Node) -> Result<()> {
-    let follower = database::follow(context)?;
-    let counts = || follower.output().lines().filter_map(|line| line.parse().ok()).collect::<BTreeSet<u64>>();
-    volumes::wait(context, "transactions up to the cut", || {
-        ensure!(counts().len() >= 3, "psql says: {}", follower.output());
-        Ok(())
-    })?;
-    context.driver().power_off(&context.cluster, worker)?;
+    let acknowledged = database::cut_power(context, worker)?;
     wait_for_way_out(context, &["VolumeUnreachable"])?;
-    let acknowledged = counts().pop_last().unwrap_or_default();
     context.driver().power_on(&context.cluster, worker, &context.artifacts)?;
     let limit = volumes::limit(context).as_secs();
     context.kubectl(&format!("wait --for=condition=Ready node/{} --timeout={limit}s", worker.name))?;
