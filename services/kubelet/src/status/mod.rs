@@ -249,8 +249,7 @@ impl Inner {
                         current.base = response["status"].take();
                     }
                 }
-                // The pod may have been deleted or recreated under the same name.
-                Err(error) if error.is_not_found() || error.is_conflict() => {
+                Err(error) if may_be_gone(&error) => {
                     return self.handle_conflict(uid, object, &entry.name, error).await;
                 }
                 Err(error) => return Err(error),
@@ -300,10 +299,24 @@ impl Inner {
     }
 }
 
+/// Tells whether a patch may have failed because its pod was deleted, or recreated under the same name. The API server
+/// takes the old UID in a patch as a change of an immutable field, and answers 422 instead of 409.
+fn may_be_gone(error: &client::Error) -> bool {
+    error.is_not_found() || error.is_conflict() || error.status().is_some_and(|status| status.code == 422)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn an_invalid_patch_may_be_for_a_replaced_pod() {
+        for (code, reason, expected) in [(404, "NotFound", true), (422, "Invalid", true), (403, "Forbidden", false)] {
+            let status = serde_json::from_value(json!({"code": code, "reason": reason})).unwrap();
+            assert_eq!(may_be_gone(&client::Error::Api(status)), expected, "{reason}");
+        }
+    }
 
     #[tokio::test]
     async fn mirror_pod_may_precede_first_status() {
