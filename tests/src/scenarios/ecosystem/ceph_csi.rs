@@ -21,6 +21,8 @@ use crate::support::{postgres, volumes};
 const GUIDE: Guide = Guide("ceph.md");
 /// The guide's address of a Ceph monitor.
 const EXAMPLE_MONITOR: &str = "192.0.2.21";
+/// The module `rbd_support` has crashed Debian's manager. ceph-csi does that module's work if it has no access to it.
+const WITHOUT_MANAGER: &str = "ceph auth caps client.csi-rbd mon 'profile rbd' osd 'profile rbd pool=kubernetes'";
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service=nodeshutdown:NoExecute";
 /// The CephFS claim, and the DaemonSet that mounts it on each node.
 const SHARED: &str = "shared";
@@ -32,6 +34,7 @@ pub fn run(context: &Context) -> Result<()> {
         up::power_on(&context.cluster, &context.artifacts, start)?;
         let ceph = Ceph::start(context)?;
         ceph.run(&GUIDE.file("prepare-ceph.sh")?)?;
+        ceph.run(WITHOUT_MANAGER)?;
         up::wait_until_ready(&context.cluster, &context.artifacts, start)?;
         let worker = &context.cluster.nodes[1];
         let explain = || lab::explain(context);
@@ -132,7 +135,7 @@ fn restore_snapshot(context: &Context) -> Result<()> {
     wait_for_database(context, "restored")?;
     let restored = database::verify(context, "restored", before_snapshot)?;
     ensure!(restored < after_snapshot, "the snapshot has {restored} transactions, some from after it was ready");
-    context.kubectl("delete pod/restored pvc/restored volumesnapshot/noon --wait=false").map(drop)
+    context.kubectl("delete pod/restored pvc/restored --wait=false").map(drop)
 }
 
 /// ceph-csi's pods must outlive those whose volumes they unmount.
@@ -194,6 +197,8 @@ fn shut_down_without_ceph(context: &Context, ceph: &Ceph<'_>) -> Result<()> {
 }
 
 fn delete_claims(context: &Context, ceph: &Ceph<'_>) -> Result<()> {
+    // Without the manager, ceph-csi cannot remove an RBD image before the images that were cloned from it.
+    context.kubectl("delete volumesnapshots --all --timeout=600s")?;
     context.kubectl("delete statefulsets,daemonsets,pvc --all --wait=false")?;
     let is_empty = || {
         let left = context.kubectl("get pv,volumeattachments,volumesnapshotcontents -o name")?
