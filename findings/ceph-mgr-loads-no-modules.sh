@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# The manager of Debian 13's Ceph cannot load its modules, so `ceph fs volume` and ceph-csi's CephFS driver fail.
+# The manager of Debian 13's Ceph cannot load its module "volumes", which ceph-csi needs for CephFS.
 #
 # Seen with Ceph 18.2.7+ds-1+deb13u1 and python3-bcrypt of Debian 13.
 #
 # Expected: a manager that is installed with its dependencies serves the modules that Ceph calls "always on".
-# Seen:     it runs each module in a Python subinterpreter. Nearly all of them import bcrypt through mgr_util.py, and
-#           bcrypt refuses every interpreter but the first: "PyO3 modules ... may only be initialized once per
-#           interpreter process". With an empty bcrypt.py in the manager's directory, the same command works.
+# Seen:     it loads each module in a Python subinterpreter. Their base class imports bcrypt through mgr_util.py, and
+#           bcrypt fails there with "PyO3 modules do not yet support subinterpreters". `ceph fs volume ls` then answers
+#           "invalid command". With an empty bcrypt.py in the manager's directory, it works.
 #
 # Needs root, iproute2 and mmdebstrap. Fails if the behaviour has changed.
 set -euo pipefail
@@ -32,6 +32,7 @@ auth_cluster_required = none
 auth_service_required = none
 auth_client_required = none
 mon_data_avail_crit = 0
+osd_erasure_code_plugins =
 END
 in_root() { timeout 60 chroot "$ROOT" "$@"; }
 in_root ceph-mon --version
@@ -41,9 +42,9 @@ in_root ceph-mon --id a
 # Starts the manager $1, prints its answer to a command of the module "volumes", and stops it.
 ask_manager() {
     chroot "$ROOT" ceph-mgr --foreground --id "$1" >/dev/null 2>&1 &
-    for _ in $(seq 120); do
+    for _ in $(seq 30); do
         in_root ceph mgr stat | tr -d ' \n' | grep -q "\"available\":true,\"active_name\":\"$1\"" && break
-        sleep 1
+        sleep 2
     done
     in_root ceph fs volume ls 2>&1 | tail -n 1 || true
     kill $!
@@ -51,8 +52,13 @@ ask_manager() {
 }
 
 as_packaged=$(ask_manager a)
+reason=$(grep -A 12 "Loading python module 'volumes'" "$ROOT/var/log/ceph/ceph-mgr.a.log" | grep -m 1 ImportError || true)
 touch "$ROOT/usr/share/ceph/mgr/bcrypt.py"
 without_bcrypt=$(ask_manager b)
 echo "as packaged:    $as_packaged"
+echo "in its log:     $reason"
 echo "without bcrypt: $without_bcrypt"
-[[ $as_packaged == *volumes*PyO3* && $without_bcrypt == '[]' ]] || { echo "the behaviour has changed" >&2; exit 1; }
+[[ $as_packaged == *'invalid command' && $reason == *subinterpreters* && $without_bcrypt == '[]' ]] || {
+    echo "the behaviour has changed" >&2
+    exit 1
+}
