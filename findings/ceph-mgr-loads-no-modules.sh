@@ -10,21 +10,21 @@
 #
 # Needs root, iproute2 and mmdebstrap. Fails if the behaviour has changed.
 set -euo pipefail
-if [ -z "${ROOT:-}" ]; then
+if [ -z "${CEPH_FINDING_ROOT:-}" ]; then
     folder=$(mktemp -d)
     trap 'rm -rf "$folder"' EXIT
     version=18.2.7+ds-1+deb13u1
     mmdebstrap --quiet --variant=extract --include="base-files,dash,ceph-mon=$version,ceph-mgr=$version" \
         trixie "$folder/root"
-    ROOT=$folder/root unshare --mount --net --pid --fork bash "$0"
+    CEPH_FINDING_ROOT=$folder/root unshare --mount --net --pid --fork bash "$0"
     exit
 fi
 
 ip link set lo up
-mount --rbind /dev "$ROOT/dev"
-mount -t proc proc "$ROOT/proc"
-mkdir -p "$ROOT"/{etc/ceph,run/ceph,var/log/ceph,var/lib/ceph/mgr/ceph-{a,b}}
-cat > "$ROOT/etc/ceph/ceph.conf" <<END
+mount --rbind /dev "$CEPH_FINDING_ROOT/dev"
+mount -t proc proc "$CEPH_FINDING_ROOT/proc"
+mkdir -p "$CEPH_FINDING_ROOT"/{etc/ceph,run/ceph,var/log/ceph,var/lib/ceph/mgr/ceph-{a,b}}
+cat > "$CEPH_FINDING_ROOT/etc/ceph/ceph.conf" <<END
 [global]
 fsid = $(cat /proc/sys/kernel/random/uuid)
 mon_host = 127.0.0.1
@@ -34,14 +34,14 @@ auth_client_required = none
 mon_data_avail_crit = 0
 osd_erasure_code_plugins =
 END
-in_root() { timeout 60 chroot "$ROOT" "$@"; }
+in_root() { timeout 60 chroot "$CEPH_FINDING_ROOT" "$@"; }
 in_root ceph-mon --version
 in_root ceph-mon --mkfs --id a
 in_root ceph-mon --id a
 
 # Starts the manager $1, prints its answer to a command of the module "volumes", and stops it.
 ask_manager() {
-    chroot "$ROOT" ceph-mgr --foreground --id "$1" >/dev/null 2>&1 &
+    chroot "$CEPH_FINDING_ROOT" ceph-mgr --foreground --id "$1" >/dev/null 2>&1 &
     for _ in $(seq 30); do
         in_root ceph mgr stat | tr -d ' \n' | grep -q "\"available\":true,\"active_name\":\"$1\"" && break
         sleep 2
@@ -52,8 +52,8 @@ ask_manager() {
 }
 
 as_packaged=$(ask_manager a)
-reason=$(grep -A 12 "Loading python module 'volumes'" "$ROOT/var/log/ceph/ceph-mgr.a.log" | grep -m 1 ImportError || true)
-touch "$ROOT/usr/share/ceph/mgr/bcrypt.py"
+reason=$(grep -A 12 "Loading python module 'volumes'" "$CEPH_FINDING_ROOT/var/log/ceph/ceph-mgr.a.log" | grep -m 1 ImportError || true)
+touch "$CEPH_FINDING_ROOT/usr/share/ceph/mgr/bcrypt.py"
 without_bcrypt=$(ask_manager b)
 echo "as packaged:    $as_packaged"
 echo "in its log:     $reason"

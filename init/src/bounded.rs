@@ -112,6 +112,7 @@ mod tests {
         let paths = ["600000", "0", "600001"].map(PathBuf::from).into();
         let problems = run_all(paths, sleep, || 7, Duration::from_secs(1));
         assert_eq!(problems.abandoned, ["600000", "600001"].map(PathBuf::from));
+        assert!(problems.errors.is_empty(), "{problems:?}");
     }
 
     #[test]

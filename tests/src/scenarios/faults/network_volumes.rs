@@ -75,7 +75,8 @@ pub fn run(context: &Context) -> Result<()> {
         up::progress(start, "a reboot, with the server in a pod");
         orderly::reboot(machine, machine.node(), TIMEOUT)?;
         wait_for_log(machine, "started\nstopped\nstarted\n")?;
-        ensure!(incomplete_shutdowns(machine, machine.node())? == 0, "the volume was still mounted after its server");
+        ensure!(!machine.console().contains("does not respond"), "the volume was still mounted after its server");
+        ensure!(incomplete_shutdowns(machine, machine.node())? == 0, "a loss is reported");
         orderly::had_a_clean_data_disk(machine)?;
 
         up::progress(start, "a shutdown, with the server gone");
