@@ -49,13 +49,15 @@ pub(crate) fn document(root: Map<'_>) -> Option<Config> {
     let machine = machine_map.and_then(|m| machine(m, needs_keys));
     let own = machine.as_ref().map(|(own, _)| own);
     let cluster = cluster_field.as_ref().and_then(|f| cluster(f.map(), needs_keys, own));
-    let warnings = root.warnings();
     root.finish();
     version?;
     let (machine, machine_ca) = machine?;
     let (cluster, mut keys) = cluster?;
     let machine_field = machine_field?;
     cluster_network::check_node_ips(&machine_field, &machine.kubelet.node_ips, &cluster.pod_subnets);
+    if cluster.proxy.is_none() {
+        cluster_network::warn_of_firewall_without_proxy(&machine_field);
+    }
     let subnets = [cluster.pod_subnets.as_slice(), &cluster.service_subnets].concat();
     devices::check_subnets(&machine_field, &machine.devices.settings.classes, &subnets);
     if cluster.drill.is_some() {
@@ -64,7 +66,7 @@ pub(crate) fn document(root: Map<'_>) -> Option<Config> {
     }
     keys.machine_ca = machine_ca;
     let role = if control_plane? { Role::ControlPlane(Box::new(control_plane_role(keys)?)) } else { Role::Worker };
-    Some(Config { machine, cluster, role, warnings })
+    Some(Config { machine, cluster, role, warnings: machine_field.map().warnings() })
 }
 
 fn control_plane_role(keys: Keys) -> Option<ControlPlane> {

@@ -176,6 +176,12 @@ fn settings_are_accepted_reported_or_refused() {
         ("cluster: {etcd: {extraArgs: {peer-crl-file: /x}}}", "p:1: cluster.etcd.extraArgs.peer-crl-file: is not sup"),
         ("cluster: {proxy: {extraArgs: {proxy-mode: ipvs}}}", "p:1: cluster.proxy.extraArgs.proxy-mode: ipvs is not"),
         ("cluster: {proxy: {disabled: true, extraArgs: {proxy-mode: ipvs}}}", "warning: cluster.proxy.extraArgs"),
+        ("cluster: {proxy: {disabled: true}}", ""),
+        ("machine: {network: {firewall: {default: drop}}}", ""),
+        (
+            "{machine: {network: {firewall: {default: drop}}}, cluster: {proxy: {disabled: true}}}",
+            "warning: machine.network.firewall: does not filter node ports",
+        ),
         ("machine: {sizing: {cluster-dns: {cache: 1Gi, memoryLimit: 1Gi}}}", "cluster-dns: cache is not smaller"),
         ("machine: {sizing: {cluster-dns: {cache: 1Gi, memoryLimit: 2Gi}}}", ""),
         ("cluster: {apiServer: {admissionControl: [{name: PodSecurty}]}}", "(did you mean PodSecurity?)"),

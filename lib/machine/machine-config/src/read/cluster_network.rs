@@ -212,6 +212,17 @@ pub(super) fn check_node_ips(machine: &Field<'_>, node_ips: &[IpAddr], pod_subne
     }
 }
 
+/// The usual reason to switch kube-proxy off is a proxy that uses eBPF, which takes packets before nftables sees them.
+pub(super) fn warn_of_firewall_without_proxy(machine: &Field<'_>) {
+    if let Some(field) = machine.map().optional("network").and_then(|network| network.map().optional("firewall")) {
+        field.warn(
+            "does not filter node ports and host ports if kube-proxy is replaced by a proxy that uses eBPF, such as \
+             Cilium's; to filter them, unset cluster.proxy.disabled and switch that replacement off"
+                .to_owned(),
+        );
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use crate::tests::worker;
