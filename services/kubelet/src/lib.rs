@@ -231,7 +231,7 @@ fn build(
         drill: flags.drill.then(|| drill::Drill::new(flags.drill_namespaces.clone())),
         handlers: parking_lot::Mutex::default(),
         static_pods_read: AtomicBool::new(false),
-        shutting_down: watch::Sender::new(false),
+        shutdown_phase: watch::Sender::new(shared::ShutdownPhase::NotStarted),
         pressure,
         recorder: EventRecorder::new(client.clone(), "kubelet", Some(&node_name)),
         events: EventQueue::start(),

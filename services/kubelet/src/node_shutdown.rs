@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::config::{KubeletConfiguration, ShutdownPeriod};
 use crate::pod::{CRITICAL_PRIORITY, Pod, RestartPolicy};
 use crate::pod_workers::PodWorkers;
-use crate::shared::Shared;
+use crate::shared::{Shared, ShutdownPhase};
 use crate::status::compute::PodFailure;
 
 /// Pods that stop together.
@@ -52,7 +52,7 @@ pub async fn run(shared: &Arc<Shared>, workers: &PodWorkers) {
     if !Path::new(init_api::ENDING).exists() {
         return;
     }
-    shared.shutting_down.send_replace(true);
+    shared.shutdown_phase.send_replace(ShutdownPhase::StoppingPods);
     shared.node_event(false, "NodeShutdown", "Shutdown manager detected shutdown event");
     let configured = periods(&shared.config);
     let pods = shared.pod_allocations.pods();
@@ -71,12 +71,15 @@ pub async fn run(shared: &Arc<Shared>, workers: &PodWorkers) {
         if tokio::time::timeout(stage.timeout, stopped).await.is_err() {
             tracing::warn!("pods are still running or have mounted volumes after {:?}", stage.timeout);
         }
+        // Other nodes can attach a volume only after the Node's status has stopped listing it as in use.
+        shared.volumes_in_use.update_needed.notify_one();
     }
     // Give the final status updates a moment to be sent.
+    shared.shutdown_phase.send_replace(ShutdownPhase::Finished);
     let deadline = Instant::now() + STATUS_FLUSH_TIMEOUT;
     shared.status_manager.flush(deadline).await;
     // The Node's reporter drops the only receiver after its last update.
-    if timeout_at(deadline, shared.shutting_down.closed()).await.is_err() {
+    if timeout_at(deadline, shared.shutdown_phase.closed()).await.is_err() {
         tracing::warn!("failed to report the shutdown in the node status");
     }
 }

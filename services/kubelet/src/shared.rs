@@ -83,8 +83,8 @@ pub struct Shared {
     pub handlers: Mutex<Vec<v1::RuntimeHandler>>,
     /// Set once static pods are loaded. Until then, no pod may be treated as an orphan.
     pub static_pods_read: AtomicBool,
-    /// Set during node shutdown, when new pods are rejected.
-    pub shutting_down: watch::Sender<bool>,
+    /// New pods are rejected once a shutdown of the node has started.
+    pub shutdown_phase: watch::Sender<ShutdownPhase>,
     pub machine: MachineInfo,
     /// `None` if `cgroupsPerQOS` is off.
     pub cgroups: Option<Cgroups>,
@@ -92,7 +92,20 @@ pub struct Shared {
     pub health_checks: client::metrics::HealthChecks,
 }
 
+/// How far the shutdown of the node has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ShutdownPhase {
+    NotStarted,
+    StoppingPods,
+    /// The pods have stopped and their network volumes are unmounted, or the time for that is up.
+    Finished,
+}
+
 impl Shared {
+    pub fn is_shutting_down(&self) -> bool {
+        *self.shutdown_phase.borrow() != ShutdownPhase::NotStarted
+    }
+
     /// Queues an event about a pod without blocking.
     pub fn event(&self, pod: &Pod, warning: bool, reason: impl AsRef<str>, message: impl Into<String>) {
         self.record(&reference(pod), warning, reason.as_ref(), message.into());
@@ -200,7 +213,7 @@ impl Shared {
             unsafe_sysctls: self.config.allowed_unsafe_sysctls.clone(),
             apparmor: self.machine.apparmor,
             pressure: *self.pressure.borrow(),
-            shutting_down: *self.shutting_down.borrow(),
+            shutting_down: self.is_shutting_down(),
             ..admission::Node::default()
         };
         let Some(object) = object else { return Ok(view) };

@@ -21,7 +21,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use crate::config::Flags;
-use crate::shared::Shared;
+use crate::shared::{Shared, ShutdownPhase};
 use drift::{Drift, Written};
 pub use lease::renew;
 use object::ReadinessError;
@@ -37,8 +37,8 @@ const DRIFT_DELAY: Duration = Duration::from_secs(1);
 /// Node, and the revocation can take this long to reach all API servers.
 const REGISTRATION_DELAY: Duration = Duration::from_secs(5);
 
-/// Updates the node status until it has reported a node shutdown, or until the kubelet exits. `reconnected` is notified
-/// when the Lease has been renewed after an outage.
+/// Updates the node status until it has reported the end of a node shutdown, or until the kubelet exits. `reconnected`
+/// is notified when the Lease has been renewed after an outage.
 pub async fn run(shared: Arc<Shared>, flags: Flags, network: watch::Sender<bool>, reconnected: Arc<Notify>) {
     shared.node_event(false, "Starting", "Starting kubelet.");
     if shared.cgroups.is_some() && shared.config.enforce_node_allocatable.iter().any(|level| level == "pods") {
@@ -46,17 +46,18 @@ pub async fn run(shared: Arc<Shared>, flags: Flags, network: watch::Sender<bool>
     }
     let mut pressure = shared.pressure.clone();
     let mut devices = shared.allocation.devices.changes();
-    let mut shutting_down = shared.shutting_down.subscribe();
+    let mut shutdown_phase = shared.shutdown_phase.subscribe();
     let mut node = Reporter::new(shared.clone(), flags, network);
     let mut failures = Backoff::new(NOT_READY_INTERVAL, MAX_RETRY_DELAY);
     loop {
-        let is_last = *shutting_down.borrow_and_update();
-        if is_last && !node.registered && node.last_seen.is_some() {
+        let is_last = *shutdown_phase.borrow_and_update() == ShutdownPhase::Finished;
+        if shared.is_shutting_down() && !node.registered && node.last_seen.is_some() {
             // A machine that shuts down leaves its deleted Node deleted.
             return;
         }
         let pause = match node.sync().await {
             Ok(_) if is_last => return,
+            Ok(Synced::Deleted) if shared.is_shutting_down() => return,
             Ok(Synced::Ready) => {
                 failures.reset();
                 jitter(node.shared.config.node_status_update_frequency.0, JITTER)
@@ -76,7 +77,7 @@ pub async fn run(shared: Arc<Shared>, flags: Flags, network: watch::Sender<bool>
             }
         };
         tokio::select! {
-            Ok(()) = shutting_down.changed() => {}
+            Ok(()) = shutdown_phase.changed() => {}
             () = node.wait(pause) => {}
             () = reconnected.notified() => node.is_cache_suspect = true,
             Ok(()) = pressure.changed() => {}
@@ -264,7 +265,7 @@ impl Reporter {
         let response = response.unwrap_or_default();
         let config = &self.shared.config;
         let pressure = *self.shared.pressure.borrow();
-        let shutting_down = *self.shared.shutting_down.borrow();
+        let shutting_down = self.shared.is_shutting_down();
         let (mut capacity, mut allocatable) = self.shared.allocation.devices.amounts();
         capacity.append(&mut self.shared.machine.capacity(config));
         allocatable.append(&mut self.shared.machine.allocatable(config));

@@ -2,6 +2,8 @@
 //! volumes. The targets are the machine's own kernel. One run reports all failures.
 
 use std::fs;
+use std::io::{BufRead as _, BufReader};
+use std::process::Stdio;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
@@ -10,8 +12,9 @@ use qemu::{Hardware, up};
 use serde_json::{Value, json};
 
 use super::volumes::patch;
-use crate::context::Context;
+use crate::context::{Context, TIMEOUT};
 use crate::scenarios::boot::layers::{self, Site};
+use crate::scenarios::faults::orderly;
 use crate::scenarios::pods::nfs;
 use crate::support::busybox;
 
@@ -41,6 +44,7 @@ pub fn run(context: &Context) -> Result<()> {
             .map(|words| machine.cortenctl(&words.split(' ').collect::<Vec<_>>()).unwrap_or_default());
         let kernel = machine.cortenctl(&["dmesg"]).unwrap_or_default();
         note("after_reboot", reboot(machine).and_then(|()| step(machine, "again", "after_reboot")));
+        note("a shutdown with a mounted volume", shut_down_with_volume(machine));
         let kernel: Vec<&str> = kernel.lines().collect();
         let kernel = kernel[kernel.len().saturating_sub(60)..].join("\n");
         ensure!(failures.is_empty(), "{}\n--- logs\n{}\n{kernel}", failures.join("\n"), logs.join("\n"));
@@ -112,11 +116,9 @@ fn volumes(machine: &Context) -> Result<()> {
     }
     machine.apply(&json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string())?;
 
-    let reader = json!({"name": "main", "image": "corten.local/test-web:v1", "args": ["sleep"],
-        "securityContext": {"runAsUser": 0}, "volumeMounts": [{"name": "files", "mountPath": "/files"}]});
-    let mut writer = reader.clone();
+    let mut writer = container_with_files();
     writer["volumeDevices"] = json!([{"name": "disk", "devicePath": "/dev/disk"}]);
-    let claims = ["files", "disk"].map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
+    let claims = ["files", "disk"].map(volume_of_claim);
     start(machine, "writer", json!({"containers": [writer], "volumes": claims, "securityContext": {"fsGroup": 7}}))?;
     machine.kubectl("exec writer -- /test-web write /files/greeting hello")?;
     machine.kubectl_args(&["exec", "writer", "--", "/test-web", "write", "/dev/disk", "data of a disk"])?;
@@ -127,12 +129,49 @@ fn volumes(machine: &Context) -> Result<()> {
     let mut inline = source(1);
     inline["readOnly"] = true.into();
     inline["initiatorName"] = "iqn.2026-01.dev.corten.test:reader".into();
-    start(machine, "reader", json!({"containers": [reader], "volumes": [{"name": "files", "iscsi": inline}]}))?;
+    let volume = json!({"name": "files", "iscsi": inline});
+    start(machine, "reader", json!({"containers": [container_with_files()], "volumes": [volume]}))?;
     let found = machine.kubectl("exec reader -- /test-web cat /files/greeting")?;
     ensure!(found == "hello", "the second pod reads {found:?}");
     let refused = machine.kubectl_fails("exec reader -- /test-web write /files/greeting changed")?;
     ensure!(refused.contains("Read-only file system"), "{refused}");
     machine.kubectl("delete pod/reader --timeout=120s").map(drop)
+}
+
+fn container_with_files() -> Value {
+    json!({"name": "main", "image": "corten.local/test-web:v1", "args": ["sleep"],
+        "securityContext": {"runAsUser": 0}, "volumeMounts": [{"name": "files", "mountPath": "/files"}]})
+}
+
+fn volume_of_claim(name: &str) -> Value {
+    json!({"name": name, "persistentVolumeClaim": {"claimName": name}})
+}
+
+/// Data that a pod has not synced reaches the target, and the Node's last status no longer lists the volume as in use.
+fn shut_down_with_volume(machine: &Context) -> Result<()> {
+    step(machine, "again", "targets")?;
+    start(machine, "last", json!({"containers": [container_with_files()], "volumes": [volume_of_claim("files")]}))?;
+    // The API server goes down with the machine, so only a watch sees the last status.
+    let mut watch = machine.kubectl_command();
+    watch.args(["get", "nodes", "--watch", r#"--output=jsonpath={.kind} uses {.status.volumesInUse}{"\n"}"#]);
+    let mut watch = watch.stdout(Stdio::piped()).spawn()?;
+    let mut states = BufReader::new(watch.stdout.take().context("no pipe")?).lines();
+    let first = states.next().context("the watch has ended")??;
+    machine.kubectl("exec last -- /test-web write /files/farewell goodbye")?;
+    orderly::shut_down(machine, machine.node(), TIMEOUT)?;
+    let last = states.map_while(Result::ok).filter(|line| line.starts_with("Node")).last().unwrap_or_default();
+    watch.wait()?;
+    ensure!(first.contains("kubernetes.io/iscsi/") && last == "Node uses ", "first {first:?}, and last {last:?}");
+
+    machine.boot_again()?;
+    start_shell(machine, "third")?;
+    step(machine, "third", "targets")?;
+    let has_data = || {
+        let found = machine.kubectl("exec last -- /test-web cat /files/farewell")?;
+        ensure!(found == "goodbye", "the pod reads {found:?}");
+        Ok(())
+    };
+    machine.eventually("the data in the restarted pod", has_data).map(drop)
 }
 
 fn reboot(machine: &Context) -> Result<()> {
