@@ -2,7 +2,7 @@
 //!
 //! The pod spec holds the desired resources. They differ from the allocated ones while a resize is pending.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use apimachinery::quantity::Quantity;
@@ -42,6 +42,13 @@ impl PodAllocations {
         admission::admit(pod, &others, node)?;
         pods.insert(pod.metadata.uid.clone(), Arc::clone(pod));
         Ok(())
+    }
+
+    /// Returns true if an admitted pod is no longer among the API server's pods in `listed`. That happens when a pod is
+    /// deleted with a grace period of zero, until its containers have stopped.
+    pub fn has_deleted_pods(&self, listed: &[Arc<Value>]) -> bool {
+        let listed: HashSet<&str> = listed.iter().map(|object| uid(object)).collect();
+        self.pods.lock().values().any(|pod| !pod.is_static() && !listed.contains(pod.metadata.uid.as_str()))
     }
 
     /// Selects the pods to preempt for a critical pod. Returns none if preemption would not get it admitted.

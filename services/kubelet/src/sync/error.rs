@@ -21,6 +21,8 @@ use crate::volumes::error::{ClaimError, MountError, SubPathError, TrustBundleErr
 pub enum SyncError {
     #[error("containers are still running")]
     StillRunning,
+    #[error("the pod cannot be admitted while a deleted pod is still stopping on this node")]
+    DeletedPodRemains,
     #[error("failed to remove volumes: {0}")]
     ReleaseCsiVolumes(#[source] CsiError),
     #[error("failed to remove volumes: {0}")]

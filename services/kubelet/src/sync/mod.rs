@@ -222,14 +222,21 @@ impl PodSync {
                 return Err(error);
             }
             let node = self.shared.admission_node(pod)?;
-            let mut admission = self.shared.pod_allocations.admit(pod, &self.shared.pods.list(), &node);
-            if admission.is_err() {
+            let listed = self.shared.pods.list();
+            // A rejection is final, and must not be caused by a pod that the scheduler no longer counts. Upstream
+            // ignores such a pod, although its containers may still use their ports and devices.
+            let has_deleted_pods = self.shared.pod_allocations.has_deleted_pods(&listed);
+            let mut admission = self.shared.pod_allocations.admit(pod, &listed, &node);
+            if admission.is_err() && !has_deleted_pods {
                 admission = self.cancel.or_cancelled(self.preempt(pod, &node, admission)).await?;
             }
             if admission.is_ok() {
                 admission = self.allocate(pod).await;
             }
             if let Err(failure) = admission {
+                if has_deleted_pods {
+                    return Err(self.failed(pod, "WaitingForDeletedPod", SyncError::DeletedPodRemains));
+                }
                 // A plugin that died during the allocation is no reason to reject the pod.
                 self.check_device_plugins(pod)?;
                 let message = failure.message.replacen("Pod was rejected: ", "", 1);

@@ -193,6 +193,7 @@ pub fn run(context: &Context) -> Result<()> {
         context.eventually(&format!("the expected failure of {name}"), || check(context, name, expected))?;
     }
     bad_bandwidth(context)?;
+    successor_of_deleted_pod(context)?;
     failures_are_counted(context)?;
     context.kubectl("delete pod -l app=verdict --timeout=60s")?;
     context.kubectl("delete pvc,pv -l app=verdict --timeout=60s").map(drop)
@@ -245,6 +246,23 @@ fn bad_bandwidth(context: &Context) -> Result<()> {
     check(context, "limited", &expected)?;
     context.kubectl(&format!("annotate pod limited --overwrite {key}=10M"))?;
     context.kubectl("wait --for=condition=Ready pod/limited --timeout=120s").map(drop)
+}
+
+/// A pod that is deleted by force still has its host port for a moment. Its successor must wait, and not be rejected.
+fn successor_of_deleted_pod(context: &Context) -> Result<()> {
+    let pod = |arguments: &[&str]| {
+        let ports = json!([{"containerPort": 80, "hostPort": 18093}]);
+        let container = json!({"name": "c", "image": "corten.local/test-web:v1", "args": arguments, "ports": ports});
+        let spec =
+            json!({"nodeName": context.node().name, "terminationGracePeriodSeconds": 3, "containers": [container]});
+        let metadata = json!({"name": "successor", "labels": {"app": "verdict"}});
+        json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}).to_string()
+    };
+    context.apply(&pod(&["stubborn"]))?;
+    context.kubectl("wait --for=condition=Ready pod/successor --timeout=60s")?;
+    let replace = ["replace", "--force", "--grace-period=0", "-f", "-"];
+    context.kubectl_with_stdin(&replace, &pod(&["sleep"]))?;
+    context.kubectl("wait --for=condition=Ready pod/successor --timeout=120s").map(drop)
 }
 
 /// Builds a case's manifest. Its container fields replace the defaults, since duplicate keys are not allowed.
