@@ -97,7 +97,8 @@ const ALSO_IN_QEMU: &[&str] = &[
 ];
 
 /// Only a person can accept the licence of NVIDIA's driver, or supply software that Debian does not package.
-const BY_HAND: &[&str] = &["ceph_csi", "crio", "docker", "flannel", "keda", "nvidia_layer"];
+const BY_HAND: &[&str] =
+    &["calico", "ceph_csi", "cilium", "crio", "docker", "flannel", "keda", "longhorn", "nvidia_layer"];
 
 /// A part of the scenarios. `xtask/src/verify.rs` must have a step for each but the long ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]

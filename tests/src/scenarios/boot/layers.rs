@@ -337,14 +337,20 @@ impl<'a> Site<'a> {
 
     pub fn configure(&self, layers: &[(&str, String)]) -> Result<()> {
         let layers: Vec<_> = layers.iter().map(|(name, source)| json!({"name": name, "source": source})).collect();
-        patch(self.machine, &json!({"layers": layers}), &["--mode", "no-reboot"]).map(drop)
+        let patch = json!({"machine": {"layers": layers}}).to_string();
+        let apply = |node| self.machine.cortenctl_on(node, &["patch", "--mode", "no-reboot", "-p", &patch]).map(drop);
+        self.machine.cluster.nodes.iter().try_for_each(apply)
     }
 
     fn expect(&self, name: &str, state: &str, message: &str) -> Result<()> {
         let found = self.machine.eventually(&format!("the layer {name} to be {state}"), || {
             let rows = rows(self.machine, "get layers")?;
-            let row = rows.iter().find(|row| row["name"] == name).context("it is not listed")?;
-            ensure!(row["state"] == state && row["message"].as_str().unwrap_or_default().contains(message), "{row}");
+            let rows: Vec<_> = rows.iter().filter(|row| row["name"] == name).collect();
+            ensure!(rows.len() == self.machine.cluster.nodes.len(), "not every machine lists it: {rows:?}");
+            for row in rows {
+                let has_message = row["message"].as_str().unwrap_or_default().contains(message);
+                ensure!(row["state"] == state && has_message, "{row}");
+            }
             Ok(())
         });
         found.map(drop)
@@ -357,12 +363,11 @@ impl<'a> Site<'a> {
 
 /// Opens a port that the machine can reach, and returns it with its URL there.
 fn listen(machine: &Context) -> Result<(TcpListener, String)> {
-    let (listener, host) = match machine.cluster.driver {
-        DriverName::Qemu => (TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?, server::HOST),
-        DriverName::Namespace => {
-            let bind = || TcpListener::bind((BRIDGE_ADDRESS, 0));
-            (linux::netns::run_in(&segment(&machine.cluster), bind)??, BRIDGE_ADDRESS)
-        }
+    let (listener, host) = if machine.cluster.driver == DriverName::Namespace || machine.cluster.is_bridged {
+        let bind = || TcpListener::bind((BRIDGE_ADDRESS, 0));
+        (linux::netns::run_in(&segment(&machine.cluster), bind)??, BRIDGE_ADDRESS)
+    } else {
+        (TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?, server::HOST)
     };
     let url = format!("http://{host}:{}", listener.local_addr()?.port());
     Ok((listener, url))

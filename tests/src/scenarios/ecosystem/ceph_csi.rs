@@ -7,6 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use qemu::{Hardware, Node, up};
 use serde_json::json;
 
+use super::failover::{fence, unfence, wait_for_database};
 use super::lab;
 use super::recipe::Guide;
 use super::software::{Release, Software};
@@ -23,7 +24,6 @@ const GUIDE: Guide = Guide("ceph.md");
 const EXAMPLE_MONITOR: &str = "192.0.2.21";
 /// The module `rbd_support` has crashed Debian's manager. ceph-csi does that module's work if it has no access to it.
 const WITHOUT_MANAGER: &str = "ceph auth caps client.csi-rbd mon 'profile rbd' osd 'profile rbd pool=kubernetes'";
-const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service=nodeshutdown:NoExecute";
 /// The CephFS claim, and the DaemonSet that mounts it on each node.
 const SHARED: &str = "shared";
 
@@ -102,11 +102,6 @@ fn start_database(context: &Context) -> Result<()> {
     postgres::fill(context, POD, 1)
 }
 
-fn wait_for_database(context: &Context, pod: &str) -> Result<()> {
-    let answers = || postgres::query(context, pod, "select 1").map(drop);
-    context.within(lab::STEP_TIMEOUT, &format!("PostgreSQL in {pod}"), answers).map(drop)
-}
-
 /// Doubles a claim of 1 GiB while a pod uses it.
 fn grow(context: &Context, claim: &str, pod: &str) -> Result<()> {
     let patch = json!({"spec": {"resources": {"requests": {"storage": "2Gi"}}}});
@@ -153,26 +148,9 @@ fn reboot(context: &Context, worker: &Node) -> Result<()> {
     exchange(context, "second")
 }
 
-fn fence(context: &Context, worker: &Node) -> Result<()> {
-    ensure!(node_of_database(context)? == worker.name, "{POD} is not on the worker");
-    let _load = database::load(context)?;
-    let acknowledged = database::cut_power(context, worker)?;
-    let start = Instant::now();
-    context.kubectl(&format!("taint node {} {OUT_OF_SERVICE}", worker.name))?;
-    lab::wait(context, &format!("--for=jsonpath={{.spec.nodeName}}={} pod/{POD}", context.node().name))?;
-    wait_for_database(context, POD)?;
-    println!("  PostgreSQL answered on the other node after {:.0?}", start.elapsed());
-    database::verify(context, POD, acknowledged).map(drop)
-}
-
-fn node_of_database(context: &Context) -> Result<String> {
-    context.kubectl(&format!("get pod {POD} -o jsonpath={{.spec.nodeName}}"))
-}
-
 /// The worker's kubelet still has records of the volume that has moved, and must give it up.
 fn bring_back(context: &Context, worker: &Node) -> Result<()> {
-    context.driver().power_on(&context.cluster, worker, &context.artifacts)?;
-    context.kubectl(&format!("taint node {} {OUT_OF_SERVICE}-", worker.name))?;
+    unfence(context, worker)?;
     exchange(context, "third")?;
     context.eventually("a worker without RBD volumes", || {
         let in_use = context.kubectl(&format!("get node {} -o jsonpath={{.status.volumesInUse}}", worker.name))?;

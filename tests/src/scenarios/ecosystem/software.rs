@@ -57,6 +57,18 @@ impl Software {
         fs::read_to_string(&file).with_context(|| file.display().to_string())
     }
 
+    /// Applies a manifest as this kustomization changes it, and then the patches in `values/` of the manifest's name.
+    pub fn kustomize(&self, context: &Context, manifest: &str, kustomization: &str) -> Result<()> {
+        let overlay = context.cluster.folder.join("kustomize");
+        let recipe = overlay.join("recipe");
+        fs::create_dir_all(&recipe)?;
+        fs::write(recipe.join(manifest), self.manifest(manifest)?)?;
+        fs::write(recipe.join("kustomization.yaml"), kustomization)?;
+        fs::copy(for_emulation(manifest), overlay.join("patches.yaml"))?;
+        fs::write(overlay.join("kustomization.yaml"), "{resources: [recipe], patches: [{path: patches.yaml}]}")?;
+        context.kubectl_args(&["apply", "--server-side", "--kustomize", &overlay.display().to_string()]).map(drop)
+    }
+
     /// Installs or upgrades a release with these files of values, and waits until its pods are ready.
     pub fn install(&self, context: &Context, release: &Release<'_>, values: &[String]) -> Result<()> {
         let Release { chart, namespace } = release;
@@ -70,8 +82,7 @@ impl Software {
             fs::write(&file, text)?;
             helm.arg("--values").arg(file);
         }
-        let for_emulation = image::workspace_root().join(format!("tests/src/scenarios/ecosystem/values/{chart}.yaml"));
-        output(helm.arg("--values").arg(for_emulation)).map(drop)
+        output(helm.arg("--values").arg(for_emulation(&format!("{chart}.yaml")))).map(drop)
     }
 
     pub fn uninstall(&self, context: &Context, Release { chart, namespace }: &Release<'_>) -> Result<()> {
@@ -84,4 +95,9 @@ impl Software {
         command.env("KUBECONFIG", context.cluster.kubeconfig()).env("HOME", &context.cluster.folder);
         command
     }
+}
+
+/// Returns the file in `values/` with what emulated machines without a registry need.
+fn for_emulation(name: &str) -> PathBuf {
+    image::workspace_root().join("tests/src/scenarios/ecosystem/values").join(name)
 }

@@ -1,6 +1,7 @@
-//! Flannel as the pod network of two nodes, beside Corten's DNS, firewall, virtual IP and load balancer. The recipe is
-//! in `docs/cni-plugins.md`.
+//! Other CNI plugins as the pod network of two nodes, beside Corten's DNS, firewall, virtual IP and load balancer. The
+//! recipes are in `docs/cni-plugins.md`.
 
+pub mod cilium;
 mod traffic;
 
 use std::time::Instant;
@@ -24,9 +25,18 @@ pub fn flannel(context: &Context) -> Result<()> {
             context.apply(&software.manifest("kube-flannel.yml")?)?;
             wait_for_agents(context, "kube-flannel", "kube-flannel-ds")
         })?;
-        let traffic = check_traffic(context, steps)?;
-        steps.run("host ports", || traffic.reaches_host_port())?;
-        steps.run("the worker reboots", || reboot_worker(context))
+        check_beside_kube_proxy(context, steps)
+    })
+}
+
+pub fn calico(context: &Context) -> Result<()> {
+    with_plugin(context, "calico", |context, software, steps| {
+        steps.run("the manifest is applied", || {
+            software.kustomize(context, "calico-vxlan.yaml", &GUIDE.file("kustomization.yaml")?)?;
+            wait_for_agents(context, "kube-system", "calico-node")?;
+            lab::wait(context, "--for=condition=Available deployment/calico-kube-controllers -n kube-system")
+        })?;
+        check_beside_kube_proxy(context, steps)
     })
 }
 
@@ -66,6 +76,13 @@ fn check_traffic<'a>(context: &'a Context, steps: &mut Steps<'_>) -> Result<Traf
     steps.run("the virtual IP, the load balancer and the firewall", || traffic.with_outside_client())?;
     steps.run("the machines are healthy", || context.cortenctl(&["health", "--wait", "5m"]).map(drop))?;
     Ok(traffic)
+}
+
+fn check_beside_kube_proxy(context: &Context, steps: &mut Steps<'_>) -> Result<()> {
+    let traffic = check_traffic(context, steps)?;
+    steps.run("the firewall filters node ports", || traffic.node_ports_are_filtered())?;
+    steps.run("host ports", || traffic.reaches_host_port())?;
+    steps.run("the worker reboots", || reboot_worker(context))
 }
 
 /// The reboot empties `/etc/cni/net.d`, so the plugin has to configure itself again.

@@ -1,5 +1,6 @@
 //! The traffic that a pod network must carry. `pod-N` runs on node N, and `host-N` in that node's own network.
 
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
 use std::time::Duration;
 
@@ -16,8 +17,10 @@ const VIRTUAL_IP: Ipv4Addr = Ipv4Addr::new(10, 5, 0, 100);
 /// An address of the load balancer's pool.
 const BALANCED: Ipv4Addr = Ipv4Addr::new(10, 5, 0, 210);
 const API_PORT: u16 = 6443;
-/// `host-N` listens on this port and on [`PORT`], but only the latter has a rule in the firewall.
-const CLOSED_PORT: u16 = PORT + 1;
+/// All pods listen on this port and on [`PORT`], but only the latter has a rule in the firewall.
+pub const CLOSED_PORT: u16 = PORT + 1;
+/// A node port that has no rule in the firewall.
+const CLOSED_NODE_PORT: u16 = NODE_PORT + 1;
 /// Enough for many full segments, which a wrong MTU would drop.
 const STREAM_BYTES: u32 = 100_000;
 const DATAGRAM_BYTES: u32 = 1000;
@@ -104,19 +107,50 @@ impl<'a> Traffic<'a> {
             let answers = || lab::on_segment(context, || ask(door, STREAM_BYTES, server));
             self.retry(&format!("an answer from {door} to a client outside"), answers)?;
         }
-        let connect = |address: Ipv4Addr, port| {
-            lab::on_segment(context, || Ok(TcpStream::connect_timeout(&(address, port).into(), Duration::from_secs(5))))
+        self.connect_from_outside(VIRTUAL_IP, API_PORT)?.context("the API server at the virtual IP")?;
+        self.is_dropped_by_firewall(CLOSED_PORT)
+    }
+
+    /// A node port without a rule answers the other machine, but not a client outside.
+    pub fn node_ports_are_filtered(&self) -> Result<()> {
+        let door = target("tcp", self.context.node().address.into(), CLOSED_NODE_PORT);
+        self.probes.expect("host-2", 1, &[(door, "pod-2".to_owned())])?;
+        self.is_dropped_by_firewall(CLOSED_NODE_PORT)
+    }
+
+    /// Waits until a TCP connection from one pod to another has this outcome, which is `ok` or `timeout`.
+    pub fn expect(&self, from: &str, to: &str, port: u16, outcome: &str) -> Result<()> {
+        let door = target("tcp", self.address_of(to)?, port);
+        let has_outcome = || {
+            let said = self.probes.run(from, &format!("probe --timeout 5000 {door}"))?;
+            ensure!(said.contains(&format!("{door} {outcome}")), "{said}");
+            Ok(())
         };
-        connect(VIRTUAL_IP, API_PORT)?.context("the API server at the virtual IP")?;
-        for address in [first, second] {
-            let outcome = connect(address, CLOSED_PORT)?.map_err(|error| error.kind());
-            ensure!(matches!(outcome, Err(std::io::ErrorKind::TimedOut)), "{address}:{CLOSED_PORT}: {outcome:?}");
+        // Cilium applies no policy while it compiles its programs, which takes minutes on an emulated machine.
+        self.context.within(lab::STEP_TIMEOUT, &format!("{outcome} from {from} to {to}:{port}"), has_outcome).map(drop)
+    }
+
+    pub fn resolves(&self, pod: &str) -> Result<()> {
+        let answer = self.probes.run(pod, &format!("resolve {SERVICE_NAME}"))?;
+        ensure!(answer.trim() == self.cluster_ip()?.to_string(), "{SERVICE_NAME} resolves to {answer:?}");
+        Ok(())
+    }
+
+    fn is_dropped_by_firewall(&self, port: u16) -> Result<()> {
+        for node in &self.context.cluster.nodes {
+            let outcome = self.connect_from_outside(node.address, port)?.map_err(|error| error.kind());
+            ensure!(matches!(outcome, Err(io::ErrorKind::TimedOut)), "{}:{port}: {outcome:?}", node.address);
         }
         Ok(())
     }
 
+    fn connect_from_outside(&self, address: Ipv4Addr, port: u16) -> Result<io::Result<TcpStream>> {
+        let connect = || Ok(TcpStream::connect_timeout(&(address, port).into(), Duration::from_secs(5)));
+        lab::on_segment(self.context, connect)
+    }
+
     fn retry(&self, description: &str, check: impl FnMut() -> Result<()>) -> Result<()> {
-        self.context.within(Duration::from_secs(120), description, check).map(drop)
+        self.context.within(Duration::from_secs(180), description, check).map(drop)
     }
 
     /// Sends a stream and a datagram, and expects answers that begin with `answer`.
@@ -126,12 +160,6 @@ impl<'a> Traffic<'a> {
             let said = self.probes.run(from, &format!("probe --timeout 10000 --size {bytes} {door}"))?;
             ensure!(said.contains(&format!("{door} ok {answer}")), "{from} expected {answer:?}, and got {said:?}");
         }
-        Ok(())
-    }
-
-    fn resolves(&self, pod: &str) -> Result<()> {
-        let answer = self.probes.run(pod, &format!("resolve {SERVICE_NAME}"))?;
-        ensure!(answer.trim() == self.cluster_ip()?.to_string(), "{SERVICE_NAME} resolves to {answer:?}");
         Ok(())
     }
 
@@ -146,7 +174,9 @@ impl<'a> Traffic<'a> {
 
 fn service() -> Value {
     let port = |name: &str| json!({"name": name, "protocol": name.to_uppercase(), "port": PORT, "nodePort": NODE_PORT});
-    let spec = json!({"type": "LoadBalancer", "selector": {"app": "pod-2"}, "ports": [port("tcp"), port("udp")]});
+    let ports =
+        [port("tcp"), port("udp"), json!({"name": "closed", "port": CLOSED_PORT, "nodePort": CLOSED_NODE_PORT})];
+    let spec = json!({"type": "LoadBalancer", "selector": {"app": "pod-2"}, "ports": ports});
     let annotations = json!({"corten.dev/load-balancer-ips": BALANCED});
     let metadata = json!({"name": "far", "labels": {"app": "far"}, "annotations": annotations});
     json!({"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec})
