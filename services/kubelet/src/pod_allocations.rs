@@ -47,8 +47,16 @@ impl PodAllocations {
     /// Returns true if an admitted pod is no longer among the API server's pods in `listed`. That happens when a pod is
     /// deleted with a grace period of zero, until its containers have stopped.
     pub fn has_deleted_pods(&self, listed: &[Arc<Value>]) -> bool {
-        let listed: HashSet<&str> = listed.iter().map(|object| uid(object)).collect();
-        self.pods.lock().values().any(|pod| !pod.is_static() && !listed.contains(pod.metadata.uid.as_str()))
+        let is_deleted = is_deleted(listed);
+        self.pods.lock().values().any(|pod| is_deleted(pod))
+    }
+
+    /// Returns true if the pod could be admitted once the deleted pods have stopped.
+    pub fn fits_without_deleted_pods(&self, pod: &Pod, listed: &[Arc<Value>], node: &Node) -> bool {
+        let is_deleted = is_deleted(listed);
+        let others = other_pods(pod, &self.pods.lock(), listed);
+        let staying: Vec<&Pod> = others.iter().map(AsRef::as_ref).filter(|other| !is_deleted(other)).collect();
+        admission::admit(pod, &staying, node).is_ok()
     }
 
     /// Selects the pods to preempt for a critical pod. Returns none if preemption would not get it admitted.
@@ -138,6 +146,12 @@ fn other_pods(pod: &Pod, pods: &HashMap<String, Arc<Pod>>, listed: &[Arc<Value>]
         .filter(|object| has_run(object) && !pods.contains_key(uid(object)) && uid(object) != pod.metadata.uid)
         .filter_map(|object| Pod::from_value(object).ok().map(Arc::new));
     pods.values().filter(|p| p.metadata.uid != pod.metadata.uid).cloned().chain(running).collect()
+}
+
+/// Returns a test for pods that came from the API server, but are missing from its list.
+fn is_deleted(listed: &[Arc<Value>]) -> impl Fn(&Pod) -> bool {
+    let listed: HashSet<&str> = listed.iter().map(|object| uid(object)).collect();
+    move |pod| !pod.is_static() && !listed.contains(pod.metadata.uid.as_str())
 }
 
 fn uid(object: &Value) -> &str {
@@ -242,6 +256,21 @@ mod tests {
         admitted.remove("a");
         admitted.admit(&pod("b", "1500m"), &[], &node()).unwrap();
         assert_eq!(admitted.pods().len(), 1);
+    }
+
+    #[test]
+    fn a_pod_waits_only_for_what_deleted_pods_hold() {
+        let admitted = PodAllocations::default();
+        for uid in ["kept", "deleted"] {
+            admitted.admit(&pod(uid, "1"), &[], &node()).unwrap();
+        }
+        let listed = ["kept", "deleted"].map(|uid| Arc::new(json!({"metadata": {"uid": uid}})));
+        let state = |listed, cpu| {
+            (admitted.has_deleted_pods(listed), admitted.fits_without_deleted_pods(&pod("new", cpu), listed, &node()))
+        };
+        assert_eq!(state(&listed[..], "1"), (false, false));
+        assert_eq!(state(&listed[..1], "1"), (true, true));
+        assert_eq!(state(&listed[..1], "1500m"), (true, false));
     }
 
     #[test]

@@ -222,21 +222,22 @@ impl PodSync {
                 return Err(error);
             }
             let node = self.shared.admission_node(pod)?;
-            let listed = self.shared.pods.list();
-            // A rejection is final, and must not be caused by a pod that the scheduler no longer counts. Upstream
-            // ignores such a pod, although its containers may still use their ports and devices.
-            let has_deleted_pods = self.shared.pod_allocations.has_deleted_pods(&listed);
-            let mut admission = self.shared.pod_allocations.admit(pod, &listed, &node);
-            if admission.is_err() && !has_deleted_pods {
+            let (allocations, listed) = (&self.shared.pod_allocations, self.shared.pods.list());
+            let has_deleted_pods = allocations.has_deleted_pods(&listed);
+            let mut admission = allocations.admit(pod, &listed, &node);
+            if admission.is_err() {
+                if has_deleted_pods && allocations.fits_without_deleted_pods(pod, &listed, &node) {
+                    return Err(self.wait_for_deleted_pod(pod));
+                }
                 admission = self.cancel.or_cancelled(self.preempt(pod, &node, admission)).await?;
             }
             if admission.is_ok() {
                 admission = self.allocate(pod).await;
+                if admission.is_err() && has_deleted_pods {
+                    return Err(self.wait_for_deleted_pod(pod));
+                }
             }
             if let Err(failure) = admission {
-                if has_deleted_pods {
-                    return Err(self.failed(pod, "WaitingForDeletedPod", SyncError::DeletedPodRemains));
-                }
                 // A plugin that died during the allocation is no reason to reject the pod.
                 self.check_device_plugins(pod)?;
                 let message = failure.message.replacen("Pod was rejected: ", "", 1);
@@ -249,6 +250,12 @@ impl PodSync {
         }
         self.admitted = true;
         Ok(())
+    }
+
+    /// A rejection is final, so a pod that the scheduler no longer counts must not cause one. Upstream ignores such a
+    /// pod, although its containers may still use their ports and devices.
+    fn wait_for_deleted_pod(&self, pod: &Pod) -> SyncError {
+        self.failed(pod, "WaitingForDeletedPod", SyncError::DeletedPodRemains)
     }
 
     /// Preempts lower-priority pods for a critical pod and admits it once they are gone.
