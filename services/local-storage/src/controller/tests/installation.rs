@@ -64,6 +64,9 @@ fn a_cluster_gets_its_definitions_and_one_default_class() {
         cluster.wait_until("everything is installed", is_installed).await;
         // A deleted CRD is installed again.
         cluster.delete(CUSTOMRESOURCEDEFINITIONS, "", &definition_name(LocalVolume::RESOURCE));
+        // An informer may have missed both the creation and the deletion. The installer then notices only at its next
+        // resync, which comes after five minutes.
+        cluster.settle(Duration::from_secs(360)).await;
         World::new(cluster).settle().await;
         assert_eq!(count_definitions(cluster), ALL_CRDS);
         let classes = cluster.list::<StorageClass>();
