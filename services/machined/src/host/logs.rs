@@ -91,28 +91,38 @@ pub(crate) async fn follow_from(path: PathBuf, offset: u64, out: Out) {
 
 /// Sends `current` from its position to its end. With `follow`, then sends whatever is added to the log at `path`.
 async fn send_rest(path: &Path, mut current: Arc<File>, follow: bool, out: &Out) -> io::Result<()> {
+    if !follow {
+        return drain(&current, out).await.map(drop);
+    }
     loop {
-        // Watch before reading, so that no write is missed.
-        let watcher = if follow { Some(Watcher::new(path, Events::Any)?) } else { None };
+        // Both come before the read, so that no line is missed that is written just before a wait or a rotation.
+        let (watcher, latest) = tokio::select! {
+            opened = watch_and_open(path) => opened?,
+            () = out.closed() => return Ok(()),
+        };
         if !drain(&current, out).await? {
             return Ok(());
         }
-        let Some(watcher) = watcher else { return Ok(()) };
-        let next = open_at_start(path).await?;
-        if !is_same_file(&current, &next)? {
-            // The file was rotated. Lines may have been added to it between the read above and the rotation.
-            if !drain(&current, out).await? {
-                return Ok(());
-            }
-            current = next;
+        if !is_same_file(&current, &latest)? {
+            current = latest;
             continue;
         }
         tokio::select! {
             woken = watcher.changed() => woken?,
             () = out.closed() => return Ok(()),
         }
-        // The path is briefly missing during rotation.
+    }
+}
+
+/// Watches and opens the file that is at `path` now. Waits while the path is missing, as it briefly is during rotation.
+async fn watch_and_open(path: &Path) -> io::Result<(Watcher, Arc<File>)> {
+    loop {
         daemon::fs::wait_until_exists(path).await?;
+        let attempt = async { io::Result::Ok((Watcher::new(path, Events::Any)?, open_at_start(path).await?)) };
+        match attempt.await {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            result => return result,
+        }
     }
 }
 
@@ -305,5 +315,28 @@ mod tests {
         std::fs::write(dir.path().join("new"), "three\n").unwrap();
         std::fs::rename(dir.path().join("new"), &path).unwrap();
         assert_eq!(next().await, "three\n");
+    }
+
+    #[tokio::test]
+    async fn follow_waits_while_a_rotation_leaves_no_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("x.log");
+        std::fs::write(&path, "one\n").unwrap();
+        let file = open_at_start(&path).await.unwrap();
+        std::fs::rename(&path, dir.path().join("x.log.1")).unwrap();
+        let (sender, mut receiver) = tokio::sync::mpsc::channel(4);
+        let follow = true;
+        let finish_rotation = async {
+            std::fs::write(&path, "two\n").unwrap();
+            for expected in ["one\n", "two\n"] {
+                assert_eq!(receiver.recv().await.unwrap().unwrap(), expected.as_bytes());
+            }
+        };
+        // The follower is polled first, so it finds the path missing.
+        tokio::select! {
+            biased;
+            result = send_rest(&path, file, follow, &sender) => panic!("the stream ended: {result:?}"),
+            () = finish_rotation => {}
+        }
     }
 }

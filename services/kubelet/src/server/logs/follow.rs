@@ -58,6 +58,8 @@ impl Reader {
         // Read once more after the container exits to get its final output.
         let mut last_pass = watch.is_none();
         loop {
+            // Looking for a new file before the read ensures that the last lines of the old one are sent.
+            let successor = self.open_successor();
             match self.drain(&sender).await {
                 Ok(ReadEnd::Stop) => return,
                 Ok(ReadEnd::End) => {}
@@ -66,7 +68,8 @@ impl Reader {
                     return;
                 }
             }
-            if self.reopen_rotated() {
+            if let Some(successor) = successor {
+                self.file = Arc::new(successor);
                 continue;
             }
             let Some(watch) = watch.as_ref().filter(|_| !last_pass) else { return };
@@ -107,19 +110,13 @@ impl Reader {
         }
     }
 
-    /// Switches to the new file if the log was rotated.
-    fn reopen_rotated(&mut self) -> bool {
-        let (Ok(new), Ok(old)) = (std::fs::metadata(&self.path), self.file.metadata()) else { return false };
+    /// Opens the new file if the log has been rotated.
+    fn open_successor(&self) -> Option<File> {
+        let (new, old) = (std::fs::metadata(&self.path).ok()?, self.file.metadata().ok()?);
         if (new.dev(), new.ino()) == (old.dev(), old.ino()) {
-            return false;
+            return None;
         }
-        match File::open(&self.path) {
-            Ok(file) => {
-                self.file = Arc::new(file);
-                true
-            }
-            Err(_) => false,
-        }
+        File::open(&self.path).ok()
     }
 }
 
