@@ -258,9 +258,10 @@ impl Mounter {
         block: bool,
     ) -> Result<(), CsiError> {
         let io = |e: io::Error| PathError::new(&paths.staging, e);
-        // This looks at the mounted volume, whose server may be down.
+        // This looks at the mounted volume, whose server may be down. A broken mount answers with an error, such as
+        // EIO or ESTALE, and still has to be unmounted by its driver.
         let directory = paths.staging.clone();
-        let exists = on_own_thread("csi-staging", move || directory.exists()).await;
+        let exists = on_own_thread("csi-staging", move || directory.try_exists().unwrap_or(true)).await;
         if exists && driver.supports(NodeCapability::StageUnstageVolume) {
             driver.unstage(&record.handle, &paths.staging).await?;
         }

@@ -374,6 +374,19 @@ async fn driver_failures_are_reported_and_leak_nothing() {
 }
 
 #[tokio::test]
+async fn a_broken_mount_is_still_unstaged() {
+    let world = World::new("broken").await;
+    let mounter = world.mounter();
+    let paths = mounter.mount(&world.driver, "u1", mount_args(&persistent())).await.unwrap();
+    // A link to itself makes `stat` fail, as a broken mount does. The fake driver does not remove it.
+    std::fs::remove_dir(&paths.staging).unwrap();
+    std::os::unix::fs::symlink(&paths.staging, &paths.staging).unwrap();
+    mounter.release("u1").await.unwrap_err();
+    assert_eq!(world.fake.calls(), ["stage h", "publish h", "unpublish h", "unstage h"]);
+    std::fs::remove_dir_all(&world.root).unwrap();
+}
+
+#[tokio::test]
 async fn a_volume_is_in_use_from_its_first_call_until_it_is_unstaged() {
     let world = World::new("in-use").await;
     let state = || (super::in_use(&world.root).collect::<Vec<_>>(), super::has_network_volumes(&world.root, "u1"));
