@@ -8,7 +8,7 @@ use std::{fs, io};
 
 use nix::dir::Dir;
 use nix::errno::Errno;
-use nix::fcntl::{OFlag, open, openat, renameat};
+use nix::fcntl::{OFlag, OpenHow, ResolveFlag, open, openat2, renameat};
 use nix::sys::stat::Mode;
 use nix::unistd::{UnlinkatFlags, unlinkat};
 
@@ -42,7 +42,8 @@ pub fn usage(path: &Path) -> (u64, u64) {
     (bytes, inodes)
 }
 
-/// Like [`fs::remove_dir_all`], which needs a descriptor and a stack frame for every level.
+/// Like [`fs::remove_dir_all`], which needs a descriptor and a stack frame for every level. Fails with `EXDEV` at a
+/// mount point, so that it never deletes the files of a volume that is still mounted.
 pub fn remove(path: &Path) -> io::Result<()> {
     let top = open(path, DIRECTORY, Mode::empty())?;
     while clear(top.as_fd(), top.as_fd(), 0)? {}
@@ -64,7 +65,8 @@ fn clear(top: BorrowedFd<'_>, dir: BorrowedFd<'_>, depth: usize) -> nix::Result<
                 has_moved = true;
             }
             Err(Errno::EISDIR) => {
-                has_moved |= clear(top, openat(dir, name, DIRECTORY, Mode::empty())?.as_fd(), depth + 1)?;
+                let on_same_mount = OpenHow::new().flags(DIRECTORY).resolve(ResolveFlag::RESOLVE_NO_XDEV);
+                has_moved |= clear(top, openat2(dir, name, on_same_mount)?.as_fd(), depth + 1)?;
                 unlinkat(dir, name, UnlinkatFlags::RemoveDir)?;
             }
             Ok(()) | Err(Errno::ENOENT) => {}
@@ -89,5 +91,27 @@ mod tests {
         remove(&base.join("d")).unwrap();
         assert_eq!(usage(&base).1, 2);
         remove(&base).unwrap();
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    #[expect(clippy::disallowed_methods, reason = "the test has no async runtime to block")]
+    fn a_mounted_volume_keeps_its_files() {
+        let base = std::env::temp_dir().join(format!("kubelet-file-tree-mounted-{}", std::process::id()));
+        let (pod, volume) = (base.join("pod"), base.join("volume"));
+        fs::create_dir_all(pod.join("mount")).unwrap();
+        fs::create_dir_all(&volume).unwrap();
+        fs::write(volume.join("kept"), "").unwrap();
+        // The mount ends with the namespace of this thread.
+        let remove_while_mounted = || {
+            nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
+            linux::mount::propagation(Path::new("/"), linux::mount::MsFlags::MS_PRIVATE).unwrap();
+            linux::mount::bind(&volume, &pod.join("mount")).unwrap();
+            remove(&pod)
+        };
+        let removed = std::thread::scope(|scope| scope.spawn(remove_while_mounted).join().unwrap());
+        assert_eq!(removed.unwrap_err().kind(), io::ErrorKind::CrossesDevices);
+        assert!(volume.join("kept").exists());
+        fs::remove_dir_all(base).unwrap();
     }
 }

@@ -209,6 +209,7 @@ fn build(
         csi: Arc::new(volumes::csi::CsiManager::new(client.clone(), &node_name, &flags.root_dir, wake.clone())),
         volumes_in_use: volumes::in_use::VolumesInUse::new(&flags.root_dir),
         claims: Arc::new(allocation::claims::DraManager::restore(&flags.root_dir, client.clone(), wake.clone())?),
+        orphan_teardowns: Default::default(),
         exclusive_volumes: Arc::new(volumes::exclusive::ExclusiveVolumes::new(&flags.root_dir, wake.clone())),
         trust_bundles: volumes::trust_bundle::TrustBundles::new(client.clone(), wake.clone()),
         pod_allocations: pod_allocations::PodAllocations::new(wake.clone()),

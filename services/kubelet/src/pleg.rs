@@ -12,7 +12,6 @@ use cri_api::v1::{ContainerEventResponse, GetEventsRequest};
 use daemon::backoff::Backoff;
 use daemon::{Shutdown, task};
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
-use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until};
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
@@ -81,13 +80,11 @@ pub struct Pleg {
     known: HashMap<String, ListEntry>,
     /// True until the first successful relist after startup or a disconnect.
     disconnected: bool,
-    /// The running removals of orphaned pod directories, by pod UID. One can hang on a dead NFS server.
-    teardowns: HashMap<String, JoinHandle<()>>,
 }
 
 impl Pleg {
     pub fn new(shared: Arc<Shared>, workers: PodWorkers) -> Self {
-        Pleg { shared, workers, known: HashMap::new(), disconnected: true, teardowns: HashMap::new() }
+        Pleg { shared, workers, known: HashMap::new(), disconnected: true }
     }
 
     /// Processes events and relists until shutdown.
@@ -194,15 +191,7 @@ impl Pleg {
             let claims = Arc::clone(&shared.claims);
             tokio::spawn(task::isolated(async move { log_cleanup_error(&uid, "claims", claims.release(&uid).await) }));
         }
-        self.teardowns.retain(|_, teardown| !teardown.is_finished());
-        for uid in volumes::pod_uids(&shared.root).into_iter().filter(is_orphan) {
-            clean = false;
-            let shared = Arc::clone(shared);
-            self.teardowns.entry(uid.clone()).or_insert_with(|| {
-                let remove = async move { log_cleanup_error(&uid, "directory", remove_volumes(&shared, &uid).await) };
-                tokio::spawn(task::isolated(remove))
-            });
-        }
+        clean &= !tear_down_volumes(shared, is_orphan);
         if let Some(cgroups) = &shared.cgroups {
             for uid in cgroups.pod_uids().into_iter().filter(is_orphan) {
                 clean = false;
@@ -212,6 +201,24 @@ impl Pleg {
         }
         clean
     }
+}
+
+/// Starts to remove the volumes of each orphaned pod, unless that is under way. Returns true if there is such a pod.
+fn tear_down_volumes(shared: &Arc<Shared>, is_orphan: impl Fn(&String) -> bool) -> bool {
+    let uids = volumes::pod_uids(&shared.root);
+    // Holding the lock ensures that a new worker either makes its pod no orphan, or finds the task.
+    let mut teardowns = shared.orphan_teardowns.lock();
+    teardowns.retain(|_, teardown| !teardown.is_finished());
+    let mut has_orphans = false;
+    for uid in uids.into_iter().filter(is_orphan) {
+        has_orphans = true;
+        let shared = Arc::clone(shared);
+        teardowns.entry(uid.clone()).or_insert_with(|| {
+            let remove = async move { log_cleanup_error(&uid, "directory", remove_volumes(&shared, &uid).await) };
+            tokio::spawn(task::isolated(remove))
+        });
+    }
+    has_orphans
 }
 
 /// Opens the event stream after `delay`. The runtime sends no response until the first event, so a pending call says

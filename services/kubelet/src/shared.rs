@@ -1,5 +1,6 @@
 //! State shared across the kubelet: configuration, clients, caches and managers.
 
+use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,6 +12,7 @@ use cri_api::v1;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::{broadcast, watch};
+use tokio::task::JoinHandle;
 
 use crate::actions::Target;
 use crate::admission;
@@ -65,6 +67,8 @@ pub struct Shared {
     pub csi: Arc<CsiManager>,
     pub volumes_in_use: VolumesInUse,
     pub exclusive_volumes: Arc<ExclusiveVolumes>,
+    /// The tasks that remove the volumes of orphaned pods, by pod UID. They may block on a storage server.
+    pub orphan_teardowns: Mutex<HashMap<String, JoinHandle<()>>>,
     pub trust_bundles: TrustBundles,
     pub tokens: TokenManager,
     pub images: ImageManager,

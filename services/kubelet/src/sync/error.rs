@@ -23,6 +23,8 @@ pub enum SyncError {
     StillRunning,
     #[error("the pod cannot be admitted while a deleted pod is still stopping on this node")]
     DeletedPodRemains,
+    #[error("the volumes that this pod had before its deletion are still being removed")]
+    OldVolumesRemain,
     #[error("failed to remove volumes: {0}")]
     ReleaseCsiVolumes(#[source] CsiError),
     #[error("failed to remove volumes: {0}")]

@@ -212,6 +212,10 @@ impl PodSync {
         if compute::is_terminal(&pod.status) {
             return Ok(());
         }
+        // A restore of the store can bring back a deleted pod with its UID.
+        if self.shared.orphan_teardowns.lock().get(&pod.metadata.uid).is_some_and(|task| !task.is_finished()) {
+            return Err(self.failed(pod, "FailedMount", SyncError::OldVolumesRemain));
+        }
         // An evicted pod keeps a stopped sandbox, but has given its CPUs and devices back.
         if observed.ready_sandbox().is_none() && observed.containers.is_empty() {
             if let Err(error) = self.check_device_plugins(pod) {
