@@ -59,6 +59,15 @@ impl PodAllocations {
         admission::admit(pod, &staying, node).is_ok()
     }
 
+    /// Stops counting the deleted pods, although they may still run.
+    pub fn remove_deleted_pods(&self, list: impl FnOnce() -> Vec<Arc<Value>>) {
+        // In the other order, a pod that is admitted in between would look deleted.
+        let admitted = self.pods();
+        let listed = list();
+        let is_deleted = is_deleted(&listed);
+        admitted.iter().filter(|pod| is_deleted(pod)).for_each(|pod| self.remove(&pod.metadata.uid));
+    }
+
     /// Selects the pods to preempt for a critical pod. Returns none if preemption would not get it admitted.
     ///
     /// # Errors
@@ -271,6 +280,9 @@ mod tests {
         assert_eq!(state(&listed[..], "1"), (false, false));
         assert_eq!(state(&listed[..1], "1"), (true, true));
         assert_eq!(state(&listed[..1], "1500m"), (true, false));
+        admitted.remove_deleted_pods(|| listed[..1].to_vec());
+        assert_eq!(state(&listed[..1], "1500m"), (false, false));
+        admitted.admit(&pod("new", "1"), &listed[..1], &node()).unwrap();
     }
 
     #[test]

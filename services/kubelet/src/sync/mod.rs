@@ -53,6 +53,9 @@ use error::SyncError;
 use plan::KillReason;
 pub use stop::remove_volumes;
 
+/// How long a new pod waits for deleted ones. A container that is blocked on a dead volume may never stop.
+const DELETED_POD_TIMEOUT: Duration = Duration::from_mins(2);
+
 /// Per-pod state that persists between syncs.
 pub struct PodSync {
     shared: Arc<Shared>,
@@ -226,7 +229,11 @@ impl PodSync {
                 return Err(error);
             }
             let node = self.shared.admission_node(pod)?;
-            let (allocations, listed) = (&self.shared.pod_allocations, self.shared.pods.list());
+            let allocations = &self.shared.pod_allocations;
+            if self.first_seen.elapsed() > DELETED_POD_TIMEOUT {
+                allocations.remove_deleted_pods(|| self.shared.pods.list());
+            }
+            let listed = self.shared.pods.list();
             let has_deleted_pods = allocations.has_deleted_pods(&listed);
             let mut admission = allocations.admit(pod, &listed, &node);
             if admission.is_err() {
