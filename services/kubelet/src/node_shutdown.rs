@@ -14,6 +14,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::{OptionFuture, join_all};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
@@ -22,6 +23,7 @@ use crate::pod::{CRITICAL_PRIORITY, Pod, RestartPolicy};
 use crate::pod_workers::PodWorkers;
 use crate::shared::{Shared, ShutdownPhase};
 use crate::status::compute::PodFailure;
+use crate::volumes;
 
 /// Pods that stop together.
 struct Stage {
@@ -62,12 +64,15 @@ pub async fn run(shared: &Arc<Shared>, workers: &PodWorkers) {
             storage_clients.insert(uid.clone());
         }
     }
+    // The first stage also waits for the pods that are in no stage.
+    let mut other_pods = Some(finish_unmounting(shared, workers, pods.clone()));
     for stage in plan(pods, &storage_clients, &configured) {
         let ends = |pod: &&Arc<Pod>| !configured.is_empty() || pod.spec.restart_policy == RestartPolicy::Never;
         let ended: Vec<&Arc<Pod>> = stage.pods.iter().filter(ends).collect();
         ended.iter().for_each(|pod| terminate(workers, pod, stage.grace_of(pod)));
         // A pod that is terminating ignores the halt. For such a pod, the halt waits until its volumes are unmounted.
-        let stopped = async { tokio::join!(halt(workers, &stage), wait_until_terminated(shared, &ended)) };
+        let others = OptionFuture::from(other_pods.take());
+        let stopped = async { tokio::join!(halt(workers, &stage), wait_until_terminated(shared, &ended), others) };
         if tokio::time::timeout(stage.timeout, stopped).await.is_err() {
             tracing::warn!("pods are still running or have mounted volumes after {:?}", stage.timeout);
         }
@@ -158,6 +163,21 @@ async fn halt(workers: &PodWorkers, stage: &Stage) {
     }
     drop(busy);
     all_idle.recv().await;
+}
+
+/// Waits for the attempts to unmount the network volumes of pods that have ended or are orphans, and are therefore not
+/// among the `admitted` ones.
+async fn finish_unmounting(shared: &Shared, workers: &PodWorkers, admitted: Vec<Arc<Pod>>) {
+    let (busy, mut all_idle) = mpsc::channel(1);
+    let mut teardowns = Vec::new();
+    for uid in volumes::pod_uids(&shared.root) {
+        if !admitted.iter().any(|pod| pod.metadata.uid == uid) && shared.has_network_volumes(&uid).await {
+            workers.halt(&uid, 0, busy.clone());
+            teardowns.extend(shared.orphan_teardowns.lock().remove(&uid));
+        }
+    }
+    drop(busy);
+    tokio::join!(all_idle.recv(), join_all(teardowns));
 }
 
 fn terminate(workers: &PodWorkers, pod: &Pod, grace: i64) {

@@ -209,6 +209,10 @@ pub const SCENARIOS: &[Scenario] = &[
     namespace_only("storage", "its storage driver is a process of this host", pods::storage::run),
     Scenario {
         needs_cluster: false,
+        ..namespace_only("busy_volume", "its storage driver is a process of this host", faults::busy_volume::run)
+    },
+    Scenario {
+        needs_cluster: false,
         ..namespace_only("local_storage", "scenario postgres does its part there", pods::local_storage::run)
     },
     Scenario { needs_cluster: false, ..everywhere("postgres", pods::postgres::run) },

@@ -293,6 +293,9 @@ impl Worker {
                     let Some(message) = message else { break };
                     if let Some(action) = self.lifecycle.handle_message(message) {
                         next = Next { action: Some(action), at: None };
+                    } else if self.lifecycle.busy.is_some() {
+                        // A shutdown is the last chance for an action that has failed.
+                        next.at = None;
                     }
                 }
                 () = tokio::time::sleep_until(due) => {

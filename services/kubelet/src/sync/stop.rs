@@ -115,11 +115,15 @@ impl PodSync {
         let after = self.shared.cri.observe(&pod.metadata.uid).await?;
         self.read_messages(&after);
         self.publish(pod, &after, false);
+        self.unmount_for_shutdown(pod).await
+    }
+
+    /// Unmounts a pod's network volumes in several attempts, since a shutdown does not wait for the worker's retries.
+    async fn unmount_for_shutdown(&self, pod: &Pod) -> Result<(), SyncError> {
         let uid = &pod.metadata.uid;
         if !self.shared.has_network_volumes(uid).await {
             return Ok(());
         }
-        // The shutdown does not wait for the worker's own retries.
         for _ in 1..UNMOUNT_ATTEMPTS {
             let Err(error) = self.unmount_network_volumes(uid).await else { return Ok(()) };
             tracing::warn!(pod = %pod.full_name(), %error, "failed to unmount network volumes; retrying");
@@ -201,6 +205,9 @@ impl PodSync {
         self.certificates = None;
         self.shared.allocation.forget(uid).await;
         self.shared.pod_allocations.remove(uid);
+        if self.shared.is_shutting_down() {
+            self.unmount_for_shutdown(pod).await?;
+        }
         remove_volumes(&self.shared, uid).await?;
         self.mounted = None;
         self.counted_volumes = volumes::metrics::CountedVolumes::default();

@@ -1,6 +1,7 @@
 //! Recovery from killed processes, restarts, power cuts and system calls that hang.
 
 pub mod blocked_calls;
+pub mod busy_volume;
 pub mod control_plane_faults;
 pub mod kills;
 pub mod network_volumes;
