@@ -136,9 +136,11 @@ impl Volumes {
                 open_synchronous(data)?.write_all_at(label.as_bytes(), ext4::LABEL_OFFSET as u64)?;
             }
         }
-        // Not every disk can discard.
-        let _ = block::discard(self.data(), MIB);
-        Ok(())
+        match block::discard(self.data(), MIB) {
+            // Not every disk can discard, and no regular file can.
+            Err(error) if !error.is(Errno::EOPNOTSUPP) && !error.is(Errno::ENOTTY) => Err(io::Error::other(error)),
+            _ => Ok(()),
+        }
     }
 }
 
