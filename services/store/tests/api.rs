@@ -369,8 +369,10 @@ async fn lease_expiry_deletes_attached_keys() {
     let mut leases = LeaseClient::new(channel.clone());
     let long = leases.lease_grant(pb::LeaseGrantRequest { ttl: 3600, id: 0 }).await.unwrap().into_inner();
     assert!(long.id > 0 && long.ttl == 3600);
-    let short = leases.lease_grant(pb::LeaseGrantRequest { ttl: 1, id: 77 }).await.unwrap().into_inner();
-    assert_eq!((short.id, short.ttl), (77, 2));
+    let shortest = leases.lease_grant(pb::LeaseGrantRequest { ttl: 1, id: 0 }).await.unwrap().into_inner();
+    assert_eq!(shortest.ttl, 2);
+    let short = leases.lease_grant(pb::LeaseGrantRequest { ttl: 8, id: 77 }).await.unwrap().into_inner();
+    assert_eq!((short.id, short.ttl), (77, 8));
     let taken = leases.lease_grant(pb::LeaseGrantRequest { ttl: 1, id: 77 }).await.unwrap_err();
     assert_eq!((taken.code(), taken.message()), (Code::FailedPrecondition, "etcdserver: lease already exists"));
     kv.put(pb::PutRequest { lease: 77, ..put("/l/short", "") }).await.unwrap();

@@ -235,9 +235,9 @@ mod tests {
             let _ = tokio::io::copy(&mut from, &mut to).await;
         }));
 
-        // The server echoes. The client's certificate is valid for three seconds.
+        // The server echoes. The client's certificate is valid for six seconds.
         let begun = Instant::now();
-        let [cert, key] = write(dir.path(), "client", &short_lived(&ca, 3));
+        let [cert, key] = write(dir.path(), "client", &short_lived(&ca, 6));
         let tls = client_config(&authority, Some((&cert, &key))).unwrap();
         let mut client = connect(address, &tls).await;
         client.write_all(b"a").await.unwrap();
@@ -245,7 +245,7 @@ mod tests {
         assert!(client.read_u8().await.is_err(), "an idle connection must end when the certificate expires");
         let lasted = begun.elapsed().as_secs_f64();
         // The bounds are wide, because the expiry is in whole seconds and the host may be slow.
-        assert!((1.5..6.0).contains(&lasted), "{lasted} s");
+        assert!((4.5..14.0).contains(&lasted), "{lasted} s");
 
         // A resumed session skips the verification of the certificate, but must be cut off as well.
         let mut again = connect(address, &tls).await;

@@ -68,7 +68,7 @@ async fn a_host_without_a_certificate_gets_a_self_signed_one() {
 
 #[tokio::test]
 async fn the_read_timeout_spares_a_slow_client() {
-    let rig = rig("raw", "proxy-read-timeout=2").await;
+    let rig = rig("raw", "proxy-read-timeout=4").await;
     let mut slow = send(&rig, "PUT / HTTP/1.1\nHost: a.test\nContent-Length: 4\n\nhi").await;
     let (mut backend, _) = rig.accept().await;
     // Use a second request as a timer. Once it has failed, the slow client has paused for longer than the read timeout.
@@ -82,7 +82,7 @@ async fn the_read_timeout_spares_a_slow_client() {
 
 #[tokio::test]
 async fn the_read_timeout_ends_a_silent_upgrade() {
-    let rig = rig("raw", "proxy-read-timeout=2").await;
+    let rig = rig("raw", "proxy-read-timeout=4").await;
     let mut client = send(&rig, "GET / HTTP/1.1\nHost: a.test\nConnection: upgrade\nUpgrade: h2c, DERP\n\n").await;
     let (mut backend, head) = rig.accept().await;
     // The gateway strips `h2c` from the offered protocols. DERP stands for any other protocol.

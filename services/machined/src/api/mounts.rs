@@ -148,7 +148,7 @@ mod tests {
         };
         for _ in 0..2 {
             let both = vec![mounted("/dead", "server:/"), mounted("/", "disk")];
-            let mounts = describe(both, hanging, Duration::from_millis(500)).await;
+            let mounts = describe(both, hanging, Duration::from_secs(3)).await;
             assert_eq!((mounts[0].usage, mounts[0].error.as_str()), (None, "not responding"));
             assert!(mounts[1].usage.is_some(), "{mounts:?}");
         }

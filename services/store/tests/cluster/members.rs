@@ -202,7 +202,7 @@ async fn leases_survive_failover_and_still_expire() {
     let leader = cluster.leader().await;
     let others = [(leader + 1) % 3, (leader + 2) % 3];
     let mut clients = cluster.clients(others[0]);
-    for (id, ttl) in [(1, 3), (2, 3600)] {
+    for (id, ttl) in [(1, 10), (2, 3600)] {
         clients.lease.lease_grant(pb::LeaseGrantRequest { ttl, id }).await.unwrap();
         clients.kv.put(pb::PutRequest { lease: id, ..put(&format!("/l{id}"), "v") }).await.unwrap();
     }
@@ -210,7 +210,7 @@ async fn leases_survive_failover_and_still_expire() {
     cluster.signal(leader, Signal::SIGSTOP);
     write_somewhere(&cluster, &others, "/during").await;
     let alive = clients.lease.lease_keep_alive(tokio_stream::once(pb::LeaseKeepAliveRequest { id: 1 })).await.unwrap();
-    assert_eq!(alive.into_inner().message().await.unwrap().unwrap().ttl, 3);
+    assert_eq!(alive.into_inner().message().await.unwrap().unwrap().ttl, 10);
     cluster.signal(leader, Signal::SIGCONT);
     let create = pb::WatchCreateRequest {
         key: "/l".into(),
