@@ -10,7 +10,7 @@ use serde_json::json;
 use super::failover::{fence, unfence, wait_for_database};
 use super::lab;
 use super::recipe::Guide;
-use super::software::{Release, Software};
+use super::software::{INSTALL_TIMEOUT, Release, Software};
 use crate::context::Context;
 use crate::runner::Steps;
 use crate::scenarios::boot::layers::Site;
@@ -59,12 +59,10 @@ fn install(context: &Context, software: &Software, worker: &Node) -> Result<()> 
     // Every write costs an emulated API server many times its usual share of the processor.
     context.kubectl("label namespace longhorn-system corten.dev/budget-factor=100 --overwrite")?;
     context.kubectl(&format!("cordon {}", worker.name))?;
-    software.install(context, &RELEASE, &[GUIDE.file("longhorn-values.yaml")?])?;
-    // Longhorn creates these itself, after Helm has finished.
-    lab::wait(
-        context,
-        "--for=condition=Available -n longhorn-system deployment/csi-attacher deployment/csi-provisioner",
-    )?;
+    software.install_and_patch(context, &RELEASE, &[GUIDE.file("longhorn-values.yaml")?])?;
+    for deployment in ["longhorn-global-manager", "csi-attacher", "csi-provisioner"] {
+        context.kubectl(&format!("rollout status deployment/{deployment} -n longhorn-system {INSTALL_TIMEOUT}"))?;
+    }
     context.kubectl(&format!("uncordon {}", worker.name)).map(drop)
 }
 

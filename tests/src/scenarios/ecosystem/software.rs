@@ -4,9 +4,13 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Error, Result, ensure};
+use apimachinery::config_file::parse_lenient;
 use qemu::kubectl::output;
+use serde::Deserialize;
+use serde_json::Value;
 
+use super::lab;
 use crate::api::helm::HELM;
 use crate::context::Context;
 use crate::runner;
@@ -25,6 +29,14 @@ pub struct Release<'a> {
     /// The name of the chart, which is also that of the release and of its file in `values/`.
     pub chart: &'a str,
     pub namespace: &'a str,
+}
+
+/// An entry of a file `values/CHART-patches.yaml`.
+#[derive(Deserialize)]
+struct Patch {
+    /// The arguments with which `kubectl get` finds the object.
+    target: String,
+    patch: Value,
 }
 
 impl Software {
@@ -71,18 +83,41 @@ impl Software {
 
     /// Installs or upgrades a release with these files of values, and waits until its pods are ready.
     pub fn install(&self, context: &Context, release: &Release<'_>, values: &[String]) -> Result<()> {
+        output(self.install_command(context, release, values)?.args(["--wait", INSTALL_TIMEOUT])).map(drop)
+    }
+
+    /// Installs a release, and applies the patches of `values/CHART-patches.yaml`, each as soon as its target exists.
+    /// Does not wait for the pods.
+    pub fn install_and_patch(&self, context: &Context, release: &Release<'_>, values: &[String]) -> Result<()> {
+        let Release { chart, namespace } = release;
+        let file = for_emulation(&format!("{chart}-patches.yaml"));
+        let patches: Vec<Patch> = parse_lenient(&fs::read_to_string(file)?).map_err(Error::msg)?;
+        output(&mut self.install_command(context, release, values)?)?;
+        for Patch { target, patch } in patches {
+            let kind = if patch.is_array() { "--type=json" } else { "--type=strategic" };
+            context.within(lab::STEP_TIMEOUT, &target, || {
+                let name = context.kubectl(&format!("get {target} --namespace {namespace} --output name"))?;
+                ensure!(!name.trim().is_empty(), "it does not exist yet");
+                let patch = patch.to_string();
+                context.kubectl_args(&["patch", name.trim(), "--namespace", namespace, kind, "-p", &patch]).map(drop)
+            })?;
+        }
+        Ok(())
+    }
+
+    fn install_command(&self, context: &Context, release: &Release<'_>, values: &[String]) -> Result<Command> {
         let Release { chart, namespace } = release;
         let archives = self.files(&format!("{chart}-"), ".tgz")?;
         ensure!(archives.len() == 1, "--software: there are several versions of a chart: {archives:?}");
         let mut helm = self.helm(context);
         helm.args(["upgrade", "--install", chart]).args(archives).args(["--namespace", namespace]);
-        helm.args(["--wait", INSTALL_TIMEOUT]);
         for (index, text) in values.iter().enumerate() {
             let file = context.cluster.folder.join(format!("{chart}-values-{index}.yaml"));
             fs::write(&file, text)?;
             helm.arg("--values").arg(file);
         }
-        output(helm.arg("--values").arg(for_emulation(&format!("{chart}.yaml")))).map(drop)
+        helm.arg("--values").arg(for_emulation(&format!("{chart}.yaml")));
+        Ok(helm)
     }
 
     pub fn uninstall(&self, context: &Context, Release { chart, namespace }: &Release<'_>) -> Result<()> {
