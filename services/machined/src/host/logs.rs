@@ -324,7 +324,7 @@ mod tests {
         std::fs::write(&path, "one\n").unwrap();
         let file = open_at_start(&path).await.unwrap();
         std::fs::rename(&path, dir.path().join("x.log.1")).unwrap();
-        let (sender, mut receiver) = tokio::sync::mpsc::channel(4);
+        let (sender, mut receiver): (Out, _) = tokio::sync::mpsc::channel(4);
         let follow = true;
         let finish_rotation = async {
             std::fs::write(&path, "two\n").unwrap();
