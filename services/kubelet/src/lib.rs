@@ -204,12 +204,13 @@ fn build(
     let by = |field| InformerParams { field_selector: format!("{field}={node_name}"), ..InformerParams::default() };
     let own_pods = InformerParams { trim: Some(finished_pods::trim), ..by("spec.nodeName") };
     let compact = InformerParams { compact: true, ..InformerParams::default() };
+    let pulls = images::records::PullRecords::new(&flags.root_dir, images::access::VerificationPolicy::of(&config));
     Ok(Shared {
         objects: objects::ObjectCache::new(client.clone(), wake.clone()),
         csi: Arc::new(volumes::csi::CsiManager::new(client.clone(), &node_name, &flags.root_dir, wake.clone())),
         volumes_in_use: volumes::in_use::VolumesInUse::new(&flags.root_dir),
         claims: Arc::new(allocation::claims::DraManager::restore(&flags.root_dir, client.clone(), wake.clone())?),
-        orphan_teardowns: Default::default(),
+        orphan_teardowns: parking_lot::Mutex::default(),
         exclusive_volumes: Arc::new(volumes::exclusive::ExclusiveVolumes::new(&flags.root_dir, wake.clone())),
         trust_bundles: volumes::trust_bundle::TrustBundles::new(client.clone(), wake.clone()),
         pod_allocations: pod_allocations::PodAllocations::new(wake.clone()),
@@ -221,10 +222,7 @@ fn build(
             wake,
         )?,
         tokens: tokens::TokenManager::new(client.clone()),
-        images: images::ImageManager::new(
-            config.parallel_pulls(),
-            images::records::PullRecords::new(&flags.root_dir, images::access::VerificationPolicy::of(&config)),
-        ),
+        images: images::ImageManager::new(config.parallel_pulls(), pulls),
         services: Informer::start(client.with_watch_proxy().with_node_view(), resource::SERVICES, compact),
         pods: Informer::start(client.with_watch_proxy(), resource::PODS, own_pods),
         node: Informer::start(client.with_watch_proxy(), resource::NODES, by("metadata.name")),
