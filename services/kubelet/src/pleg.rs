@@ -206,7 +206,7 @@ impl Pleg {
 /// Starts to remove the volumes of each orphaned pod, unless that is under way. Returns true if there is such a pod.
 fn tear_down_volumes(shared: &Arc<Shared>, is_orphan: impl Fn(&String) -> bool) -> bool {
     let uids = volumes::pod_uids(&shared.root);
-    // Holding the lock ensures that a new worker either makes its pod no orphan, or finds the task.
+    // The lock is held across the check, so a pod that returns now is either skipped here or waits for its task.
     let mut teardowns = shared.orphan_teardowns.lock();
     teardowns.retain(|_, teardown| !teardown.is_finished());
     let mut has_orphans = false;

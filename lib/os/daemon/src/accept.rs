@@ -245,7 +245,7 @@ mod tests {
         assert!(client.read_u8().await.is_err(), "an idle connection must end when the certificate expires");
         let lasted = begun.elapsed().as_secs_f64();
         // The bounds are wide, because the expiry is in whole seconds and the host may be slow.
-        assert!((4.5..14.0).contains(&lasted), "{lasted} s");
+        assert!((4.5..9.0).contains(&lasted), "{lasted} s");
 
         // A resumed session skips the verification of the certificate, but must be cut off as well.
         let mut again = connect(address, &tls).await;

@@ -95,7 +95,7 @@ async fn send_rest(path: &Path, mut current: Arc<File>, follow: bool, out: &Out)
         return drain(&current, out).await.map(drop);
     }
     loop {
-        // Both come before the read, so that no line is missed that is written just before a wait or a rotation.
+        // Watch the path and look for a new file before reading, so that no write or rotation loses a line.
         let (watcher, latest) = tokio::select! {
             opened = watch_and_open(path) => opened?,
             () = out.closed() => return Ok(()),
