@@ -12,7 +12,7 @@ use client::Resource;
 use serde_json::json;
 
 /// Namespace of the client's ServiceAccount. ServiceAccounts of other namespaces have a write rate limit; see
-/// `docs/budgets.md`.
+/// `docs/cluster/namespace-budgets.md`.
 const NAMESPACE: &str = "kube-system";
 const ACCOUNTS: Resource = Resource::new("", "v1", "serviceaccounts", "ServiceAccount", true);
 const BINDINGS: Resource =

@@ -26,7 +26,7 @@ pub async fn run(corten: &Path, nodes: usize, pods: usize, deployments: usize) -
     let mut stack = Stack::start_api(corten, &[], &[]).await?;
     let hollow_nodes = hollow::start_with_controllers(&mut stack, nodes, POD_START_DELAY).await?;
     let client = stack.client()?;
-    // The label multiplies the namespace's resource limits (see `docs/budgets.md`) by 100.
+    // The label multiplies the namespace's resource limits (see `docs/cluster/namespace-budgets.md`) by 100.
     let metadata = json!({"name": NAMESPACE, "labels": {(node_services::budget::LABEL): "100"}});
     let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata});
     client.create(NAMESPACES, None, &namespace).await?;

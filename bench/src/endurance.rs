@@ -40,7 +40,7 @@ async fn start(corten: &Path, nodes: usize) -> Result<(Stack, Client)> {
     stack.start_component(Component::ControllerManager)?;
     let client = stack.client()?;
     hollow::register(std::slice::from_ref(&client), nodes).await?;
-    // The label multiplies the namespace's resource limits (see `docs/budgets.md`) by 100.
+    // The label multiplies the namespace's resource limits (see `docs/cluster/namespace-budgets.md`) by 100.
     let metadata = json!({"name": NAMESPACE, "labels": {(node_services::budget::LABEL): "100"}});
     let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata});
     client.create(NAMESPACES, None, &namespace).await?;

@@ -45,7 +45,7 @@ pub fn run(counts: &[u32], changes: usize, upstream: Option<&Path>) -> Result<()
     let corten = crate::program::corten()?;
     let proxies = [Some(("corten", corten.as_path())), upstream.map(|upstream| ("upstream", upstream))];
     Lab::run(|lab| {
-        // The label multiplies the namespace's resource limits (see `docs/budgets.md`) by 100.
+        // The label multiplies the namespace's resource limits (see `docs/cluster/namespace-budgets.md`) by 100.
         let raised = client::Patch::Merge(json!({"metadata": {"labels": {(node_services::budget::LABEL): "100"}}}));
         lab.runtime.block_on(lab.client.patch(client::resource::NAMESPACES, None, "default", None, &raised))?;
         let spec = json!({"clusterIP": PROBE.address(IPv4)});

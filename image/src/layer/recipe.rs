@@ -1,4 +1,4 @@
-//! The TOML file that says what a layer holds. `docs/layers.md` describes it for its authors.
+//! The TOML file that says what a layer holds. `docs/hardware/layers.md` describes it for its authors.
 
 use crate::packages::library_folder;
 use anyhow::{Context, Result, ensure};

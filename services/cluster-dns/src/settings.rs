@@ -1,4 +1,4 @@
-//! Reads the ConfigMap `kube-system/cluster-dns`, which `docs/dns.md` describes. Pure.
+//! Reads the ConfigMap `kube-system/cluster-dns`, which `docs/networking/dns.md` describes. Pure.
 
 mod dialect;
 #[cfg(test)]

@@ -50,7 +50,7 @@ pub fn section(sboms: &[Value], today: Date) -> Result<String> {
     Ok(format!(
         "\n### Versions of the container runtimes\n\n\
          | Program | Debian's version | End of upstream support |\n|---|---|---|\n{}\n\
-         `docs/runtimes.md` shows how to build an image with another version of containerd.\n",
+         `docs/containers/runtimes.md` shows how to build an image with another version of containerd.\n",
         rows.concat()
     ))
 }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use crate::table::{GATES, State};
 
-const PAGE: &str = "docs/configuring.md";
+const PAGE: &str = "docs/cluster/machine-configuration.md";
 const HEAD: &str = "| Unsupported gate | In Corten |\n|---|---|\n";
 
 fn path(file: &str) -> PathBuf {
@@ -45,7 +45,7 @@ fn the_documents_list_the_unsupported_gates() {
 }
 
 #[test]
-#[ignore = "rewrites docs/configuring.md"]
+#[ignore = "rewrites docs/cluster/machine-configuration.md"]
 fn bless_unsupported_gates() {
     std::fs::write(path(PAGE), pages().1).unwrap();
 }

@@ -187,7 +187,7 @@ mod tests {
 
     #[test]
     fn the_guide_names_every_annotation_that_is_supported() {
-        let guide = include_str!("../../../../docs/ingress-nginx.md");
+        let guide = include_str!("../../../../docs/networking/ingress-nginx.md");
         // The first two rows, `Strict` and `Lenient`, are the supported annotations.
         for name in NGINX[..2].iter().flat_map(|(_, names)| names.split_ascii_whitespace()) {
             assert!(guide.contains(&format!("`{name}`")), "{name}");

@@ -11,7 +11,7 @@ const NVIDIA: u16 = 0x10de;
 /// ASPEED and Matrox. Their GPUs are the displays of BMCs, so a missing driver is not reported.
 const BMC_VENDORS: [u16; 2] = [0x1a03, 0x102b];
 
-const NVIDIA_LAYER: &str = "add NVIDIA's driver as a layer under machine.layers; see docs/layers.md";
+const NVIDIA_LAYER: &str = "add NVIDIA's driver as a layer under machine.layers; see docs/hardware/layers.md";
 const CABLE: &str = "check the cable, the transceiver and the port of the switch";
 
 fn problem(reason: impl Into<String>, remedy: &str) -> Problem {
@@ -76,7 +76,7 @@ fn driver_problem(device: &Device) -> Option<Problem> {
     } else if device.parent.is_some() {
         "name a driver for it under machine.devices.sriov"
     } else {
-        "look for the driver's errors in the kernel's log; if the image lacks it, add it as a layer; see docs/layers.md"
+        "look for the driver's errors in the kernel's log; if the image lacks it, add it as a layer; see docs/hardware/layers.md"
     };
     is_missing.then(|| problem("no driver is bound", remedy))
 }

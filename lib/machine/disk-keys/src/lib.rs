@@ -3,7 +3,7 @@
 //!
 //! This crate owns these formats and protocols. It must never open a device or a connection, do curve arithmetic
 //! itself, or put key material on the heap outside a [`Secret`]. Start reading at [`luks::format`];
-//! `docs/encryption.md` describes the threat model.
+//! `docs/security/disk-encryption.md` describes the threat model.
 
 pub mod luks;
 mod secret;

@@ -1,4 +1,4 @@
-//! Generates `docs/configuration.md` from a table with one row per field.
+//! Generates `docs/reference/configuration.md` from a table with one row per field.
 //!
 //! Tests check that the table covers the fields of `read.rs` and that the examples parse.
 
@@ -123,7 +123,7 @@ One YAML file describes a machine and the cluster it belongs to. `cortenctl gen 
 
 A machine that boots without a configuration waits for one (`cortenctl apply-config --insecure`). An invalid
 configuration is rejected with the line and path of each error; unknown fields are errors. See
-[Configuring machines](configuring.md) for patches and for changing a running machine.
+[Configuring machines](../cluster/machine-configuration.md) for patches and for changing a running machine.
 ";
 
 const SECTIONS: &[(&str, &str, &[Row])] = &[
@@ -131,41 +131,41 @@ const SECTIONS: &[(&str, &str, &[Row])] = &[
     ("The machine's disk", install::ABOUT, install::ROWS),
     ("Disk encryption", encryption::ABOUT, encryption::ROWS),
     ("User volumes", volumes::ABOUT, volumes::ROWS),
-    ("TRIM", "See [disks](disks.md#trim).", volumes::TRIM),
+    ("TRIM", "See [disks](../storage/disks.md#trim).", volumes::TRIM),
     ("The machine's network", network::ABOUT, network::ROWS),
-    ("Rings, channels and offloads", "See [tuning](tuning.md#network-cards).", tuning::ETHTOOL),
+    ("Rings, channels and offloads", "See [tuning](../hardware/tuning.md#network-cards).", tuning::ETHTOOL),
     ("The firewall", firewall::ABOUT, firewall::ROWS),
     ("BGP", bgp::ABOUT, bgp::ROWS),
     (
         "The kubelet",
         "`extraArgs` and `extraConfig` accept upstream's kubelet settings, except those that Corten manages. See also\n\
-         [feature gates](configuring.md#feature-gates).",
+         [feature gates](../cluster/machine-configuration.md#feature-gates).",
         KUBELET,
     ),
     (devices::TITLE, devices::ABOUT, devices::ROWS),
-    ("Time", "See [operations](operations.md#time).", settings::TIME),
-    ("HTTP proxy and private CAs", "See [outgoing connections](outgoing-connections.md).", settings::PROXY),
+    ("Time", "See [operations](../cluster/maintenance.md#time).", settings::TIME),
+    ("HTTP proxy and private CAs", "See [outgoing connections](../networking/http-proxy.md).", settings::PROXY),
     ("Registries", "", settings::REGISTRIES),
-    ("Container runtime", "See [CRI-O](runtimes.md#cri-o).", settings::RUNTIME),
-    ("Runtime handlers", "See [container runtimes](runtimes.md).", settings::RUNTIMES),
-    ("NRI", "See [NRI plugins](runtimes.md#nri-plugins).", settings::NRI),
+    ("Container runtime", "See [CRI-O](../containers/runtimes.md#cri-o).", settings::RUNTIME),
+    ("Runtime handlers", "See [container runtimes](../containers/runtimes.md).", settings::RUNTIMES),
+    ("NRI", "See [NRI plugins](../containers/runtimes.md#nri-plugins).", settings::NRI),
     (
         "The kernel",
         "A failure is shown on the console and in `cortenctl boot-report`, and stops nothing.",
         settings::KERNEL,
     ),
-    ("sysfs", "See [tuning](tuning.md#sysfs).", tuning::SYSFS),
+    ("sysfs", "See [tuning](../hardware/tuning.md#sysfs).", tuning::SYSFS),
     ("Swap", tuning::SWAP_ABOUT, tuning::SWAP),
-    ("Driver layers", "See [driver layers](layers.md).", settings::LAYERS),
-    ("Sizes of services", "See [sizing](sizing.md).", settings::SIZING),
+    ("Driver layers", "See [driver layers](../hardware/layers.md).", settings::LAYERS),
+    ("Sizes of services", "See [sizing](../cluster/sizing.md).", settings::SIZING),
     ("The watchdog", settings::ABOUT_WATCHDOG, settings::WATCHDOG),
-    ("Upgrades", "See [upgrading](upgrading.md).", settings::UPGRADE),
-    ("Log destinations", "See [operations](operations.md#sending-logs-to-a-server).", telemetry::LOGGING),
+    ("Upgrades", "See [upgrading](../cluster/upgrades.md).", settings::UPGRADE),
+    ("Log destinations", "See [operations](../cluster/maintenance.md#sending-logs-to-a-server).", telemetry::LOGGING),
     ("The cluster", "These fields are the same on all machines of a cluster.", CLUSTER),
     ("The cluster's network", cluster_network::ABOUT, cluster_network::ROWS),
     (
         "The control plane",
-        "Only control-plane machines have these fields. See also [feature gates](configuring.md#feature-gates).",
+        "Only control-plane machines have these fields. See also [feature gates](../cluster/machine-configuration.md#feature-gates).",
         CONTROL_PLANE,
     ),
     ("The virtual IP", virtual_ip::ABOUT, virtual_ip::ROWS),
@@ -204,7 +204,7 @@ const MACHINE: &[Row] = &[
         "machine.acceptedCAs",
         "list",
         Some("none"),
-        "Further authorities that the machine API trusts, in a [rotation](certificates.md#rotating-the-authorities).",
+        "Further authorities that the machine API trusts, in a [rotation](../security/certificates.md#rotating-the-authorities).",
         ACCEPTED_CAS,
     ),
     row("machine.acceptedCAs[].crt", "PEM in base64", None, "The authority's certificate.", PEM),
@@ -230,7 +230,7 @@ const KUBELET: &[Row] = &[
         "machine.kubelet.extraArgs",
         "flags without leading dashes",
         Some("none"),
-        "Extra kubelet [flags](configuring.md#flags). They override `extraConfig`.",
+        "Extra kubelet [flags](../cluster/machine-configuration.md#flags). They override `extraConfig`.",
         "{node-labels: 'example.com/rack=r7'}",
     ),
     row(
@@ -256,14 +256,14 @@ const CLUSTER: &[Row] = &[
         "cluster.machines.enabled",
         "boolean",
         Some("`false`"),
-        "Gives each Node a Machine, for [power control and repair](machines.md).",
+        "Gives each Node a Machine, for [power control and repair](../cluster/power-management.md).",
         "true",
     ),
     row(
         "cluster.machines.netboot.enabled",
         "boolean",
         Some("`false`"),
-        "Makes the control plane [boot and install](netboot.md) new workers. Needs `cluster.machines.enabled`.",
+        "Makes the control plane [boot and install](../install/network-boot.md) new workers. Needs `cluster.machines.enabled`.",
         "true",
     ),
     row(
@@ -299,7 +299,7 @@ const CLUSTER: &[Row] = &[
         "cluster.acceptedCAs",
         "list",
         Some("none"),
-        "Further authorities that Kubernetes trusts, during a [rotation](certificates.md#rotating-the-authorities).",
+        "Further authorities that Kubernetes trusts, during a [rotation](../security/certificates.md#rotating-the-authorities).",
         ACCEPTED_CAS,
     ),
     row("cluster.acceptedCAs[].crt", "PEM in base64", None, "The authority's certificate.", PEM),
@@ -330,7 +330,7 @@ const CLUSTER: &[Row] = &[
         "cluster.loadBalancerPools[].announce",
         "`l2` or `bgp`",
         Some("`l2`"),
-        "`l2` answers ARP and NDP on the machines' network. `bgp` needs machines with [peers](bgp.md).",
+        "`l2` answers ARP and NDP on the machines' network. `bgp` needs machines with [peers](../networking/bgp.md).",
         "bgp",
     ),
     row(
@@ -349,7 +349,7 @@ const CONTROL_PLANE: &[Row] = &[
         "cluster.etcd.acceptedCAs",
         "list",
         Some("none"),
-        "Further authorities that the store trusts, during a [rotation](certificates.md#rotating-the-authorities).",
+        "Further authorities that the store trusts, during a [rotation](../security/certificates.md#rotating-the-authorities).",
         ACCEPTED_CAS,
     ),
     row("cluster.etcd.acceptedCAs[].crt", "PEM in base64", None, "The authority's certificate.", PEM),
@@ -366,7 +366,7 @@ const CONTROL_PLANE: &[Row] = &[
         "cluster.serviceAccount.acceptedKeys",
         "list",
         Some("none"),
-        "Further keys whose tokens are accepted, during a [rotation](certificates.md#rotating-the-authorities).",
+        "Further keys whose tokens are accepted, during a [rotation](../security/certificates.md#rotating-the-authorities).",
         "[{key: LS0tLS1CRUdJTiBQUklWQVRFIEtFWS0tLS0tCg==}]",
     ),
     row("cluster.serviceAccount.acceptedKeys[].key", "PEM in base64", None, "The private key.", KEY),
@@ -374,28 +374,28 @@ const CONTROL_PLANE: &[Row] = &[
         "cluster.apiServer.extraArgs",
         "flags without leading dashes",
         Some("none"),
-        "Extra API server [flags](configuring.md#flags).",
+        "Extra API server [flags](../cluster/machine-configuration.md#flags).",
         "{max-requests-inflight: '800'}",
     ),
     row(
         "cluster.apiServer.denyExternalIPs",
         "boolean",
         Some("`false`"),
-        "Whether Services are refused new `externalIPs`. New clusters set it. See [security](security.md#defaults).",
+        "Whether Services are refused new `externalIPs`. New clusters set it. See [security](../security/hardening.md#defaults).",
         "true",
     ),
     row(
         "cluster.apiServer.admissionControl",
         "list",
         Some("none"),
-        "Plugins of an AdmissionConfiguration (`apiserver.config.k8s.io/v1`). See [security](security.md#defaults).",
+        "Plugins of an AdmissionConfiguration (`apiserver.config.k8s.io/v1`). See [security](../security/hardening.md#defaults).",
         "[{name: PodSecurity, configuration: {apiVersion: pod-security.admission.config.k8s.io/v1, kind: PodSecurityConfiguration, defaults: {enforce: restricted}}}]",
     ),
     row(
         "cluster.apiServer.auditPolicy",
         "mapping",
         Some("log writes, Secret reads and access to pods"),
-        "Fields of a Policy (`audit.k8s.io/v1`). See [security](security.md#audit-log).",
+        "Fields of a Policy (`audit.k8s.io/v1`). See [security](../security/hardening.md#audit-log).",
         "{rules: [{level: Metadata}]}",
     ),
     row(
@@ -403,7 +403,7 @@ const CONTROL_PLANE: &[Row] = &[
         "mapping",
         Some("none: everything is stored as plain text"),
         "Fields of an EncryptionConfiguration (`apiserver.config.k8s.io/v1`). `cortenctl gen config` writes one for\n\
-         Secrets. See [security](security.md#encryption-at-rest).",
+         Secrets. See [security](../security/hardening.md#encryption-at-rest).",
         "{resources: [{resources: [secrets], providers: [{secretbox: {keys: [{name: key1, secret: 'MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY='}]}}, {identity: {}}]}]}",
     ),
     row(
@@ -500,17 +500,17 @@ mod tests {
     }
 
     fn page() -> std::path::PathBuf {
-        Path::new(env!("CARGO_WORKSPACE_DIR")).join("docs/configuration.md")
+        Path::new(env!("CARGO_WORKSPACE_DIR")).join("docs/reference/configuration.md")
     }
 
     #[test]
     fn reference_page_is_up_to_date() {
         let current = std::fs::read_to_string(page()).unwrap_or_default();
-        assert!(current == reference(), "docs/configuration.md is out of date; `cargo bless` writes it");
+        assert!(current == reference(), "docs/reference/configuration.md is out of date; `cargo bless` writes it");
     }
 
     #[test]
-    #[ignore = "rewrites docs/configuration.md"]
+    #[ignore = "rewrites docs/reference/configuration.md"]
     fn bless_reference_page() {
         std::fs::write(page(), reference()).unwrap();
     }

@@ -1,4 +1,4 @@
-//! Advice for the fields that are common in configurations of Talos, and that Corten lacks. `docs/migrating.md` has a
+//! Advice for the fields that are common in configurations of Talos, and that Corten lacks. `docs/getting-started/migrating.md` has a
 //! longer list.
 
 const ONE_IMAGE: &str = "Corten has one image for the system and Kubernetes; see `cortenctl upgrade`";
@@ -7,7 +7,7 @@ const NODE_IP: &str = "the store uses the node IP, which machine.kubelet.nodeIP 
 /// Paths, without the indexes of list items, with their advice.
 const ADVICE: &[(&str, &str)] = &[
     ("machine.disks", "use machine.volumes"),
-    ("machine.features", "Corten needs none of these switches; see docs/migrating.md"),
+    ("machine.features", "Corten needs none of these switches; see docs/getting-started/migrating.md"),
     ("machine.files", "for containerd, use machine.registries and machine.runtimes; other files cannot be written"),
     ("machine.install.extensions", "use machine.layers"),
     ("machine.install.extraKernelArgs", "use machine.kernel.args"),

@@ -1,7 +1,7 @@
 //! Per-namespace budgets, which limit the resources that the objects of one namespace may use on each node.
 //!
 //! The services that enforce a budget define its size. This module has what they share: the Namespace label with which
-//! an administrator scales the budgets, and the wording of Events. `docs/budgets.md` lists the budgets.
+//! an administrator scales the budgets, and the wording of Events. `docs/cluster/namespace-budgets.md` lists the budgets.
 
 /// The label of a Namespace whose value multiplies its budgets.
 pub const LABEL: &str = "corten.dev/budget-factor";

@@ -53,6 +53,6 @@ fn the_guide_lists_the_reserved_ports() {
         let ports = crate::MACHINE_PORTS.iter().filter(|port| port.protocol == protocol);
         let numbers: Vec<String> = ports.map(|port| port.number.to_string()).collect();
         let line = format!("- {}: {}\n", protocol.to_uppercase(), numbers.join(", "));
-        assert!(include_str!("../../../../docs/security.md").contains(&line), "{line}");
+        assert!(include_str!("../../../../docs/security/hardening.md").contains(&line), "{line}");
     }
 }

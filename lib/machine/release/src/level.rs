@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Error;
 
-/// The upgrades that may skip a minor version. `docs/upgrading.md` says why each is safe.
+/// The upgrades that may skip a minor version. `docs/cluster/upgrades.md` says why each is safe.
 const ALLOWED_SKIPS: [(Level, Level); 1] = [(Level(35), Level(37))];
 
 /// A minor release of Kubernetes 1, written as `1.MINOR`.

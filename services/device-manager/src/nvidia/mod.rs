@@ -29,7 +29,7 @@ use procfs::Driver;
 const MODPROBE_DEADLINE: Duration = Duration::from_secs(60);
 /// A program that hangs holds up the scans of all devices, so it gets few tries.
 const RETRIES: Backoff = Backoff::new(Duration::from_secs(30), Duration::from_secs(3600));
-const REBUILD: &str = "build NVIDIA's layer with the modules and libraries of one version; see docs/gpus.md";
+const REBUILD: &str = "build NVIDIA's layer with the modules and libraries of one version; see docs/hardware/gpus.md";
 
 pub struct Nvidia {
     root: PathBuf,

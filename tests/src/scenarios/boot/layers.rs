@@ -87,7 +87,7 @@ pub fn in_qemu(context: &Context) -> Result<()> {
     })
 }
 
-/// Follows `docs/layers.md` with the shipped recipe, as far as that goes without a GPU.
+/// Follows `docs/hardware/layers.md` with the shipped recipe, as far as that goes without a GPU.
 pub fn nvidia(context: &Context) -> Result<()> {
     let board = "metal-x86_64";
     let hardware = Hardware { board: board.to_owned(), boot: Boot::Disk, secure_boot: true, ..Hardware::default() };

@@ -1,5 +1,5 @@
 //! ceph-csi provides RBD and CephFS volumes to two nodes, from Debian's Ceph on this host. PostgreSQL keeps its
-//! transactions when its node reboots, is fenced, or shuts down without Ceph. The recipe is in `docs/ceph.md`.
+//! transactions when its node reboots, is fenced, or shuts down without Ceph. The recipe is in `docs/storage/ceph.md`.
 
 use std::time::Instant;
 
@@ -19,7 +19,7 @@ use crate::scenarios::faults::orderly;
 use crate::scenarios::pods::postgres::database::{self, CLAIM, POD};
 use crate::support::{postgres, volumes};
 
-const GUIDE: Guide = Guide("ceph.md");
+const GUIDE: Guide = Guide("storage/ceph.md");
 /// The guide's address of a Ceph monitor.
 const EXAMPLE_MONITOR: &str = "192.0.2.21";
 /// The module `rbd_support` has crashed Debian's manager. ceph-csi does that module's work if it has no access to it.

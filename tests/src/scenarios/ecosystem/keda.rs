@@ -1,5 +1,5 @@
 //! KEDA scales a Deployment from zero and back, while Corten goes on serving its other metrics APIs. The recipe is in
-//! `docs/keda.md`.
+//! `docs/observability/keda.md`.
 
 use std::time::Instant;
 
@@ -12,7 +12,7 @@ use super::software::{Release, Software};
 use crate::context::Context;
 use crate::runner::Steps;
 
-const GUIDE: Guide = Guide("keda.md");
+const GUIDE: Guide = Guide("observability/keda.md");
 const RELEASE: Release<'_> = Release { chart: "keda", namespace: "keda" };
 const EXTERNAL_METRICS: &str = "external.metrics.k8s.io";
 

@@ -1,4 +1,4 @@
-//! Longhorn keeps PostgreSQL's volume on two nodes, and goes on with one. The recipe is in `docs/longhorn.md`.
+//! Longhorn keeps PostgreSQL's volume on two nodes, and goes on with one. The recipe is in `docs/storage/longhorn.md`.
 
 use std::fs;
 use std::time::Instant;
@@ -17,7 +17,7 @@ use crate::scenarios::boot::layers::Site;
 use crate::scenarios::pods::postgres::database::{self, POD};
 use crate::support::postgres;
 
-const GUIDE: Guide = Guide("longhorn.md");
+const GUIDE: Guide = Guide("storage/longhorn.md");
 const RELEASE: Release<'_> = Release { chart: "longhorn", namespace: "longhorn-system" };
 /// The conditions in which Longhorn's manager reports on its host.
 const ENVIRONMENT_CHECKS: [&str; 5] =

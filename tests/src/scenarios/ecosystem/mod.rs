@@ -2,7 +2,7 @@
 //!
 //! They take their machine patches and chart values from the guides, so the guides' recipes are what is tested. The
 //! directory `values/` adds what emulated machines without a registry need. The scenarios need `--software`, and
-//! `docs/compatibility.md` records their results.
+//! `docs/reference/compatibility.md` records their results.
 
 pub mod ceph_csi;
 pub mod cni;

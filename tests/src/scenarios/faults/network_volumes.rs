@@ -15,7 +15,7 @@ use crate::scenarios::boot::upgrade::images::Images;
 use crate::scenarios::pods::nfs;
 use crate::support::busybox;
 
-/// The bound for a shutdown that `docs/operations.md` states.
+/// The bound for a shutdown that `docs/cluster/maintenance.md` states.
 pub const SHUTDOWN_LIMIT: Duration = Duration::from_secs(7 * 60);
 
 /// The relay stands for a storage server in a pod, and exits at once on SIGTERM. The client writes five seconds later.

@@ -164,7 +164,7 @@ impl Service<'_> {
         Ok(true)
     }
 
-    /// Reads the first backtrace as `docs/operations.md` says. Other tasks may panic in its wake.
+    /// Reads the first backtrace as `docs/cluster/maintenance.md` says. Other tasks may panic in its wake.
     fn has_logged_a_backtrace(&self) -> Result<()> {
         let log = self.logs().rev().collect::<String>();
         let line = log.lines().find(|line| line.contains(linux::backtrace::PREFIX));

@@ -18,7 +18,7 @@ pub fn outgrow(pair: &Context) -> Result<()> {
     let service = json!({"apiVersion": "v1", "kind": "Service", "spec": {"ports": [{"port": 80}]}});
     create(pair, "filler", std::iter::repeat_n(service, 205))?;
     health::expect(pair, "capacity", "Warning", "of 256 IPv4 Service addresses are used: create another ServiceCIDR")?;
-    follow_recipe(pair, "sizing.md", "ServiceCIDR")?;
+    follow_recipe(pair, "cluster/sizing.md", "ServiceCIDR")?;
     health::expect(pair, "capacity", "OK", "are used")?;
 
     println!("  200 machines that do not answer");
@@ -26,7 +26,7 @@ pub fn outgrow(pair: &Context) -> Result<()> {
     pair.eventually("a summary", || is_summarised(pair))?;
 
     println!("  raising the store's quota");
-    follow_recipe(pair, "sizing.md", "quota-backend-bytes")?;
+    follow_recipe(pair, "cluster/sizing.md", "quota-backend-bytes")?;
     health::expect(pair, "store", "OK", "of its quota of 12288 MiB")
 }
 

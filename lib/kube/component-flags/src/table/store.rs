@@ -233,7 +233,7 @@ pub(crate) const SETTINGS: &[Group] = &[
     ),
     (Refused("use cluster.etcd.extraArgs"), &[flag("config-file", Text)]),
     (
-        Refused("restore a snapshot, as docs/backups.md describes"),
+        Refused("restore a snapshot, as docs/backup/etcd-snapshots.md describes"),
         &[flag("force-new-cluster", Bool).unless(&["false"])],
     ),
 ];

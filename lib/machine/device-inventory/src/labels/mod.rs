@@ -1,4 +1,4 @@
-//! The labels of node-feature-discovery in its default configuration. docs/node-labels.md lists them.
+//! The labels of node-feature-discovery in its default configuration. docs/hardware/node-labels.md lists them.
 
 mod cpu;
 

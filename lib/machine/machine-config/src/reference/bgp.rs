@@ -2,7 +2,7 @@
 
 use super::{Row, row};
 
-pub(super) const ABOUT: &str = "With this section, the machine announces routes to its routers. See [BGP](bgp.md).";
+pub(super) const ABOUT: &str = "With this section, the machine announces routes to its routers. See [BGP](../networking/bgp.md).";
 
 /// Two items, because an address and a link exclude each other.
 const PEERS: &str = "\

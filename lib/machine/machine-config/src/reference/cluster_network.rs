@@ -4,7 +4,7 @@ use super::{Row, row};
 
 pub(super) const ABOUT: &str = "\
 These fields are the same on all machines of a cluster. Each part can be switched off to\n\
-[install another in its place](replacing-components.md).";
+[install another in its place](../cluster/replacing-components.md).";
 
 pub(super) const ROWS: &[Row] = &[
     row(
@@ -12,7 +12,7 @@ pub(super) const ROWS: &[Row] = &[
         "list of networks; IPv4 /8 to /24, IPv6 /48 to /64",
         Some("`[10.244.0.0/16]`"),
         "Pod IP ranges. Each node gets a /24 or a /64, so a /16 or a /56 is enough for 256 nodes. The first decides the\n\
-         cluster's primary family. [More can be appended](pod-network.md#more-nodes) later.",
+         cluster's primary family. [More can be appended](../networking/pod-network.md#more-nodes) later.",
         "[10.64.0.0/12, 'fd00:10:64::/56']",
     ),
     row(
@@ -67,7 +67,7 @@ pub(super) const ROWS: &[Row] = &[
         "flags without leading dashes",
         Some("none"),
         "Extra kube-proxy flags, except `cluster-cidr`, `config`, `hostname-override` and `kubeconfig`. They\n\
-         override `config`; see [Services](services.md#configuring-kube-proxy).",
+         override `config`; see [Services](../networking/services.md#configuring-kube-proxy).",
         "{metrics-bind-address: '0.0.0.0:10249'}",
     ),
     row(
@@ -89,14 +89,14 @@ pub(super) const ROWS: &[Row] = &[
         "cluster.spiffe.disabled",
         "boolean",
         Some("`false`"),
-        "Stops the built-in signer of [certificates in pods](pod-certificates.md).",
+        "Stops the built-in signer of [certificates in pods](../security/pod-certificates.md).",
         "false",
     ),
     row(
         "cluster.runtimeClasses.disabled",
         "boolean",
         Some("`false`"),
-        "Leaves the RuntimeClasses of [further handlers](runtimes.md#further-handlers) to you or to a chart.",
+        "Leaves the RuntimeClasses of [further handlers](../containers/runtimes.md#further-handlers) to you or to a chart.",
         "false",
     ),
     row(

@@ -2,7 +2,7 @@
 
 use super::{KEY, PEM, Row, row};
 
-pub(super) const ABOUT: &str = "Only control-plane machines use this section. See [the dashboard](dashboard.md).";
+pub(super) const ABOUT: &str = "Only control-plane machines use this section. See [the dashboard](../observability/dashboard.md).";
 
 pub(super) const ROWS: &[Row] = &[
     row("cluster.dashboard.disabled", "boolean", Some("`false`"), "Whether to switch the web page off.", "false"),

@@ -7,7 +7,7 @@ use super::{Row, row};
 pub(super) const TITLE: &str = "Devices";
 pub(super) const ABOUT: &str = "\
 Without this section, GPUs, virtual functions and accelerators are offered to pods under default classes. See\n\
-[devices](devices.md), [GPUs](gpus.md) and [network cards](network-cards.md).";
+[devices](../hardware/devices.md), [GPUs](../hardware/gpus.md) and [network cards](../hardware/sr-iov.md).";
 
 /// Renders the variables of selectors as a section of Markdown.
 pub(super) fn attributes() -> String {
@@ -62,17 +62,17 @@ pub(super) const ROWS: &[Row] = &[
         "machine.devices.disabled",
         "boolean",
         OFF,
-        "Stops device-manager, for [device plugins of your own](devices.md#bringing-your-own). `sriov` still applies.",
+        "Stops device-manager, for [device plugins of your own](../hardware/devices.md#bringing-your-own). `sriov` still applies.",
         "false",
     ),
     row(
         "machine.devices.defaultClasses",
         "boolean",
         ON,
-        "Offers the devices that none of `classes` selects under the [default classes](devices.md#default-classes).",
+        "Offers the devices that none of `classes` selects under the [default classes](../hardware/devices.md#default-classes).",
         "true",
     ),
-    row("machine.devices.nodeLabels", "boolean", ON, "Describes the hardware in [labels](node-labels.md).", "true"),
+    row("machine.devices.nodeLabels", "boolean", ON, "Describes the hardware in [labels](../hardware/node-labels.md).", "true"),
     row(
         "machine.devices.extraArgs",
         "flags without leading dashes",

@@ -3,7 +3,7 @@
 use super::{Row, row};
 
 pub(super) const ABOUT: &str = "\
-With this section, even an empty one, the cluster is a [restore drill](disaster-recovery.md): a copy that runs beside
+With this section, even an empty one, the cluster is a [restore drill](../backup/disaster-recovery.md): a copy that runs beside
 production. Every machine needs it. `cortenctl cluster restore --drill` writes it.
 
 A drill starts pods only in the listed namespaces. It never mounts an `nfs` or `iscsi` volume, provisions nothing on NFS

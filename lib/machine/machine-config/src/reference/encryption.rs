@@ -4,7 +4,7 @@ use super::{Row, row};
 
 pub(super) const ABOUT: &str = "\
 With this section, STATE and DATA are encrypted when they are formatted; changing it takes a reset. Each of its keys
-opens the disk alone, and there must be at least one. See [disk encryption](encryption.md).";
+opens the disk alone, and there must be at least one. See [disk encryption](../security/disk-encryption.md).";
 
 pub(super) const ROWS: &[Row] = &[
     row(

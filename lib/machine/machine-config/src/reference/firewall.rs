@@ -2,7 +2,7 @@
 
 use super::{Row, row};
 
-pub(super) const ABOUT: &str = "Without this section, nothing is filtered. See [the firewall](firewall.md).";
+pub(super) const ABOUT: &str = "Without this section, nothing is filtered. See [the firewall](../networking/firewall.md).";
 
 pub(super) const ROWS: &[Row] = &[
     row(

@@ -5,7 +5,7 @@ use super::{Row, row};
 pub(super) const ABOUT: &str = "\
 This section chooses the disk of a machine that has no data disk yet; afterwards it has no effect. Give `disk`,
 `diskSelector` or both: exactly one disk must meet all conditions. `cortenctl disks` shows the values to match. A
-machine that was flashed or set up with `cortenctl install` needs no such section. See [disks](disks.md).";
+machine that was flashed or set up with `cortenctl install` needs no such section. See [disks](../storage/disks.md).";
 
 const ANY: Option<&str> = Some("any");
 
@@ -38,7 +38,7 @@ pub(super) const ROWS: &[Row] = &[
         "machine.install.mirrorDisk",
         "device path",
         Some("none"),
-        "The kernel's name for a second disk, which [mirrors](mirror.md) the first.",
+        "The kernel's name for a second disk, which [mirrors](../storage/mirrored-system-disk.md) the first.",
         "/dev/nvme1n1",
     ),
     row(

@@ -3,7 +3,7 @@
 use super::{Row, row};
 
 pub(super) const ABOUT: &str = "\
-The control plane applies each version of these [manifests](bootstrap-manifests.md) once. Workers refuse the fields.";
+The control plane applies each version of these [manifests](../cluster/bootstrap-manifests.md) once. Workers refuse the fields.";
 
 pub(super) const ROWS: &[Row] = &[
     row(

@@ -3,8 +3,8 @@
 use super::{Row, row};
 
 pub(super) const ABOUT: &str = "\
-Without this section, the machine uses its [initial network](first-contact.md), or else DHCP and SLAAC on every network
-card. [Networking](networking.md#the-machines-links)
+Without this section, the machine uses its [initial network](../install/without-dhcp.md), or else DHCP and SLAAC on every network
+card. [Networking](../networking/host-network.md#the-machines-links)
 explains how cards are chosen and what happens when the section changes.";
 
 /// Several items, because a selector, a bond and a bridge exclude each other.

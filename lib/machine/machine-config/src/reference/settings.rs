@@ -23,7 +23,7 @@ pub(super) const TIME: &[Row] = &[
         "machine.time.allowLargeSteps",
         "boolean",
         Some("`false`"),
-        "Lifts the [limits](operations.md#time) on how far one server may move a clock that was synchronized before.",
+        "Lifts the [limits](../cluster/maintenance.md#time) on how far one server may move a clock that was synchronized before.",
         "false",
     ),
 ];
@@ -90,7 +90,7 @@ pub(super) const REGISTRIES: &[Row] = &[
         "machine.registries.peers.enabled",
         "boolean",
         Some("`false`"),
-        "[Pull images from other nodes](image-peers.md) that have this setting, and serve this node's images to them.",
+        "[Pull images from other nodes](../containers/peer-to-peer-images.md) that have this setting, and serve this node's images to them.",
         "true",
     ),
 ];
@@ -160,7 +160,7 @@ pub(super) const KERNEL: &[Row] = &[
         "list of `key` or `key=value`",
         Some("none"),
         "Arguments to append to the kernel's command line, from the next boot on. See\n\
-         [kernel arguments](configuring.md#kernel-arguments).",
+         [kernel arguments](../cluster/machine-configuration.md#kernel-arguments).",
         "[intel_iommu=on, hugepages=512]",
     ),
     row(
@@ -206,7 +206,7 @@ pub(super) const SIZING: &[Row] = &[row(
 )];
 
 pub(super) const ABOUT_WATCHDOG: &str = "\
-Without this section, the chipset's [watchdog](reboots.md#watchdogs), if there is one, resets the machine when
+Without this section, the chipset's [watchdog](../hardware/watchdogs.md#watchdogs), if there is one, resets the machine when
 its kernel or machined has hung for five minutes.";
 
 pub(super) const WATCHDOG: &[Row] = &[

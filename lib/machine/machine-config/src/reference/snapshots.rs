@@ -3,7 +3,7 @@
 use super::{PEM, Row, row};
 
 pub(super) const ABOUT: &str =
-    "Only control-plane machines use this section. Its defaults also hold without it. See [Backups](backups.md).";
+    "Only control-plane machines use this section. Its defaults also hold without it. See [Backups](../backup/etcd-snapshots.md).";
 
 pub(super) const ROWS: &[Row] = &[
     row("cluster.snapshots.disabled", "boolean", Some("`false`"), "Whether to take no snapshots.", "false"),

@@ -3,7 +3,7 @@
 use super::{PEM, Row, row};
 
 pub(super) const ABOUT: &str =
-    "Every machine uses this section. See [storage](storage.md) and [backups of volumes](volume-backups.md).";
+    "Every machine uses this section. See [storage](../storage/persistent-volumes.md) and [backups of volumes](../backup/volume-backups.md).";
 
 pub(super) const ROWS: &[Row] = &[
     row(

@@ -35,7 +35,7 @@ const URL: &str = "`https://host[:port][/path]` or `http://host[:port][/path]`";
 const TIME: &str = "duration from `1m` to `8760h`";
 const SIZE: &str = "size from `16Mi` to `1Ti`";
 
-pub(super) const ABOUT: &str = "Every machine uses this section. See [observability](observability.md).";
+pub(super) const ABOUT: &str = "Every machine uses this section. See [observability](../observability/metrics.md).";
 
 pub(super) const ROWS: &[Row] = with_credentials![
     ["cluster.telemetry.remoteWrite", "cluster.telemetry.alerts.alertmanagers", "cluster.telemetry.alerts.webhooks"],

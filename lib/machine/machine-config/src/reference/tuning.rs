@@ -1,9 +1,9 @@
-//! The rows of the fields that `docs/tuning.md` explains.
+//! The rows of the fields that `docs/hardware/tuning.md` explains.
 
 use super::{Row, row};
 
 pub(super) const SWAP_ABOUT: &str =
-    "Without this section, the machine has no swap. A change needs a reboot. See [swap](tuning.md#swap).";
+    "Without this section, the machine has no swap. A change needs a reboot. See [swap](../hardware/tuning.md#swap).";
 
 pub(super) const SWAP: &[Row] = &[
     row(

@@ -2,7 +2,7 @@
 
 use super::{Row, row};
 
-pub(super) const ABOUT: &str = "Only control-plane machines use this section. See [A virtual IP](virtual-ip.md).";
+pub(super) const ABOUT: &str = "Only control-plane machines use this section. See [A virtual IP](../cluster/virtual-ip.md).";
 
 pub(super) const ROWS: &[Row] = &[
     row(

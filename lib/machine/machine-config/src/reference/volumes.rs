@@ -2,7 +2,7 @@
 
 use super::{Row, row};
 
-pub(super) const ABOUT: &str = "See [disks](disks.md#user-volumes).";
+pub(super) const ABOUT: &str = "See [disks](../storage/disks.md#user-volumes).";
 
 pub(super) const ROWS: &[Row] = &[
     row(
@@ -31,7 +31,7 @@ pub(super) const ROWS: &[Row] = &[
         "machine.volumes[].mirrorDiskSelector",
         "mapping",
         Some("none"),
-        "Like `diskSelector`, for a second disk that [mirrors](mirror.md#user-volumes) the first.",
+        "Like `diskSelector`, for a second disk that [mirrors](../storage/mirrored-system-disk.md#user-volumes) the first.",
         "{serial: WD-WX11D7654321}",
     ),
     row(

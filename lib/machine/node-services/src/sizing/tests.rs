@@ -1,9 +1,9 @@
 //! Tests how the threads, caches and limits of each service follow from the machine's size and from flags, and that
-//! the guide `docs/sizing.md` shows the same values.
+//! the guide `docs/cluster/sizing.md` shows the same values.
 
 use super::*;
 
-const GUIDE: &str = include_str!("../../../../../docs/sizing.md");
+const GUIDE: &str = include_str!("../../../../../docs/cluster/sizing.md");
 
 fn spec(name: &str) -> &'static Spec {
     SERVICES.iter().find(|spec| spec.name == name).unwrap()

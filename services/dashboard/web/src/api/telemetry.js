@@ -1,4 +1,4 @@
-// Queries of the metrics history, which the API group telemetry.corten.dev serves. See docs/observability.md.
+// Queries of the metrics history, which the API group telemetry.corten.dev serves. See docs/observability/metrics.md.
 
 import { required } from "../model/required.js";
 import { withQuery } from "../router.js";

@@ -48,32 +48,32 @@ pub const API_DOWN: &str = "KubeAPIDown";
 const NO_LEADER: &str = "etcdNoLeader";
 
 const FREE_SPACE: &str = "Look at `cortenctl mounts` and `cortenctl images`, and delete the volumes, images and pods \
-                          that node {node} does not need. See \"A full disk\" in docs/disks.md.";
+                          that node {node} does not need. See \"A full disk\" in docs/storage/disks.md.";
 const REPLACE_DISK: &str = "Move the data away with `kubectl drain {node}` and `cortenctl volumes move`, and replace \
                             the disk. `cortenctl disks` shows which it is.";
 const GROW_VOLUME: &str = "Delete files, or raise the request with `kubectl -n {namespace} edit pvc \
-                           {persistentvolumeclaim}`. See \"Grow a volume\" in docs/storage.md.";
+                           {persistentvolumeclaim}`. See \"Grow a volume\" in docs/storage/persistent-volumes.md.";
 const CHECK_RECEIVER: &str = "`cortenctl logs telemetry` on node {node} shows the receiver's answers. Repair the \
                               receiver, or correct its address and credentials with `cortenctl patch`.";
 const CHECK_TIME: &str = "`cortenctl time` shows the reason. Set machine.time.servers to servers that the machine \
-                          can reach. See \"Time\" in docs/operations.md.";
+                          can reach. See \"Time\" in docs/cluster/maintenance.md.";
 const FREE_STORE: &str =
     "Delete objects and run `cortenctl store defrag`, or raise quota-backend-bytes in cluster.etcd.extraArgs.";
 const CHECK_SERVICE: &str = "`cortenctl services` and `cortenctl logs {service}` on node {node} show why.";
 const BACK_UP_VOLUME: &str = "Look at `cortenctl volumes list` and the bucket, and then run `cortenctl volumes backup \
-                              {namespace}/{persistentvolumeclaim}`. See docs/volume-backups.md.";
+                              {namespace}/{persistentvolumeclaim}`. See docs/backup/volume-backups.md.";
 
 const CHECK_COOLING: &str = "Check the fans, the air flow and the room's temperature at node {node}. Until then, move \
                              its load away with `kubectl drain {node}`.";
 const REPLACE_FAN: &str = "Check that the fan {sensor} of node {node} is connected and can turn, or replace it.";
 const REPLACE_MEMORY: &str = "Drain node {node} and replace the faulty memory module. See \"Memory and processor \
-                              errors\" in docs/hardware-health.md.";
+                              errors\" in docs/hardware/health.md.";
 const RESEAT_CARD: &str = "Drain node {node}, and reseat or replace the card, riser or cable at {device}. See \"PCIe \
-                           errors\" in docs/hardware-health.md.";
+                           errors\" in docs/hardware/health.md.";
 const ASK_BMC: &str = "Look up {sensor} in the web interface of the BMC of node {node}, and repair or replace that \
-                       part. See \"The BMC\" in docs/hardware-health.md.";
+                       part. See \"The BMC\" in docs/hardware/health.md.";
 const REPAIR_ARRAY: &str = "Replace the failed disk, and add the new one to {device}. `cortenctl disks` on node {node} \
-                            shows the serial numbers. See \"RAID and disks\" in docs/hardware-health.md.";
+                            shows the serial numbers. See \"RAID and disks\" in docs/hardware/health.md.";
 
 /// The rules that every node evaluates about itself. Their alerts get the label `node`.
 pub static NODE_RULES: &[Rule] = &[
@@ -90,7 +90,7 @@ pub static NODE_RULES: &[Rule] = &[
         1,
         disks::read_only,
         "`cortenctl dmesg` shows the disk's errors. Drain node {node} and run `cortenctl reboot`. See \"A damaged \
-         file system\" in docs/disks.md.",
+         file system\" in docs/storage/disks.md.",
     ),
     rule("NodeDiskFailing", Critical, 0, disks::failing, REPLACE_DISK),
     Rule {
@@ -102,7 +102,7 @@ pub static NODE_RULES: &[Rule] = &[
             0,
             disks::failed_in_mirror,
             "Exchange the disk with the serial number {serial} in node {node}, and run `cortenctl disks replace`, \
-             with `--volume` if `cortenctl health` names a volume. See docs/mirror.md.",
+             with `--volume` if `cortenctl health` names a volume. See docs/storage/mirrored-system-disk.md.",
         )
     },
     rule("NodeDiskWearingOut", Warning, 0, disks::worn, REPLACE_DISK),
@@ -117,7 +117,7 @@ pub static NODE_RULES: &[Rule] = &[
         0,
         hardware::machine_checks,
         "If this recurs, drain node {node} and test its memory and processors. See \"Memory and processor errors\" \
-         in docs/hardware-health.md.",
+         in docs/hardware/health.md.",
     ),
     rule("NodePCIeErrorsCorrectable", Warning, 0, hardware::corrected_pcie_errors, RESEAT_CARD),
     rule("NodePCIeErrorsUncorrectable", Critical, 0, hardware::uncorrected_pcie_errors, RESEAT_CARD),
@@ -137,7 +137,7 @@ pub static NODE_RULES: &[Rule] = &[
         2,
         hardware::bonds_without_partner,
         "Put the switch ports of {master} into one LACP group, or change the bond's mode to active-backup. See \
-         \"Bonds\" in docs/hardware-health.md.",
+         \"Bonds\" in docs/hardware/health.md.",
     ),
     rule("BMCTemperatureHigh", Warning, 5, bmc::temperatures, CHECK_COOLING),
     rule("BMCFanFailed", Critical, 2, bmc::fans, REPLACE_FAN),
@@ -180,7 +180,7 @@ pub static NODE_RULES: &[Rule] = &[
         5,
         machine::conntrack,
         "Find the client that opens so many connections, or raise conntrack.min in cluster.proxy.config. See \
-         docs/services.md.",
+         docs/networking/services.md.",
     ),
     rule("NodeClockNotSynchronising", Warning, 30, machine::unsynchronized, CHECK_TIME),
     rule("NodeClockSkewDetected", Warning, 30, machine::skew, CHECK_TIME),
@@ -189,7 +189,7 @@ pub static NODE_RULES: &[Rule] = &[
         Critical,
         15,
         machine::certificates,
-        "Renewal is failing: `cortenctl logs machined` on node {node} shows why. See docs/certificates.md.",
+        "Renewal is failing: `cortenctl logs machined` on node {node} shows why. See docs/security/certificates.md.",
     ),
     rule("NodeServiceCrashLooping", Critical, 0, machine::crash_loops, CHECK_SERVICE),
     rule("NodeServiceDown", Critical, 10, machine::services_down, CHECK_SERVICE),
@@ -200,7 +200,7 @@ pub static NODE_RULES: &[Rule] = &[
         10,
         machine::members_down,
         "Start machine {member} or, if it is gone, run `cortenctl store remove-member {member}` and replace it. See \
-         docs/clusters.md.",
+         docs/cluster/high-availability.md.",
     ),
     rule(
         NO_LEADER,
@@ -208,7 +208,7 @@ pub static NODE_RULES: &[Rule] = &[
         3,
         machine::no_leader,
         "`cortenctl health` shows which members are down. Start them, or see \"Recover from a lost quorum\" in \
-         docs/clusters.md.",
+         docs/cluster/high-availability.md.",
     ),
     rule("etcdDatabaseQuotaLowSpace", Critical, 10, machine::store_quota, FREE_STORE),
     rule(
@@ -223,7 +223,7 @@ pub static NODE_RULES: &[Rule] = &[
         Warning,
         15,
         machine::snapshots,
-        "The check `snapshots` of `cortenctl health` gives the reason. See docs/backups.md.",
+        "The check `snapshots` of `cortenctl health` gives the reason. See docs/backup/etcd-snapshots.md.",
     ),
     rule(
         API_DOWN,
@@ -281,7 +281,7 @@ pub static CLUSTER_RULES: &[Rule] = &[
         Warning,
         15,
         cluster::authorities,
-        "Replace it with `cortenctl rotate-ca`, or extend it with `cortenctl renew-ca`. See docs/certificates.md.",
+        "Replace it with `cortenctl rotate-ca`, or extend it with `cortenctl renew-ca`. See docs/security/certificates.md.",
     ),
     rule(
         "NamespaceBudgetAlmostExhausted",
@@ -289,7 +289,7 @@ pub static CLUSTER_RULES: &[Rule] = &[
         0,
         cluster::namespace_budgets,
         "Delete the {budget} that it does not need, or multiply its budgets with `kubectl label --overwrite namespace \
-         {namespace} corten.dev/budget-factor=FACTOR`. See docs/budgets.md.",
+         {namespace} corten.dev/budget-factor=FACTOR`. See docs/cluster/namespace-budgets.md.",
     ),
     rule("StoreSpaceForEventsLow", Warning, 10, cluster::space_for_events, FREE_STORE),
     rule(
@@ -298,7 +298,7 @@ pub static CLUSTER_RULES: &[Rule] = &[
         0,
         cluster::lost_volumes,
         "Run `cortenctl health`, whose line `volumes` names the remedy for {namespace}/{persistentvolumeclaim}. The \
-         data may be newer than its backup, so look there before you restore. See docs/volume-recovery.md.",
+         data may be newer than its backup, so look there before you restore. See docs/backup/volume-recovery.md.",
     ),
     rule("VolumeBackupFailing", Warning, 30, cluster::failing_backups, BACK_UP_VOLUME),
     rule("VolumeBackupOverdue", Warning, 60, cluster::overdue_backups, BACK_UP_VOLUME),
@@ -308,7 +308,7 @@ pub static CLUSTER_RULES: &[Rule] = &[
         30,
         cluster::unscheduled_backups,
         "Look at `cortenctl volumes list`. Only image volumes of local-storage have backups, so remove the label from \
-         any other claim. See docs/volume-backups.md.",
+         any other claim. See docs/backup/volume-backups.md.",
     ),
 ];
 

@@ -1,4 +1,4 @@
-//! Follows `docs/install.md` with the commands of the page itself, on its three paths: the short way, step by step, and
+//! Follows `docs/install/bare-metal.md` with the commands of the page itself, on its three paths: the short way, step by step, and
 //! a virtual server. Between the commands it does only what the prose asks for, such as watching a console.
 //!
 //! The short way follows `--from-release`, and then boots the release's ISO for servers.
@@ -21,7 +21,7 @@ use self::reader::Reader;
 use crate::context::Context;
 use crate::scenarios::operations::documents::IMAGE;
 
-const PAGE: &str = "docs/install.md";
+const PAGE: &str = "docs/install/bare-metal.md";
 const CLUSTER: &str = "e2eguide";
 /// The page's board takes minutes longer to build and to boot.
 const BOARD: (&str, &str) = ("metal-x86_64", DEFAULT_BOARD);

@@ -1,5 +1,5 @@
 //! Other CNI plugins as the pod network of two nodes, beside Corten's DNS, firewall, virtual IP and load balancer. The
-//! recipes are in `docs/cni-plugins.md`.
+//! recipes are in `docs/networking/cni-plugins.md`.
 
 pub mod cilium;
 mod traffic;
@@ -17,7 +17,7 @@ use crate::context::Context;
 use crate::runner::Steps;
 use crate::scenarios::faults::orderly;
 
-const GUIDE: Guide = Guide("cni-plugins.md");
+const GUIDE: Guide = Guide("networking/cni-plugins.md");
 
 pub fn flannel(context: &Context) -> Result<()> {
     with_plugin(context, "flannel", |context, software, steps| {

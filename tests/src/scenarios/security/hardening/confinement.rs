@@ -1,4 +1,4 @@
-//! The image's executables, and the limits of the running services, against the tables of `docs/security.md`.
+//! The image's executables, and the limits of the running services, against the tables of `docs/security/hardening.md`.
 
 use std::fs;
 use std::io::Read as _;
@@ -28,9 +28,9 @@ pub fn executables(context: &Context) -> Result<()> {
         found.iter().filter_map(|path| Some(format!("/{}", path.strip_prefix(root).ok()?.display()))).collect();
     let listed: Vec<String> = rows(SECURITY, "Executables").map(|row| row[0].replace('`', "")).collect();
     let unlisted: Vec<_> = found.iter().filter(|path| !listed.iter().any(|row| matches(row, path))).collect();
-    ensure!(unlisted.is_empty(), "executable, and not in docs/security.md: {unlisted:?}");
+    ensure!(unlisted.is_empty(), "executable, and not in docs/security/hardening.md: {unlisted:?}");
     let missing: Vec<_> = listed.iter().filter(|row| !found.iter().any(|path| matches(row, path))).collect();
-    ensure!(missing.is_empty(), "in docs/security.md, and not in the image: {missing:?}");
+    ensure!(missing.is_empty(), "in docs/security/hardening.md, and not in the image: {missing:?}");
     Ok(())
 }
 
@@ -72,7 +72,7 @@ pub fn services(context: &Context) -> Result<()> {
         let name = service["service"].as_str().context("a service's name")?;
         let pid = service["pid"].as_u64().with_context(|| format!("not running: {service}"))?;
         let row = rows(SECURITY, "Services").find(|row| row[0] == name);
-        let row = row.with_context(|| format!("{name} is not in docs/security.md"))?;
+        let row = row.with_context(|| format!("{name} is not in docs/security/hardening.md"))?;
         let status = cat(&format!("/proc/{pid}/status"))?;
         let wanted = if row[1] == "all" { available } else { mask(row[1])? & available };
         let bounding = u64::from_str_radix(field(&status, "CapBnd:")?, 16)?;

@@ -1,5 +1,5 @@
 //! Hardening of a fresh machine: CIS benchmark, open ports, executables and confinement as listed in
-//! `docs/security.md`, encryption at rest and audit log.
+//! `docs/security/hardening.md`, encryption at rest and audit log.
 
 mod benchmark;
 mod confinement;
@@ -16,7 +16,7 @@ use crate::support::inspector::{run as on_node, with_inspector};
 
 const FOLDERS: &[&str] =
     &["/etc/kubernetes", "/run/corten", "/run/cni/net.d", "/var/lib/corten", "/var/lib/store", "/var/log/services"];
-const SECURITY: &str = include_str!("../../../../../docs/security.md");
+const SECURITY: &str = include_str!("../../../../../docs/security/hardening.md");
 /// Start of the ephemeral port range (ip_local_port_range).
 const CHOSEN: u16 = 32768;
 /// Marker stored in a Secret. The store compresses what repeats, so neither marker has a word or a part of the other.
@@ -125,9 +125,9 @@ fn ports(context: &Context, exposure: &Exposure) -> Result<()> {
     let open: BTreeSet<_> = exposure.ports.iter().filter(|port| !is_answer(port)).map(row).collect();
     let listed = listed(SECURITY);
     let unlisted: Vec<_> = open.difference(&listed).collect();
-    ensure!(unlisted.is_empty(), "open, and not in docs/security.md: {unlisted:?}");
+    ensure!(unlisted.is_empty(), "open, and not in docs/security/hardening.md: {unlisted:?}");
     let closed: Vec<_> = listed.difference(&open).filter(|(port, ..)| !DHCP.contains(&port.as_str())).collect();
-    ensure!(closed.is_empty(), "in docs/security.md, and not open: {closed:?}");
+    ensure!(closed.is_empty(), "in docs/security/hardening.md, and not open: {closed:?}");
     Ok(())
 }
 

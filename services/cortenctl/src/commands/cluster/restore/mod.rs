@@ -31,7 +31,7 @@ use crate::commands::gen_config::{self, Patches};
 use crate::{Global, confirm, documents, labels, progress};
 
 const SURVIVOR: &str = "if the others are lost, that machine has newer data than any backup, so follow \"Recover from a \
-                        lost quorum\" in docs/clusters.md";
+                        lost quorum\" in docs/cluster/high-availability.md";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
