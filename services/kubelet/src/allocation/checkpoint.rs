@@ -1,6 +1,7 @@
 //! Resource manager checkpoints in upstream's formats, so that either kubelet can take over from the other. The
 //! checksum is FNV-1a over the data as go-spew prints it with `%#v`.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,8 +11,8 @@ use daemon::fs::{WriteOptions, write_atomic};
 use daemon::task;
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use parking_lot::Mutex;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::{Deserialize, Serialize};
 
 use super::error::CheckpointError;
 use crate::path_error::PathError;
@@ -45,6 +46,27 @@ pub fn decode<F: Checkpoint>(text: &str, policy: &str) -> Result<F, CheckpointEr
         return Err(CheckpointError::PolicyChanged { prefix, configured: policy.to_owned(), stored: old.to_owned() });
     }
     Ok(file)
+}
+
+/// Takes the result of restoring the checkpoint `text`, and turns a failure into `None` if the checkpoint assigns
+/// nothing to any pod. Starting afresh then loses nothing.
+///
+/// Upstream fails in this case too, and tells the administrator to delete the file. Without a shell, that would make it
+/// impossible to change a policy or the hardware, even on a drained node.
+pub fn discard_if_unused<S>(text: &str, restored: Result<S, CheckpointError>) -> Result<Option<S>, CheckpointError> {
+    #[derive(Deserialize)]
+    struct Assignments {
+        #[serde(default)]
+        entries: BTreeMap<String, IgnoredAny>,
+    }
+    match restored {
+        Ok(state) => Ok(Some(state)),
+        Err(error) if serde_json::from_str::<Assignments>(text).is_ok_and(|file| file.entries.is_empty()) => {
+            tracing::info!("discarding a resource manager's checkpoint that has no assignments: {error}");
+            Ok(None)
+        }
+        Err(error) => Err(error),
+    }
 }
 
 /// Computes the 32-bit FNV-1a hash.

@@ -115,3 +115,26 @@ fn more_than_eight_numa_nodes_need_an_option() {
         assert_eq!(matches!(managers, Err(AllocationError::TooManyNumaNodes { .. })), is_refused, "{options}");
     }
 }
+
+#[tokio::test]
+async fn the_policies_can_change_only_while_no_pod_has_exclusive_resources() {
+    let (managers, base) = machine("change", "best-effort", "container");
+    let restore = |config: &KubeletConfiguration| {
+        ResourceManagers::restore(&base.join("root"), config, &base.join("sys"), GIB, mpsc::unbounded_channel().0)
+    };
+    // The first configuration changes both policies, and the second only that of the memory manager.
+    let defaults = KubeletConfiguration::default();
+    let static_cpus = KubeletConfiguration {
+        cpu_manager_policy: "static".into(),
+        reserved_system_cpus: "0".into(),
+        ..defaults.clone()
+    };
+    assert_eq!(outcome(&managers, &pod("pinned", &[(4, 1)])).await, "4-7 on 1");
+    assert!(matches!(restore(&defaults), Err(AllocationError::RestoreCpus { .. })));
+    assert!(matches!(restore(&static_cpus), Err(AllocationError::RestoreMemory { .. })));
+
+    managers.forget("pinned").await;
+    restore(&defaults).unwrap();
+    assert_eq!(restore(&static_cpus).unwrap().cpus.allocatable().to_string(), "1-7");
+    fs::remove_dir_all(base).unwrap();
+}

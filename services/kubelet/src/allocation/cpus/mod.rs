@@ -14,7 +14,7 @@ use std::path::Path;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::checkpoint::WriteThrough;
+use super::checkpoint::{self, WriteThrough};
 use super::error::{AllocationError, CheckpointError};
 use super::topology::{NumaMask, TopologyHint};
 use crate::config::KubeletConfiguration;
@@ -144,7 +144,7 @@ impl CpuManager {
     /// Restores the checkpoint in `root`.
     ///
     /// # Errors
-    /// The checkpoint does not match the policy or the hardware. The administrator must drain the node and delete it.
+    /// The checkpoint assigns CPUs to pods, and does not match the policy or the hardware.
     pub fn restore(root: &Path, config: &KubeletConfiguration, system: &Path) -> Result<Self, AllocationError> {
         let policy = match config.cpu_manager_policy.as_str() {
             "static" => Some(StaticPolicy::new(config, CpuTopology::read(system)?)?),
@@ -153,12 +153,13 @@ impl CpuManager {
         let file = root.join(state::FILE);
         let refused = |e| AllocationError::RestoreCpus { source: Box::new(e), file: file.clone() };
         let name = if policy.is_some() { "static" } else { "none" };
-        let state = match super::checkpoint::read(&file)? {
-            Some(text) => state::decode(&text, name).and_then(|s| check(policy.as_ref(), s)).map_err(refused)?,
-            None => {
-                State { shared: policy.as_ref().map(StaticPolicy::everything).unwrap_or_default(), ..State::default() }
-            }
-        };
+        let restored = checkpoint::read(&file)?.map(|text| {
+            let state = state::decode(&text, name).and_then(|state| check(policy.as_ref(), state));
+            checkpoint::discard_if_unused(&text, state)
+        });
+        let all = policy.as_ref().map(StaticPolicy::everything).unwrap_or_default();
+        let state =
+            restored.transpose().map_err(refused)?.flatten().unwrap_or(State { shared: all, ..State::default() });
         let file = WriteThrough::create(file, state::encode(name, &state)?)?;
         Ok(CpuManager { policy, file, state: Mutex::new(state), changed: watch::channel(()).0 })
     }

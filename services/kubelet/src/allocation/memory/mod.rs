@@ -12,7 +12,7 @@ use std::path::Path;
 
 use parking_lot::Mutex;
 
-use super::checkpoint::WriteThrough;
+use super::checkpoint::{self, WriteThrough};
 use super::error::{AllocationError, CheckpointError};
 use super::topology::{NumaMask, TopologyHint, TopologyHints};
 use crate::config::KubeletConfiguration;
@@ -80,8 +80,8 @@ impl MemoryManager {
     /// Restores the checkpoint in `root`. `reserved` is the node allocatable reservation in bytes.
     ///
     /// # Errors
-    /// The reservation does not fit the hardware, or the checkpoint does not match the policy or the hardware. In the
-    /// latter case the administrator must drain the node and delete it.
+    /// The reservation does not fit the hardware, or the checkpoint assigns memory to pods and does not match the
+    /// policy or the hardware.
     pub fn restore(
         root: &Path,
         config: &KubeletConfiguration,
@@ -96,12 +96,12 @@ impl MemoryManager {
         };
         let file = root.join(state::FILE);
         let refused = |e| AllocationError::RestoreMemory { source: Box::new(e), file: file.clone() };
-        let restored = super::checkpoint::read(&file)?.map(|text| {
-            let state = state::decode(&text, name(pinned))?;
-            if pinned { plan::check(&fresh, state) } else { Ok(state) }
+        let restored = checkpoint::read(&file)?.map(|text| {
+            let check = |state| if pinned { plan::check(&fresh, state) } else { Ok(state) };
+            checkpoint::discard_if_unused(&text, state::decode(&text, name(pinned)).and_then(check))
         });
-        let state = match restored {
-            Some(state) => state.map_err(refused)?,
+        let state = match restored.transpose().map_err(refused)?.flatten() {
+            Some(state) => state,
             None => State { nodes: fresh, ..State::default() },
         };
         let file = WriteThrough::create(file, state::encode(name(pinned), &state)?)?;
