@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::delegated_auth::server::Component;
-use daemon::metrics::{Histogram, Kind, Page};
+use daemon::metrics::{Family, Histogram, Page};
 use parking_lot::Mutex;
 use scheduler_framework::pod::Pod;
 use tokio::sync::{mpsc, oneshot};
@@ -146,37 +146,50 @@ impl Metrics {
         let state = self.0.lock();
         let mut page = Page::default();
         let PendingPods { active, backoff, unschedulable, gated } = state.pending_pods;
-        let name = "scheduler_pending_pods";
-        page.family(name, Kind::Gauge, "Pending pods by queue.");
+        let name = page.family(Family::gauge("scheduler_pending_pods", "Pending pods, by queue."));
         for (queue, size) in
             [("active", active), ("backoff", backoff), ("gated", gated), ("unschedulable", unschedulable)]
         {
             page.sample(name, &[("queue", queue)], size);
         }
-        let name = "scheduler_cache_size";
-        page.family(name, Kind::Gauge, "Nodes and pods in the scheduler cache.");
+        let name =
+            page.family(Family::gauge("scheduler_cache_size", "Nodes and pods in the scheduler's cache, by type."));
         for (kind, size) in [("nodes", state.cached_nodes), ("pods", state.cached_pods)] {
             page.sample(name, &[("type", kind)], size);
         }
         write_attempts(&mut page, &state.attempts);
-        let name = "scheduler_pod_scheduling_sli_duration_seconds";
-        page.family(name, Kind::Histogram, "Time from entering the queue until the pod is bound.");
+        let name = page.family(Family::histogram(
+            "scheduler_pod_scheduling_sli_duration_seconds",
+            "Time from entering the queue until the pod is bound, by number of attempts.",
+        ));
         for (attempts, histogram) in &state.sli {
             page.histogram(name, &[("attempts", attempts)], histogram);
         }
-        let name = "scheduler_plugin_rejections_total";
-        page.family(name, Kind::Counter, "Rejections of pods by plugin.");
+        let name = page
+            .family(Family::counter("scheduler_plugin_rejections_total", "Rejections of pods, by plugin and profile."));
         for ((profile, plugin), count) in &state.rejections {
             page.sample(name, &[("plugin", plugin), ("profile", profile)], count);
         }
-        let name = "scheduler_preemption_attempts_total";
-        page.single(name, Kind::Counter, "Attempts to preempt pods.", state.preemption_attempts);
-        for (name, help, histogram) in [
-            ("scheduler_pod_scheduling_attempts", "Attempts until a pod was bound.", &state.attempts_per_pod),
-            ("scheduler_scheduling_algorithm_duration_seconds", "Time to search for a node.", &state.algorithm),
-            ("scheduler_preemption_victims", "Victims per preemption.", &state.victims),
+        let family = Family::counter("scheduler_preemption_attempts_total", "Attempts to preempt pods.");
+        page.single(family, state.preemption_attempts);
+        for (family, histogram) in [
+            (
+                Family::histogram(
+                    "scheduler_pod_scheduling_attempts",
+                    "Scheduling attempts needed until a pod was bound.",
+                ),
+                &state.attempts_per_pod,
+            ),
+            (
+                Family::histogram("scheduler_scheduling_algorithm_duration_seconds", "Time to find a node for a pod."),
+                &state.algorithm,
+            ),
+            (
+                Family::histogram("scheduler_preemption_victims", "Pods selected for eviction in each preemption."),
+                &state.victims,
+            ),
         ] {
-            page.family(name, Kind::Histogram, help);
+            let name = page.family(family);
             histogram.iter().for_each(|histogram| page.histogram(name, &[], histogram));
         }
         controller::metrics::write(&mut page);
@@ -185,13 +198,15 @@ impl Metrics {
 }
 
 fn write_attempts(page: &mut Page, attempts: &BTreeMap<(String, AttemptResult), Histogram>) {
-    let name = "scheduler_schedule_attempts_total";
-    page.family(name, Kind::Counter, "Scheduling attempts by result.");
+    let name = page
+        .family(Family::counter("scheduler_schedule_attempts_total", "Scheduling attempts, by profile and result."));
     for ((profile, result), histogram) in attempts {
         page.sample(name, &[("profile", profile), ("result", result.label())], histogram.count());
     }
-    let name = "scheduler_scheduling_attempt_duration_seconds";
-    page.family(name, Kind::Histogram, "Duration of scheduling attempts by result.");
+    let name = page.family(Family::histogram(
+        "scheduler_scheduling_attempt_duration_seconds",
+        "Time that scheduling attempts take, by profile and result.",
+    ));
     for ((profile, result), histogram) in attempts {
         page.histogram(name, &[("profile", profile), ("result", result.label())], histogram);
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use daemon::metrics::{Kind, Page};
+use daemon::metrics::{Family, Page};
 use scheduler_framework::pod::Pod;
 use scheduler_framework::resource::Resource;
 use scheduler_framework::spec::Spec;
@@ -11,14 +11,17 @@ use scheduler_framework::spec::Spec;
 /// Renders the page. Of two entries for one pod, as while it is being bound, the later one counts.
 pub fn render(pods: &[Arc<Pod>]) -> String {
     type Read = fn(&Spec) -> &Resource;
-    let families: [(&str, &str, Read); 2] = [
-        ("kube_pod_resource_limit", "The limit of the whole pod for a resource.", |spec| &spec.limits),
-        ("kube_pod_resource_request", "The amount of a resource that the pod is scheduled by.", |spec| &spec.requests),
+    let families: [(Family, Read); 2] = [
+        (Family::gauge("kube_pod_resource_limit", "Limits of the whole pod, by resource."), |spec| &spec.limits),
+        (
+            Family::gauge("kube_pod_resource_request", "Requests that the scheduler counts for the pod, by resource."),
+            |spec| &spec.requests,
+        ),
     ];
     let pods: BTreeMap<_, _> = pods.iter().map(|pod| ((&*pod.spec.namespace, &*pod.name), pod)).collect();
     let mut page = Page::default();
-    for (family, help, read) in families {
-        page.family(family, Kind::Gauge, help);
+    for (family, read) in families {
+        page.family(family);
         for ((namespace, name), pod) in &pods {
             for (resource, unit, amount) in amounts(read(&pod.spec)) {
                 let labels = [
@@ -30,7 +33,7 @@ pub fn render(pods: &[Arc<Pod>]) -> String {
                     ("scheduler", &pod.spec.scheduler_name),
                     ("unit", unit),
                 ];
-                page.sample(family, &labels, amount);
+                page.sample(family.name, &labels, amount);
             }
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use daemon::metrics::{Histogram, Kind, Page};
+use daemon::metrics::{Family, Histogram, Page};
 use http::{Method, StatusCode};
 use parking_lot::Mutex;
 
@@ -40,8 +40,10 @@ pub fn finish(page: Page) -> String {
 pub fn finish_with_build(mut page: Page, build: &[(&str, &str)]) -> String {
     let mut numbers = GIT_VERSION.trim_start_matches('v').split('.');
     let (major, minor) = (numbers.next().unwrap_or_default(), numbers.next().unwrap_or_default());
-    let name = "kubernetes_build_info";
-    page.family(name, Kind::Gauge, "The version of the program, in the labels. Always 1.");
+    let name = page.family(Family::gauge(
+        "kubernetes_build_info",
+        "Always 1. The labels give the component's Kubernetes version.",
+    ));
     page.sample(name, &[build, &[("git_version", GIT_VERSION), ("major", major), ("minor", minor)]].concat(), 1);
     requests(&mut page);
     page.process();
@@ -50,16 +52,20 @@ pub fn finish_with_build(mut page: Page, build: &[(&str, &str)]) -> String {
 
 fn requests(page: &mut Page) {
     let all = REQUESTS.lock();
-    let name = "rest_client_requests_total";
-    page.family(name, Kind::Counter, "Requests sent, by status code, host and method.");
+    let name = page.family(Family::counter(
+        "rest_client_requests_total",
+        "Requests sent to the API server or to webhooks, by status code, host and method.",
+    ));
     for ((host, method), requests) in all.iter() {
         for (code, count) in &requests.codes {
             let code = code.as_ref().map_or("<error>", StatusCode::as_str);
             page.sample(name, &[("code", code), ("host", host), ("method", method)], count);
         }
     }
-    let name = "rest_client_request_duration_seconds";
-    page.family(name, Kind::Histogram, "Time from sending a request until its response begins.");
+    let name = page.family(Family::histogram(
+        "rest_client_request_duration_seconds",
+        "Time from sending a request until its response begins, by host and verb.",
+    ));
     for ((host, method), requests) in all.iter() {
         page.histogram(name, &[("host", host), ("verb", method)], &requests.durations);
     }
@@ -94,13 +100,15 @@ impl HealthChecks {
     pub fn page(&self) -> String {
         let checks = self.0.lock();
         let mut page = Page::default();
-        let family = "kubernetes_healthcheck";
-        page.family(family, Kind::Gauge, "1 if the health check passed when it last ran, else 0.");
+        let family = page.family(Family::gauge(
+            "kubernetes_healthcheck",
+            "1 if the health check passed when it last ran, otherwise 0.",
+        ));
         for ((name, endpoint), results) in checks.iter() {
             page.sample(family, &[("name", name), ("type", endpoint)], u8::from(results.is_healthy));
         }
-        let family = "kubernetes_healthchecks_total";
-        page.family(family, Kind::Counter, "Runs of the health check, by result.");
+        let family = page
+            .family(Family::counter("kubernetes_healthchecks_total", "Runs of each health check, by name and status."));
         for ((name, endpoint), results) in checks.iter() {
             for (status, count) in [("error", results.errors), ("success", results.successes)] {
                 if count > 0 {

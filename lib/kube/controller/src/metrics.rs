@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
-use daemon::metrics::{Kind, Page};
+use daemon::metrics::{Family, Page};
 use parking_lot::Mutex;
 
 use crate::workqueue::Metrics as QueueMetrics;
@@ -105,10 +105,13 @@ pub fn write(page: &mut Page) {
         write_reconciliations(page, &controllers);
     }
     write_leases(page);
-    let help = "Objects read from the caches of informers.";
-    page.single("corten_informer_reads_total", Kind::Counter, help, READS.load(Ordering::Relaxed));
-    let help = "Objects read from the caches of informers that had to be decoded from text.";
-    page.single("corten_informer_decodings_total", Kind::Counter, help, DECODINGS.load(Ordering::Relaxed));
+    let family = Family::counter("corten_informer_reads_total", "Objects read from informer caches.");
+    page.single(family, READS.load(Ordering::Relaxed));
+    let family = Family::counter(
+        "corten_informer_decodings_total",
+        "Objects that had to be decoded from JSON when read from an informer cache.",
+    );
+    page.single(family, DECODINGS.load(Ordering::Relaxed));
 }
 
 /// Serves the metrics of [`write`] and those of the process at `/metrics`, in plain HTTP, until the future is dropped.
@@ -122,38 +125,56 @@ pub async fn serve(address: SocketAddr) {
     daemon::http::serve_metrics(address, render).await;
 }
 
+/// A counter or gauge of a work queue, and the function that reads its value.
+type QueueFamily = (Family, fn(&QueueMetrics) -> f64);
+
+const QUEUE_FAMILIES: [QueueFamily; 5] = [
+    (Family::counter("workqueue_adds_total", "Items added to the work queue."), |queue| queue.adds as f64),
+    (Family::gauge("workqueue_depth", "Items waiting in the work queue."), |queue| queue.depth as f64),
+    (
+        Family::gauge(
+            "workqueue_longest_running_processor_seconds",
+            "Time that the oldest reconciliation in progress has taken so far.",
+        ),
+        |queue| queue.longest_running_processor.as_secs_f64(),
+    ),
+    (Family::counter("workqueue_retries_total", "Items added to the work queue after a delay."), |queue| {
+        queue.retries as f64
+    }),
+    (
+        Family::gauge(
+            "workqueue_unfinished_work_seconds",
+            "Total time that all reconciliations in progress have taken so far.",
+        ),
+        |queue| queue.unfinished_work.as_secs_f64(),
+    ),
+];
+
 fn write_work_queues(page: &mut Page, queues: &[(&str, QueueMetrics)]) {
-    let mut family = |name: &str, kind: Kind, help: &str, value: fn(&QueueMetrics) -> f64| {
-        page.family(name, kind, help);
+    for (family, value) in QUEUE_FAMILIES {
+        let name = page.family(family);
         for (queue, metrics) in queues {
             page.sample(name, &[("name", queue)], value(metrics));
         }
-    };
-    family("workqueue_adds_total", Kind::Counter, "Keys added to the queue.", |queue| queue.adds as f64);
-    family("workqueue_depth", Kind::Gauge, "Keys that wait in the queue.", |queue| queue.depth as f64);
-    let help = "Elapsed seconds of the oldest sync in progress.";
-    family("workqueue_longest_running_processor_seconds", Kind::Gauge, help, |queue| {
-        queue.longest_running_processor.as_secs_f64()
-    });
-    family("workqueue_retries_total", Kind::Counter, "Keys added after a delay.", |queue| queue.retries as f64);
-    let help = "Total elapsed seconds of all syncs in progress.";
-    family("workqueue_unfinished_work_seconds", Kind::Gauge, help, |queue| queue.unfinished_work.as_secs_f64());
+    }
 
-    let name = "workqueue_queue_duration_seconds";
-    page.family(name, Kind::Histogram, "Seconds that a key waits in the queue.");
+    let name = page
+        .family(Family::histogram("workqueue_queue_duration_seconds", "Time that an item waits in the work queue."));
     for (queue, metrics) in queues {
         page.histogram(name, &[("name", queue)], &metrics.queue_duration);
     }
-    let name = "workqueue_work_duration_seconds";
-    page.family(name, Kind::Histogram, "Seconds spent processing a key.");
+    let name = page.family(Family::histogram(
+        "workqueue_work_duration_seconds",
+        "Time spent processing an item of the work queue.",
+    ));
     for (queue, metrics) in queues {
         page.histogram(name, &[("name", queue)], &metrics.work_duration);
     }
 }
 
 fn write_reconciliations(page: &mut Page, controllers: &[(&str, Arc<Counters>)]) {
-    let name = "controller_runtime_reconcile_total";
-    page.family(name, Kind::Counter, "Reconciliations, by controller and result.");
+    let name = page
+        .family(Family::counter("controller_runtime_reconcile_total", "Reconciliations, by controller and result."));
     for (controller, counters) in controllers {
         let results =
             [("error", &counters.errors), ("requeue_after", &counters.requeues), ("success", &counters.successes)];
@@ -161,8 +182,8 @@ fn write_reconciliations(page: &mut Page, controllers: &[(&str, Arc<Counters>)])
             page.sample(name, &[("controller", controller), ("result", result)], count.load(Ordering::Relaxed));
         }
     }
-    let name = "controller_runtime_reconcile_errors_total";
-    page.family(name, Kind::Counter, "Reconciliations that have failed, by controller.");
+    let name = page
+        .family(Family::counter("controller_runtime_reconcile_errors_total", "Failed reconciliations, by controller."));
     for (controller, counters) in controllers {
         page.sample(name, &[("controller", controller)], counters.errors.load(Ordering::Relaxed));
     }
@@ -173,8 +194,10 @@ fn write_leases(page: &mut Page) {
     if leases.is_empty() {
         return;
     }
-    let name = "leader_election_master_status";
-    page.family(name, Kind::Gauge, "1 if this process holds the Lease, else 0.");
+    let name = page.family(Family::gauge(
+        "leader_election_master_status",
+        "1 if this process holds the leader election Lease, otherwise 0.",
+    ));
     for (lease, is_leader) in leases.iter() {
         page.sample(name, &[("name", lease)], u8::from(*is_leader));
     }

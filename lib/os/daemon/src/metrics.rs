@@ -9,12 +9,33 @@ use procfs::{CurrentSI as _, KernelStats};
 /// The Content-Type of a metrics response.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// The type of a metric family.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
-    Counter,
-    Gauge,
-    Histogram,
+/// The name, type and help text of a metric.
+///
+/// `cargo bless` generates docs/reference/metrics.md from the calls of the three constructors in the source code. Both
+/// of their arguments must therefore be whole string literals.
+#[derive(Clone, Copy, Debug)]
+pub struct Family {
+    pub name: &'static str,
+    /// The word in the TYPE line.
+    kind: &'static str,
+    help: &'static str,
+}
+
+impl Family {
+    /// Declares a value that only increases. Both arguments must be string literals.
+    pub const fn counter(name: &'static str, help: &'static str) -> Self {
+        Family { name, kind: "counter", help }
+    }
+
+    /// Declares a value that can increase and decrease. Both arguments must be string literals.
+    pub const fn gauge(name: &'static str, help: &'static str) -> Self {
+        Family { name, kind: "gauge", help }
+    }
+
+    /// Declares a metric whose samples [`Page::histogram`] writes. Both arguments must be string literals.
+    pub const fn histogram(name: &'static str, help: &'static str) -> Self {
+        Family { name, kind: "histogram", help }
+    }
 }
 
 /// A Prometheus histogram with fixed buckets.
@@ -86,14 +107,11 @@ impl Histogram {
 pub struct Page(String);
 
 impl Page {
-    /// Writes the HELP and TYPE lines of a family. Its samples must follow.
-    pub fn family(&mut self, name: &str, kind: Kind, help: &str) {
-        let kind = match kind {
-            Kind::Counter => "counter",
-            Kind::Gauge => "gauge",
-            Kind::Histogram => "histogram",
-        };
+    /// Writes the HELP and TYPE lines of a family, and returns its name. Its samples must follow.
+    pub fn family(&mut self, family: Family) -> &'static str {
+        let Family { name, kind, help } = family;
         let _ = writeln!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}");
+        name
     }
 
     /// Adds a sample, escaping the label values.
@@ -108,8 +126,8 @@ impl Page {
     }
 
     /// Adds a family of one sample.
-    pub fn single(&mut self, name: &str, kind: Kind, help: &str, value: impl Display) {
-        self.family(name, kind, help);
+    pub fn single(&mut self, family: Family, value: impl Display) {
+        let name = self.family(family);
         self.sample(name, &[], value);
     }
 
@@ -135,20 +153,32 @@ impl Page {
         let Ok(process) = Process::myself() else { return };
         if let Ok(stat) = process.stat() {
             let seconds = ticks_to_seconds(stat.utime + stat.stime);
-            self.single("process_cpu_seconds_total", Kind::Counter, "CPU time in user and system mode.", seconds);
+            self.single(
+                Family::counter(
+                    "process_cpu_seconds_total",
+                    "CPU time that the process has used in user and system mode.",
+                ),
+                seconds,
+            );
         }
         if let Ok(LimitValue::Value(limit)) = process.limits().map(|limits| limits.max_open_files.soft_limit) {
-            self.single("process_max_fds", Kind::Gauge, "Limit on open file descriptors.", limit);
+            self.single(Family::gauge("process_max_fds", "Limit on the open file descriptors of the process."), limit);
         }
         if let Ok(count) = process.fd_count() {
-            self.single("process_open_fds", Kind::Gauge, "Open file descriptors.", count);
+            self.single(Family::gauge("process_open_fds", "Open file descriptors of the process."), count);
         }
         if let Ok(status) = process.status() {
             if let Some(kib) = status.vmrss {
-                self.single("process_resident_memory_bytes", Kind::Gauge, "Resident memory.", kib * 1024);
+                self.single(
+                    Family::gauge("process_resident_memory_bytes", "Resident memory of the process."),
+                    kib * 1024,
+                );
             }
             if let Some(kib) = status.vmsize {
-                self.single("process_virtual_memory_bytes", Kind::Gauge, "Virtual memory.", kib * 1024);
+                self.single(
+                    Family::gauge("process_virtual_memory_bytes", "Virtual memory of the process."),
+                    kib * 1024,
+                );
             }
         }
         self.process_start_time();
@@ -160,7 +190,7 @@ impl Page {
         let Ok(kernel) = KernelStats::current() else { return };
         let Ok(stat) = Process::myself().and_then(|process| process.stat()) else { return };
         let started = kernel.btime as f64 + ticks_to_seconds(stat.starttime);
-        self.single("process_start_time_seconds", Kind::Gauge, "Unix time at which the process started.", started);
+        self.single(Family::gauge("process_start_time_seconds", "Unix time at which the process started."), started);
     }
 
     pub fn into_text(self) -> String {
@@ -212,15 +242,15 @@ mod tests {
     #[test]
     fn pages_are_in_prometheus_format() {
         let mut page = Page::default();
-        page.family("a_total", Kind::Counter, "Things.");
-        page.sample("a_total", &[("x", "1\"\\\n"), ("y", "")], 2);
-        page.single("b", Kind::Gauge, "More.", 0.5);
+        let name = page.family(Family::counter("a_total", "Things."));
+        page.sample(name, &[("x", "1\"\\\n"), ("y", "")], 2);
+        page.single(Family::gauge("b", "More."), 0.5);
         let mut sizes = Histogram::exponential(1.0, 10.0, 2);
         for size in [0.5, 1.0, 2.5, 20.0] {
             sizes.observe(size);
         }
-        page.family("c", Kind::Histogram, "Sizes.");
-        page.histogram("c", &[("x", "y")], &sizes);
+        let name = page.family(Family::histogram("c", "Sizes."));
+        page.histogram(name, &[("x", "y")], &sizes);
         let expected = [
             "# HELP a_total Things.",
             "# TYPE a_total counter",

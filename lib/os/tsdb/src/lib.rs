@@ -27,7 +27,7 @@ mod tests;
 
 use std::path::Path;
 
-use daemon::metrics::{Kind, Page};
+use daemon::metrics::{Family, Page};
 use parking_lot::{Mutex, MutexGuard};
 use telemetry_api::exposition::Sample;
 use telemetry_api::series::{Labels, Query, Range, Series};
@@ -127,22 +127,45 @@ impl Db {
         Ok(scan.finish())
     }
 
-    /// Adds the database's own metrics to `page`. Their names and help texts call the database "the history".
+    /// Adds the database's own metrics to `page`. Their names call the database "the history".
     pub fn metrics(&self, page: &mut Page) {
         let State { head, blocks } = &*self.state.lock();
         let series: usize = head.targets.values().map(|target| target.values.len()).sum();
-        for (name, kind, help, value) in [
-            ("series", Kind::Gauge, "Series in memory.", series as u64),
-            ("disk_bytes", Kind::Gauge, "Size of the history's files.", blocks.disk_bytes()),
-            ("samples_appended_total", Kind::Counter, "Samples that were recorded.", head.appended),
-            ("disk_errors_total", Kind::Counter, "Failed writes, syncs and removals.", blocks.disk_errors),
+        for (family, value) in [
+            (
+                Family::gauge("telemetry_history_series", "Series that the metrics history holds in memory."),
+                series as u64,
+            ),
+            (
+                Family::gauge("telemetry_history_disk_bytes", "Size of the files of the metrics history."),
+                blocks.disk_bytes(),
+            ),
+            (
+                Family::counter("telemetry_history_samples_appended_total", "Samples recorded in the metrics history."),
+                head.appended,
+            ),
+            (
+                Family::counter(
+                    "telemetry_history_disk_errors_total",
+                    "Failed writes, syncs and removals of the files of the metrics history.",
+                ),
+                blocks.disk_errors,
+            ),
             // `Db::open` truncates a file whose end is damaged, for example by a power cut.
-            ("torn_files_total", Kind::Counter, "Files whose damaged end was cut off at the start.", blocks.torn_files),
+            (
+                Family::counter(
+                    "telemetry_history_torn_files_total",
+                    "Files of the metrics history whose damaged end was truncated at startup.",
+                ),
+                blocks.torn_files,
+            ),
         ] {
-            page.single(&format!("telemetry_history_{name}"), kind, help, value);
+            page.single(family, value);
         }
-        let name = "telemetry_history_samples_dropped_total";
-        page.family(name, Kind::Counter, "Samples that the history lacks.");
+        let name = page.family(Family::counter(
+            "telemetry_history_samples_dropped_total",
+            "Samples dropped from the metrics history, by reason.",
+        ));
         page.sample(name, &[("reason", "namespace_series")], head.dropped_for_series);
         page.sample(name, &[("reason", "namespace_bytes")], head.dropped_for_share);
         page.sample(name, &[("reason", "disk")], blocks.lost);

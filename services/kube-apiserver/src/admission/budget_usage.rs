@@ -1,7 +1,7 @@
 //! Reports the budgets that a namespace is about to exhaust: to its clients as a warning, and to the alert
 //! NamespaceBudgetAlmostExhausted as a metric.
 
-use daemon::metrics::{Kind, Page};
+use daemon::metrics::{Family, Page};
 use node_services::budget::LABEL;
 
 use super::namespace_budget::NamespaceBudget;
@@ -11,7 +11,6 @@ use crate::state::State;
 
 /// Writes get a warning from this percentage of a budget on.
 const WARNING_PERCENT: usize = 80;
-const METRIC: &str = "corten_namespace_budget_usage_ratio";
 
 /// The part of one budget that a namespace uses.
 #[derive(Debug, PartialEq)]
@@ -46,7 +45,10 @@ fn warning(things: &str, used: usize, limit: usize) -> Option<String> {
 }
 
 pub fn write_metrics(page: &mut Page, state: &State) {
-    page.family(METRIC, Kind::Gauge, "Part of a budget that a namespace uses, if that is at least half.");
+    let name = page.family(Family::gauge(
+        "corten_namespace_budget_usage_ratio",
+        "Fraction of a budget that a namespace uses. Absent below 0.5.",
+    ));
     let is_enabled = |plugin: &dyn Plugin| is_enabled_in(plugin, state);
     let mut all = Vec::new();
     if is_enabled(&NamespaceBudget) {
@@ -56,7 +58,7 @@ pub fn write_metrics(page: &mut Page, state: &State) {
         all.extend(gateway_budget::usage(state));
     }
     for Usage { namespace, things, ratio } in all {
-        page.sample(METRIC, &[("budget", &things), ("namespace", &namespace)], ratio);
+        page.sample(name, &[("budget", &things), ("namespace", &namespace)], ratio);
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::FlowControl;
 use super::queues::RejectReason;
-use daemon::metrics::{Histogram, Kind, Page};
+use daemon::metrics::{Family, Histogram, Page};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -67,13 +67,31 @@ impl Counts {
     }
 }
 
-/// One gauge of a schema: name, help and value.
-type ClassGauge = (&'static str, &'static str, fn(&Counts) -> i64);
+/// One gauge of a schema, and the function that reads its value.
+type ClassGauge = (Family, fn(&Counts) -> i64);
 
 const CLASS_GAUGES: [ClassGauge; 3] = [
-    ("current_executing_requests", "Requests that hold seats.", |c| c.executing.load(Ordering::Relaxed)),
-    ("current_executing_seats", "Seats that requests hold.", |c| c.seats.load(Ordering::Relaxed)),
-    ("current_inqueue_requests", "Requests that wait in a queue.", |c| c.queued.load(Ordering::Relaxed)),
+    (
+        Family::gauge(
+            "apiserver_flowcontrol_current_executing_requests",
+            "Requests that are executing, by FlowSchema and priority level.",
+        ),
+        |c| c.executing.load(Ordering::Relaxed),
+    ),
+    (
+        Family::gauge(
+            "apiserver_flowcontrol_current_executing_seats",
+            "Seats (units of concurrency) that executing requests occupy.",
+        ),
+        |c| c.seats.load(Ordering::Relaxed),
+    ),
+    (
+        Family::gauge(
+            "apiserver_flowcontrol_current_inqueue_requests",
+            "Requests waiting in a queue, by FlowSchema and priority level.",
+        ),
+        |c| c.queued.load(Ordering::Relaxed),
+    ),
 ];
 
 /// Writes the metrics of all priority levels and FlowSchemas.
@@ -84,20 +102,23 @@ pub fn write(page: &mut Page, control: &FlowControl) {
     for class in &configuration.classes {
         classes.push(([("flow_schema", &class.schema.name), ("priority_level", &class.level.name)], &class.counts));
     }
-    for (name, help, read) in CLASS_GAUGES {
-        let name = format!("apiserver_flowcontrol_{name}");
-        page.family(&name, Kind::Gauge, help);
+    for (family, read) in CLASS_GAUGES {
+        let name = page.family(family);
         for (labels, counts) in &classes {
-            page.sample(&name, labels, read(counts));
+            page.sample(name, labels, read(counts));
         }
     }
-    let name = "apiserver_flowcontrol_dispatched_requests_total";
-    page.family(name, Kind::Counter, "Requests that were given seats.");
+    let name = page.family(Family::counter(
+        "apiserver_flowcontrol_dispatched_requests_total",
+        "Requests allowed to execute, by FlowSchema and priority level.",
+    ));
     for (labels, counts) in &classes {
         page.sample(name, labels, counts.dispatches());
     }
-    let name = "apiserver_flowcontrol_rejected_requests_total";
-    page.family(name, Kind::Counter, "Requests that were refused, by reason.");
+    let name = page.family(Family::counter(
+        "apiserver_flowcontrol_rejected_requests_total",
+        "Rejected requests, by FlowSchema, priority level and reason.",
+    ));
     for &([schema, level], counts) in &classes {
         for reason in RejectReason::ALL {
             let count = counts.rejections(reason);
@@ -106,8 +127,10 @@ pub fn write(page: &mut Page, control: &FlowControl) {
             }
         }
     }
-    let name = "apiserver_flowcontrol_request_wait_duration_seconds";
-    page.family(name, Kind::Histogram, "Time that requests wait in a queue.");
+    let name = page.family(Family::histogram(
+        "apiserver_flowcontrol_request_wait_duration_seconds",
+        "Time that requests wait in a queue, by FlowSchema and priority level.",
+    ));
     for &([schema, level], counts) in &classes {
         let [executed, rejected] = &counts.waits;
         let never_queued = counts.dispatches().saturating_sub(executed.count.load(Ordering::Relaxed));
@@ -129,19 +152,49 @@ impl Waits {
     }
 }
 
-/// One gauge of a level: name, help and value.
-type Gauge = (&'static str, &'static str, fn(&super::ConfiguredLevel) -> f64);
+/// One gauge of a level, and the function that reads its value.
+type Gauge = (Family, fn(&super::ConfiguredLevel) -> f64);
 
 const GAUGES: [Gauge; 7] = [
-    ("nominal_limit_seats", "Seats by the shares of the level.", |p| f64::from(p.bounds.nominal)),
-    ("lower_limit_seats", "Seats that the level does not lend.", |p| f64::from(p.bounds.min)),
-    ("upper_limit_seats", "Seats that the level may reach by borrowing.", |p| f64::from(p.bounds.max)),
-    ("current_limit_seats", "Seats that the level has now.", |p| {
+    (
+        Family::gauge(
+            "apiserver_flowcontrol_nominal_limit_seats",
+            "Seats that the priority level gets from its concurrency shares.",
+        ),
+        |p| f64::from(p.bounds.nominal),
+    ),
+    (
+        Family::gauge(
+            "apiserver_flowcontrol_lower_limit_seats",
+            "Seats that the priority level never lends to others.",
+        ),
+        |p| f64::from(p.bounds.min),
+    ),
+    (
+        Family::gauge(
+            "apiserver_flowcontrol_upper_limit_seats",
+            "Most seats that the priority level can reach by borrowing.",
+        ),
+        |p| f64::from(p.bounds.max),
+    ),
+    (Family::gauge("apiserver_flowcontrol_current_limit_seats", "Seats that the priority level currently has."), |p| {
         if p.share.exempt { f64::from(p.bounds.max) } else { f64::from(p.level.state.lock().limit()) }
     }),
-    ("demand_seats_high_watermark", "Highest demand for seats in the last period.", |p| p.level.demand.lock().high),
-    ("demand_seats_smoothed", "Demand for seats, smoothed over periods.", |p| p.level.demand.lock().smooth),
-    ("target_seats", "Seats that the level asks for.", |p| {
+    (
+        Family::gauge(
+            "apiserver_flowcontrol_demand_seats_high_watermark",
+            "The priority level's highest demand for seats in the last adjustment period.",
+        ),
+        |p| p.level.demand.lock().high,
+    ),
+    (
+        Family::gauge(
+            "apiserver_flowcontrol_demand_seats_smoothed",
+            "The priority level's demand for seats, smoothed over adjustment periods.",
+        ),
+        |p| p.level.demand.lock().smooth,
+    ),
+    (Family::gauge("apiserver_flowcontrol_target_seats", "Seats that the priority level asks for."), |p| {
         let demand = *p.level.demand.lock();
         demand.smooth.max(f64::from(p.bounds.min)).max(demand.high.min(f64::from(p.bounds.nominal)))
     }),
@@ -149,13 +202,15 @@ const GAUGES: [Gauge; 7] = [
 
 fn levels(page: &mut Page, control: &FlowControl) {
     let configuration = control.configuration.load();
-    for (name, help, read) in GAUGES {
-        let name = format!("apiserver_flowcontrol_{name}");
-        page.family(&name, Kind::Gauge, help);
+    for (family, read) in GAUGES {
+        let name = page.family(family);
         for (level, configured) in &configuration.levels {
-            page.sample(&name, &[("priority_level", level)], read(configured));
+            page.sample(name, &[("priority_level", level)], read(configured));
         }
     }
-    let help = "Factor by which the targets of the priority levels are scaled to share all seats.";
-    page.single("apiserver_flowcontrol_seat_fair_frac", Kind::Gauge, help, *control.fair.lock());
+    let family = Family::gauge(
+        "apiserver_flowcontrol_seat_fair_frac",
+        "Factor by which the targets of the priority levels are scaled to share all seats.",
+    );
+    page.single(family, *control.fair.lock());
 }

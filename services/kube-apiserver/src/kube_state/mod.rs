@@ -13,7 +13,7 @@ use crate::storage::Stored;
 use crate::transport::body::Response;
 use crate::transport::respond;
 use api_resources::errors::ApiError;
-use daemon::metrics::{Kind, Page};
+use daemon::metrics::{Family, Page};
 use futures_util::future::try_join_all;
 use object::{Object, Samples};
 use std::sync::Arc;
@@ -47,15 +47,15 @@ fn page(lists: impl Iterator<Item = impl Iterator<Item = impl AsRef<[u8]>>>) -> 
     let mut omitted = 0;
     for (source, list) in SOURCES.iter().zip(lists) {
         // An object is parsed once, but the samples of a family must stand together.
-        let mut pages: Vec<Page> = source.families.iter().map(|(name, help, _)| heading(name, help)).collect();
+        let mut pages: Vec<Page> = source.families.iter().map(|(family, _)| heading(*family)).collect();
         for json in list {
             let Ok(object) = serde_json::from_slice::<Object>(json.as_ref()) else {
                 omitted += source.families.len();
                 continue;
             };
             let identity = object.identity(source.label);
-            for ((name, _, value), page) in source.families.iter().zip(&mut pages) {
-                let mut samples = Samples::new(page, name, &identity);
+            for ((family, value), page) in source.families.iter().zip(&mut pages) {
+                let mut samples = Samples::new(page, family.name, &identity);
                 value.write(&object, &mut samples);
                 omitted += samples.omitted();
             }
@@ -63,13 +63,14 @@ fn page(lists: impl Iterator<Item = impl Iterator<Item = impl AsRef<[u8]>>>) -> 
         text.extend(pages.into_iter().map(Page::into_text));
     }
     let mut page = Page::default();
-    let help = "Series left out of this page, because one object has too many or cannot be read.";
-    page.single("kube_state_omitted_series", Kind::Gauge, help, omitted);
+    let family =
+        Family::gauge("kube_state_omitted_series", "Series omitted because an object has too many or cannot be read.");
+    page.single(family, omitted);
     text + &page.into_text()
 }
 
-fn heading(name: &str, help: &str) -> Page {
+fn heading(family: Family) -> Page {
     let mut page = Page::default();
-    page.family(name, if name.ends_with("_total") { Kind::Counter } else { Kind::Gauge }, help);
+    page.family(family);
     page
 }

@@ -3,6 +3,7 @@
 use super::object::Value::{Condition, Generation, Other, Owners, Phase, Revision, Spec, Status, StatusTime};
 use super::object::{Object, Samples, Value, amounts};
 use apimachinery::tree::{bool_at, int_at, items, str_at};
+use daemon::metrics::Family;
 use serde_json::Value as Json;
 
 pub struct Source {
@@ -11,8 +12,7 @@ pub struct Source {
     pub plural: &'static str,
     /// The label for an object's name.
     pub label: &'static str,
-    /// Name, help and value.
-    pub families: &'static [(&'static str, &'static str, Value)],
+    pub families: &'static [(Family, Value)],
 }
 
 pub const SOURCES: &[Source] = &[
@@ -21,7 +21,10 @@ pub const SOURCES: &[Source] = &[
         version: "v1",
         plural: "namespaces",
         label: "namespace",
-        families: &[("kube_namespace_status_phase", "1 for the current phase.", Phase(&["Active", "Terminating"]))],
+        families: &[(
+            Family::gauge("kube_namespace_status_phase", "1 for the namespace's current phase."),
+            Phase(&["Active", "Terminating"]),
+        )],
     },
     Source {
         group: "",
@@ -29,13 +32,25 @@ pub const SOURCES: &[Source] = &[
         plural: "nodes",
         label: "node",
         families: &[
-            ("kube_node_info", "Versions and addresses, as labels.", Other(node_info)),
-            ("kube_node_role", "1 for each role.", Other(node_roles)),
-            ("kube_node_spec_taint", "1 for each taint.", Other(node_taints)),
-            ("kube_node_spec_unschedulable", "1 if cordoned.", Other(node_is_cordoned)),
-            ("kube_node_status_allocatable", "What pods can request.", Other(node_allocatable)),
-            ("kube_node_status_capacity", "What the machine has.", Other(node_capacity)),
-            ("kube_node_status_condition", "1 for each condition's status.", Other(node_conditions)),
+            (
+                Family::gauge("kube_node_info", "Always 1. The labels give the Node's versions and addresses."),
+                Other(node_info),
+            ),
+            (Family::gauge("kube_node_role", "1 for each role of the Node."), Other(node_roles)),
+            (Family::gauge("kube_node_spec_taint", "1 for each taint of the Node."), Other(node_taints)),
+            (
+                Family::gauge("kube_node_spec_unschedulable", "1 if the Node is cordoned, otherwise 0."),
+                Other(node_is_cordoned),
+            ),
+            (
+                Family::gauge("kube_node_status_allocatable", "Amount that pods can request on the Node, by resource."),
+                Other(node_allocatable),
+            ),
+            (Family::gauge("kube_node_status_capacity", "Capacity of the Node, by resource."), Other(node_capacity)),
+            (
+                Family::gauge("kube_node_status_condition", "1 for the current status of each Node condition."),
+                Other(node_conditions),
+            ),
         ],
     },
     Source {
@@ -44,8 +59,17 @@ pub const SOURCES: &[Source] = &[
         plural: "persistentvolumeclaims",
         label: "persistentvolumeclaim",
         families: &[
-            ("kube_persistentvolumeclaim_access_mode", "1 for each access mode.", Other(claim_access_modes)),
-            ("kube_persistentvolumeclaim_labels", "The label that turns alerts off.", Other(claim_labels)),
+            (
+                Family::gauge("kube_persistentvolumeclaim_access_mode", "1 for each access mode of the PVC."),
+                Other(claim_access_modes),
+            ),
+            (
+                Family::gauge(
+                    "kube_persistentvolumeclaim_labels",
+                    "1 for each PVC that has the label `excluded_from_alerts`.",
+                ),
+                Other(claim_labels),
+            ),
         ],
     },
     Source {
@@ -53,7 +77,10 @@ pub const SOURCES: &[Source] = &[
         version: "v1",
         plural: "persistentvolumes",
         label: "persistentvolume",
-        families: &[("kube_persistentvolume_status_phase", "1 for the current phase.", Phase(VOLUME_PHASES))],
+        families: &[(
+            Family::gauge("kube_persistentvolume_status_phase", "1 for the PersistentVolume's current phase."),
+            Phase(VOLUME_PHASES),
+        )],
     },
     Source {
         group: "",
@@ -61,15 +88,39 @@ pub const SOURCES: &[Source] = &[
         plural: "pods",
         label: "pod",
         families: &[
-            ("kube_pod_container_resource_limits", "Limits of each container.", Other(container_limits)),
-            ("kube_pod_container_resource_requests", "Requests of each container.", Other(container_requests)),
-            ("kube_pod_container_status_restarts_total", "Restarts of each container.", Other(container_restarts)),
-            ("kube_pod_container_status_waiting_reason", "Why a container waits.", Other(container_waiting)),
-            ("kube_pod_info", "Node, addresses and controller, as labels.", Other(pod_info)),
-            ("kube_pod_owner", "1 for each owner.", Owners),
-            ("kube_pod_status_phase", "1 for the current phase.", Phase(POD_PHASES)),
-            ("kube_pod_status_ready", "1 for the status of the condition Ready.", Condition("Ready")),
-            ("kube_pod_status_reason", "Why the pod is held back or was ended.", Other(pod_reasons)),
+            (
+                Family::gauge("kube_pod_container_resource_limits", "Limits of the container, by resource."),
+                Other(container_limits),
+            ),
+            (
+                Family::gauge("kube_pod_container_resource_requests", "Requests of the container, by resource."),
+                Other(container_requests),
+            ),
+            (
+                Family::counter("kube_pod_container_status_restarts_total", "Restarts of the container."),
+                Other(container_restarts),
+            ),
+            (
+                Family::gauge(
+                    "kube_pod_container_status_waiting_reason",
+                    "1 for the reason why the container is waiting.",
+                ),
+                Other(container_waiting),
+            ),
+            (
+                Family::gauge("kube_pod_info", "Always 1. The labels give the pod's Node, addresses and controller."),
+                Other(pod_info),
+            ),
+            (Family::gauge("kube_pod_owner", "1 for each owner of the pod."), Owners),
+            (Family::gauge("kube_pod_status_phase", "1 for the pod's current phase."), Phase(POD_PHASES)),
+            (
+                Family::gauge("kube_pod_status_ready", "1 for the current status of the pod's Ready condition."),
+                Condition("Ready"),
+            ),
+            (
+                Family::gauge("kube_pod_status_reason", "1 for the reason why the pod is held back or was terminated."),
+                Other(pod_reasons),
+            ),
         ],
     },
     Source {
@@ -77,7 +128,13 @@ pub const SOURCES: &[Source] = &[
         version: "v1",
         plural: "resourcequotas",
         label: "resourcequota",
-        families: &[("kube_resourcequota", "The limit and the use of each resource.", Other(quota))],
+        families: &[(
+            Family::gauge(
+                "kube_resourcequota",
+                "Limit and usage of the ResourceQuota, by resource and type (hard or used).",
+            ),
+            Other(quota),
+        )],
     },
     Source {
         group: "apps",
@@ -86,24 +143,38 @@ pub const SOURCES: &[Source] = &[
         label: "daemonset",
         families: &[
             (
-                "kube_daemonset_status_current_number_scheduled",
-                "Nodes with their pod.",
+                Family::gauge(
+                    "kube_daemonset_status_current_number_scheduled",
+                    "Nodes that should run the DaemonSet's pod and have one.",
+                ),
                 Status("currentNumberScheduled"),
             ),
             (
-                "kube_daemonset_status_desired_number_scheduled",
-                "Nodes that need a pod.",
+                Family::gauge(
+                    "kube_daemonset_status_desired_number_scheduled",
+                    "Nodes that should run the DaemonSet's pod.",
+                ),
                 Status("desiredNumberScheduled"),
             ),
-            ("kube_daemonset_status_number_available", "Nodes whose pod is available.", Status("numberAvailable")),
             (
-                "kube_daemonset_status_number_misscheduled",
-                "Nodes that wrongly have a pod.",
+                Family::gauge(
+                    "kube_daemonset_status_number_available",
+                    "Nodes on which the DaemonSet's pod is available.",
+                ),
+                Status("numberAvailable"),
+            ),
+            (
+                Family::gauge(
+                    "kube_daemonset_status_number_misscheduled",
+                    "Nodes that run the DaemonSet's pod but should not.",
+                ),
                 Status("numberMisscheduled"),
             ),
             (
-                "kube_daemonset_status_updated_number_scheduled",
-                "Nodes with a new pod.",
+                Family::gauge(
+                    "kube_daemonset_status_updated_number_scheduled",
+                    "Nodes that run the DaemonSet's updated pod.",
+                ),
                 Status("updatedNumberScheduled"),
             ),
         ],
@@ -114,12 +185,33 @@ pub const SOURCES: &[Source] = &[
         plural: "deployments",
         label: "deployment",
         families: &[
-            ("kube_deployment_metadata_generation", "Generation of the spec.", Generation),
-            ("kube_deployment_spec_replicas", "Pods wanted.", Spec("replicas")),
-            ("kube_deployment_status_condition", "1 for each condition's status.", Other(deployment_conditions)),
-            ("kube_deployment_status_observed_generation", "Generation last acted on.", Status("observedGeneration")),
-            ("kube_deployment_status_replicas_available", "Available pods.", Status("availableReplicas")),
-            ("kube_deployment_status_replicas_updated", "Pods of the newest template.", Status("updatedReplicas")),
+            (Family::gauge("kube_deployment_metadata_generation", "Generation of the Deployment's spec."), Generation),
+            (Family::gauge("kube_deployment_spec_replicas", "Desired replicas of the Deployment."), Spec("replicas")),
+            (
+                Family::gauge(
+                    "kube_deployment_status_condition",
+                    "1 for the current status of each Deployment condition.",
+                ),
+                Other(deployment_conditions),
+            ),
+            (
+                Family::gauge(
+                    "kube_deployment_status_observed_generation",
+                    "Generation of the Deployment that its controller last processed.",
+                ),
+                Status("observedGeneration"),
+            ),
+            (
+                Family::gauge("kube_deployment_status_replicas_available", "Available replicas of the Deployment."),
+                Status("availableReplicas"),
+            ),
+            (
+                Family::gauge(
+                    "kube_deployment_status_replicas_updated",
+                    "Replicas of the Deployment that have the newest pod template.",
+                ),
+                Status("updatedReplicas"),
+            ),
         ],
     },
     Source {
@@ -127,7 +219,7 @@ pub const SOURCES: &[Source] = &[
         version: "v1",
         plural: "replicasets",
         label: "replicaset",
-        families: &[("kube_replicaset_owner", "1 for each owner.", Owners)],
+        families: &[(Family::gauge("kube_replicaset_owner", "1 for each owner of the ReplicaSet."), Owners)],
     },
     Source {
         group: "apps",
@@ -135,17 +227,43 @@ pub const SOURCES: &[Source] = &[
         plural: "statefulsets",
         label: "statefulset",
         families: &[
-            ("kube_statefulset_metadata_generation", "Generation of the spec.", Generation),
-            ("kube_statefulset_replicas", "Pods wanted.", Spec("replicas")),
             (
-                "kube_statefulset_status_current_revision",
-                "The revision before the update.",
+                Family::gauge("kube_statefulset_metadata_generation", "Generation of the StatefulSet's spec."),
+                Generation,
+            ),
+            (Family::gauge("kube_statefulset_replicas", "Desired replicas of the StatefulSet."), Spec("replicas")),
+            (
+                Family::gauge(
+                    "kube_statefulset_status_current_revision",
+                    "Always 1. A label gives the StatefulSet's revision before the update.",
+                ),
                 Revision("currentRevision"),
             ),
-            ("kube_statefulset_status_observed_generation", "Generation last acted on.", Status("observedGeneration")),
-            ("kube_statefulset_status_replicas_ready", "Ready pods.", Status("readyReplicas")),
-            ("kube_statefulset_status_replicas_updated", "Pods of the newest revision.", Status("updatedReplicas")),
-            ("kube_statefulset_status_update_revision", "The newest revision.", Revision("updateRevision")),
+            (
+                Family::gauge(
+                    "kube_statefulset_status_observed_generation",
+                    "Generation of the StatefulSet that its controller last processed.",
+                ),
+                Status("observedGeneration"),
+            ),
+            (
+                Family::gauge("kube_statefulset_status_replicas_ready", "Ready replicas of the StatefulSet."),
+                Status("readyReplicas"),
+            ),
+            (
+                Family::gauge(
+                    "kube_statefulset_status_replicas_updated",
+                    "Replicas of the StatefulSet that have the newest revision.",
+                ),
+                Status("updatedReplicas"),
+            ),
+            (
+                Family::gauge(
+                    "kube_statefulset_status_update_revision",
+                    "Always 1. A label gives the StatefulSet's newest revision.",
+                ),
+                Revision("updateRevision"),
+            ),
         ],
     },
     Source {
@@ -154,10 +272,34 @@ pub const SOURCES: &[Source] = &[
         plural: "horizontalpodautoscalers",
         label: "horizontalpodautoscaler",
         families: &[
-            ("kube_horizontalpodautoscaler_spec_max_replicas", "Most pods allowed.", Spec("maxReplicas")),
-            ("kube_horizontalpodautoscaler_spec_min_replicas", "Fewest pods allowed.", Spec("minReplicas")),
-            ("kube_horizontalpodautoscaler_status_current_replicas", "Pods last seen.", Status("currentReplicas")),
-            ("kube_horizontalpodautoscaler_status_desired_replicas", "Pods last asked for.", Status("desiredReplicas")),
+            (
+                Family::gauge(
+                    "kube_horizontalpodautoscaler_spec_max_replicas",
+                    "Maximum replicas that the HorizontalPodAutoscaler allows.",
+                ),
+                Spec("maxReplicas"),
+            ),
+            (
+                Family::gauge(
+                    "kube_horizontalpodautoscaler_spec_min_replicas",
+                    "Minimum replicas that the HorizontalPodAutoscaler allows.",
+                ),
+                Spec("minReplicas"),
+            ),
+            (
+                Family::gauge(
+                    "kube_horizontalpodautoscaler_status_current_replicas",
+                    "Replicas that the HorizontalPodAutoscaler last observed.",
+                ),
+                Status("currentReplicas"),
+            ),
+            (
+                Family::gauge(
+                    "kube_horizontalpodautoscaler_status_desired_replicas",
+                    "Replicas that the HorizontalPodAutoscaler last asked for.",
+                ),
+                Status("desiredReplicas"),
+            ),
         ],
     },
     Source {
@@ -166,10 +308,16 @@ pub const SOURCES: &[Source] = &[
         plural: "jobs",
         label: "job_name",
         families: &[
-            ("kube_job_failed", "1 for the status of the condition Failed.", Condition("Failed")),
-            ("kube_job_owner", "1 for each owner.", Owners),
-            ("kube_job_status_active", "Pods that are pending or running.", Status("active")),
-            ("kube_job_status_start_time", "Unix time of the start.", StatusTime("startTime")),
+            (
+                Family::gauge("kube_job_failed", "1 for the current status of the Job's Failed condition."),
+                Condition("Failed"),
+            ),
+            (Family::gauge("kube_job_owner", "1 for each owner of the Job."), Owners),
+            (Family::gauge("kube_job_status_active", "Pods of the Job that are pending or running."), Status("active")),
+            (
+                Family::gauge("kube_job_status_start_time", "Unix time at which the Job started."),
+                StatusTime("startTime"),
+            ),
         ],
     },
     Source {
@@ -178,10 +326,18 @@ pub const SOURCES: &[Source] = &[
         plural: "poddisruptionbudgets",
         label: "poddisruptionbudget",
         families: &[
-            ("kube_poddisruptionbudget_status_current_healthy", "Healthy pods.", Status("currentHealthy")),
             (
-                "kube_poddisruptionbudget_status_desired_healthy",
-                "Pods that must stay healthy.",
+                Family::gauge(
+                    "kube_poddisruptionbudget_status_current_healthy",
+                    "Healthy pods that the PodDisruptionBudget covers.",
+                ),
+                Status("currentHealthy"),
+            ),
+            (
+                Family::gauge(
+                    "kube_poddisruptionbudget_status_desired_healthy",
+                    "Pods that the PodDisruptionBudget requires to stay healthy.",
+                ),
                 Status("desiredHealthy"),
             ),
         ],

@@ -26,7 +26,7 @@ fn objects_give_the_samples_of_kube_state_metrics() {
 fn every_source_is_served_and_every_family_has_a_case() {
     for source in SOURCES {
         assert!(crate::testing::lookup(source.group, source.version, source.plural).is_some(), "{}", source.plural);
-        for (name, ..) in source.families {
+        for (Family { name, .. }, _) in source.families {
             assert!(CASES.contains(&format!("\n{}{{", name.strip_prefix("kube_").unwrap())), "{name}");
         }
     }

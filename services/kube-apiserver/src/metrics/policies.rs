@@ -1,13 +1,34 @@
 //! Metrics of ValidatingAdmissionPolicies and MutatingAdmissionPolicies. As upstream, a validation is counted only if
 //! it did not pass, whereas every mutation is counted.
 
-use daemon::metrics::{Histogram, Kind, Page};
+use daemon::metrics::{Family, Histogram, Page};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Buckets of the evaluation time in seconds.
 const BUCKETS: [f64; 5] = [0.000_000_5, 0.001, 0.01, 0.1, 1.0];
+
+const MUTATIONS: [Family; 2] = [
+    Family::histogram(
+        "apiserver_mutating_admission_policy_check_duration_seconds",
+        "Time to evaluate a MutatingAdmissionPolicy, by policy and binding.",
+    ),
+    Family::counter(
+        "apiserver_mutating_admission_policy_check_total",
+        "Evaluations of MutatingAdmissionPolicies, by policy, binding and error type.",
+    ),
+];
+const VALIDATIONS: [Family; 2] = [
+    Family::histogram(
+        "apiserver_validating_admission_policy_check_duration_seconds",
+        "Time of ValidatingAdmissionPolicy checks that did not pass, by policy and binding.",
+    ),
+    Family::counter(
+        "apiserver_validating_admission_policy_check_total",
+        "ValidatingAdmissionPolicy checks that did not pass, by policy, binding and action.",
+    ),
+];
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Labels {
@@ -48,8 +69,8 @@ impl PolicyMetrics {
     }
 
     pub(super) fn write(&self, page: &mut Page) {
-        self.mutations.write(page, "apiserver_mutating_admission_policy_check");
-        self.validations.write(page, "apiserver_validating_admission_policy_check");
+        self.mutations.write(page, MUTATIONS);
+        self.validations.write(page, VALIDATIONS);
     }
 }
 
@@ -59,21 +80,19 @@ impl Checks {
         checks.entry(labels).or_insert_with(|| Histogram::with_bounds(&BUCKETS)).observe(elapsed.as_secs_f64());
     }
 
-    /// Writes two families whose names start with `prefix`, unless no policy has been evaluated yet.
-    fn write(&self, page: &mut Page, prefix: &str) {
+    /// Writes the durations and the number of the checks, unless no policy has been evaluated yet.
+    fn write(&self, page: &mut Page, [duration, total]: [Family; 2]) {
         let checks = self.0.lock();
         if checks.is_empty() {
             return;
         }
-        let name = format!("{prefix}_duration_seconds");
-        page.family(&name, Kind::Histogram, "Time that checks of admission policies take.");
+        let name = page.family(duration);
         for (labels, durations) in checks.iter() {
-            page.histogram(&name, &labels.pairs(), durations);
+            page.histogram(name, &labels.pairs(), durations);
         }
-        let name = format!("{prefix}_total");
-        page.family(&name, Kind::Counter, "Checks of admission policies.");
+        let name = page.family(total);
         for (labels, durations) in checks.iter() {
-            page.sample(&name, &labels.pairs(), durations.count());
+            page.sample(name, &labels.pairs(), durations.count());
         }
     }
 }

@@ -3,7 +3,7 @@
 use super::{Labels, Metrics, Phase, PluginMetrics, Series, USERS};
 use crate::request_info::Operation;
 use api_resources::warnings;
-use daemon::metrics::{Kind, Page};
+use daemon::metrics::{Family, Page};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -36,13 +36,17 @@ pub fn write(page: &mut Page, metrics: &Metrics) {
     metrics.policies.write(page);
     metrics.webhooks.write(page);
 
-    let name = "apiserver_current_inflight_requests";
-    page.family(name, Kind::Gauge, "Requests that are being served.");
+    let name = page.family(Family::gauge(
+        "apiserver_current_inflight_requests",
+        "Requests that are being served, by kind (mutating or readOnly).",
+    ));
     page.sample(name, &[("request_kind", "mutating")], metrics.writing.load(Ordering::Relaxed));
     page.sample(name, &[("request_kind", "readOnly")], metrics.reading.load(Ordering::Relaxed));
 
-    let name = "apiserver_longrunning_requests";
-    page.family(name, Kind::Gauge, "Open watches, logs and other streams.");
+    let name = page.family(Family::gauge(
+        "apiserver_longrunning_requests",
+        "Open watches, logs and other streams, by verb and resource.",
+    ));
     for (labels, guard) in metrics.running.lock().iter() {
         // Each request holds a clone of the guard, and so does the map.
         page.sample(name, &labels.pairs(), Arc::strong_count(&guard.0) - 1);
@@ -50,8 +54,10 @@ pub fn write(page: &mut Page, metrics: &Metrics) {
 
     requests(page, &metrics.requests.lock());
 
-    let name = "apiserver_request_terminations_total";
-    page.family(name, Kind::Counter, "Requests that were throttled, timed out or panicked.");
+    let name = page.family(Family::counter(
+        "apiserver_request_terminations_total",
+        "Requests that were throttled, timed out or panicked.",
+    ));
     for (labels, count) in metrics.terminated.lock().iter() {
         let code = labels.code.to_string();
         page.sample(name, &[vec![("code", code.as_str())], labels.pairs()].concat(), count);
@@ -62,8 +68,10 @@ pub fn write(page: &mut Page, metrics: &Metrics) {
 }
 
 fn admission(page: &mut Page, metrics: &Metrics) {
-    let name = "apiserver_admission_controller_admission_duration_seconds";
-    page.family(name, Kind::Histogram, "Time that admission plugins take.");
+    let name = page.family(Family::histogram(
+        "apiserver_admission_controller_admission_duration_seconds",
+        "Time that admission plugins take, by plugin name and operation.",
+    ));
     for plugin in &metrics.admission {
         let durations = plugin.durations.lock();
         for (phase, phase_name) in [(Phase::Admit, "admit"), (Phase::Validate, "validate")] {
@@ -87,8 +95,8 @@ fn admission(page: &mut Page, metrics: &Metrics) {
 }
 
 fn requests(page: &mut Page, by_code: &BTreeMap<Labels, Series>) {
-    let name = "apiserver_request_total";
-    page.family(name, Kind::Counter, "Finished requests.");
+    let name = page
+        .family(Family::counter("apiserver_request_total", "Finished requests, by verb, resource and status code."));
     for (labels, series) in by_code {
         let code = labels.code.to_string();
         let pairs = [vec![("code", code.as_str())], labels.pairs_with_dry_run()].concat();
@@ -104,22 +112,26 @@ fn requests(page: &mut Page, by_code: &BTreeMap<Labels, Series>) {
         sum.sizes.merge(&series.sizes);
     }
 
-    let name = "apiserver_request_duration_seconds";
-    page.family(name, Kind::Histogram, "Time that requests take.");
+    let name = page.family(Family::histogram(
+        "apiserver_request_duration_seconds",
+        "Time that requests take, by verb and resource.",
+    ));
     for (labels, series) in &merged {
         page.histogram(name, &labels.pairs_with_dry_run(), &series.durations);
     }
 
-    let name = "apiserver_request_sli_duration_seconds";
-    let help =
-        "Time that requests take, without their waits for a seat and for admission webhooks. Streams are left out.";
-    page.family(name, Kind::Histogram, help);
+    let name = page.family(Family::histogram(
+        "apiserver_request_sli_duration_seconds",
+        "Time that requests other than streams take, excluding queueing and admission webhooks.",
+    ));
     for (labels, series) in merged.iter().filter(|(labels, _)| !labels.is_long_running()) {
         page.histogram(name, &labels.pairs(), &series.sli_durations);
     }
 
-    let name = "apiserver_response_sizes";
-    page.family(name, Kind::Histogram, "Bytes of the responses to reads.");
+    let name = page.family(Family::histogram(
+        "apiserver_response_sizes",
+        "Size in bytes of the responses to reads, by verb and resource.",
+    ));
     for (labels, series) in merged.iter().filter(|(_, series)| series.sizes.count() > 0) {
         page.histogram(name, &labels.pairs(), &series.sizes);
     }
@@ -141,8 +153,8 @@ fn deprecated_apis<'a>(page: &mut Page, requested: impl Iterator<Item = &'a Labe
             ]);
         }
     }
-    let name = "apiserver_requested_deprecated_apis";
-    page.family(name, Kind::Gauge, "1 for each deprecated API that was requested.");
+    let name = page
+        .family(Family::gauge("apiserver_requested_deprecated_apis", "1 for each deprecated API that was requested."));
     for labels in &deprecated {
         page.sample(name, labels, 1);
     }
@@ -152,26 +164,29 @@ fn events(page: &mut Page, metrics: &Metrics) {
     // Both families are written from one copy, so that they agree and watches do not wait for the formatting.
     let copy: Vec<_> = metrics.events.lock().iter().map(|(key, sizes)| (key.clone(), sizes.lock().clone())).collect();
 
-    let name = "apiserver_watch_events_sizes";
-    page.family(name, Kind::Histogram, "Bytes of the events sent to watches.");
+    let name = page.family(Family::histogram(
+        "apiserver_watch_events_sizes",
+        "Size in bytes of the events sent to watches, by resource.",
+    ));
     for ((group, version, resource), sizes) in &copy {
         page.histogram(name, &[("group", group), ("resource", resource), ("version", version)], sizes);
     }
 
-    let name = "apiserver_watch_events_total";
-    page.family(name, Kind::Counter, "Events sent to watches.");
+    let name = page.family(Family::counter("apiserver_watch_events_total", "Events sent to watches, by resource."));
     for ((group, version, resource), sizes) in &copy {
         page.sample(name, &[("group", group), ("resource", resource), ("version", version)], sizes.count());
     }
 }
 
 fn authentication(page: &mut Page, metrics: &Metrics) {
-    let name = "apiserver_client_certificate_expiration_seconds";
-    page.family(name, Kind::Histogram, "Remaining life of the client certificate, for each request with one.");
+    let name = page.family(Family::histogram(
+        "apiserver_client_certificate_expiration_seconds",
+        "Time until the client certificate expires, for each request that has one.",
+    ));
     page.histogram(name, &[], &metrics.certificates.lock());
 
-    let name = "authenticated_user_requests";
-    page.family(name, Kind::Counter, "Authenticated requests, by user or kind of user.");
+    let name =
+        page.family(Family::counter("authenticated_user_requests", "Authenticated requests, by user or kind of user."));
     for (user, count) in USERS.into_iter().chain(["email_id", "other"]).zip(&metrics.users) {
         let count = count.load(Ordering::Relaxed);
         if count > 0 {
@@ -179,8 +194,7 @@ fn authentication(page: &mut Page, metrics: &Metrics) {
         }
     }
 
-    let name = "authentication_attempts";
-    page.family(name, Kind::Counter, "Attempts to authenticate, by result.");
+    let name = page.family(Family::counter("authentication_attempts", "Authentication attempts, by result."));
     for (result, count) in ["success", "failure", "error"].into_iter().zip(&metrics.attempts) {
         page.sample(name, &[("result", result)], count.load(Ordering::Relaxed));
     }

@@ -3,7 +3,7 @@
 
 use super::Phase;
 use crate::request_info::Operation;
-use daemon::metrics::{Histogram, Kind, Page};
+use daemon::metrics::{Family, Histogram, Page};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -42,6 +42,13 @@ type Labels = Vec<(&'static str, String)>;
 /// Returns the labels under which a metric counts a call, or `None` if the metric ignores the call.
 type LabelsOf = fn(&Call) -> Option<Labels>;
 
+/// Writes the samples of one series, given its name, its labels and the durations of its calls.
+type WriteSeries = fn(&mut Page, &str, &[(&str, &str)], &Histogram);
+
+fn write_count(page: &mut Page, name: &str, labels: &[(&str, &str)], durations: &Histogram) {
+    page.sample(name, labels, durations.count());
+}
+
 impl WebhookMetrics {
     pub fn record(
         &self,
@@ -60,25 +67,35 @@ impl WebhookMetrics {
     }
 
     pub(super) fn write(&self, page: &mut Page) {
-        let name = "apiserver_admission_webhook_admission_duration_seconds";
-        let help = "Time that calls of admission webhooks take.";
-        self.write_family(page, name, Kind::Histogram, help, |call| Some(call.labels()));
+        let family = Family::histogram(
+            "apiserver_admission_webhook_admission_duration_seconds",
+            "Time that calls to admission webhooks take, by webhook name and operation.",
+        );
+        self.write_family(page, family, Page::histogram, |call| Some(call.labels()));
 
-        let name = "apiserver_admission_webhook_fail_open_count";
-        self.write_family(page, name, Kind::Counter, "Failed calls that were ignored.", Call::fail_open_labels);
+        let family = Family::counter(
+            "apiserver_admission_webhook_fail_open_count",
+            "Failed calls to an admission webhook whose failure policy is Ignore.",
+        );
+        self.write_family(page, family, write_count, Call::fail_open_labels);
 
-        let name = "apiserver_admission_webhook_rejection_count";
-        let help = "Requests that a webhook or its failure has rejected.";
-        self.write_family(page, name, Kind::Counter, help, Call::rejection_labels);
+        let family = Family::counter(
+            "apiserver_admission_webhook_rejection_count",
+            "Requests rejected by an admission webhook, or because calling it failed.",
+        );
+        self.write_family(page, family, write_count, Call::rejection_labels);
 
-        let name = "apiserver_admission_webhook_request_total";
-        self.write_family(page, name, Kind::Counter, "Calls of admission webhooks.", |call| {
+        let family = Family::counter(
+            "apiserver_admission_webhook_request_total",
+            "Calls to admission webhooks, by webhook name, operation and status code.",
+        );
+        self.write_family(page, family, write_count, |call| {
             Some([vec![("code", call.code.to_string())], call.labels()].concat())
         });
     }
 
     /// Groups the calls by their labels, and writes their durations or their number. Writes nothing without calls.
-    fn write_family(&self, page: &mut Page, name: &str, kind: Kind, help: &str, labels_of: LabelsOf) {
+    fn write_family(&self, page: &mut Page, family: Family, write: WriteSeries, labels_of: LabelsOf) {
         let mut series: BTreeMap<Labels, Histogram> = BTreeMap::new();
         for (call, durations) in self.0.lock().iter() {
             if let Some(labels) = labels_of(call) {
@@ -88,14 +105,10 @@ impl WebhookMetrics {
         if series.is_empty() {
             return;
         }
-        page.family(name, kind, help);
+        let name = page.family(family);
         for (labels, durations) in &series {
             let labels: Vec<(&str, &str)> = labels.iter().map(|(name, value)| (*name, value.as_str())).collect();
-            if kind == Kind::Histogram {
-                page.histogram(name, &labels, durations);
-            } else {
-                page.sample(name, &labels, durations.count());
-            }
+            write(page, name, &labels, durations);
         }
     }
 }

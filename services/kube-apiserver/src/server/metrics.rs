@@ -5,7 +5,7 @@ use crate::admission::budget_usage;
 use crate::flowcontrol;
 use crate::metrics;
 use crate::state::State;
-use daemon::metrics::{Kind, Page};
+use daemon::metrics::{Family, Page};
 
 /// The labels of `kubernetes_build_info` that only this server has, with their fields in /version.
 const BUILD: [(&str, &str); 6] = [
@@ -21,7 +21,7 @@ pub fn text(state: &State) -> String {
     let mut page = Page::default();
     metrics::write(&mut page, &state.metrics);
     let audit_events = state.audit.as_ref().map_or(0, |audit| audit.events());
-    page.single("apiserver_audit_event_total", Kind::Counter, "Events written to the audit log.", audit_events);
+    page.single(Family::counter("apiserver_audit_event_total", "Events written to the audit log."), audit_events);
     api_services(&mut page, state);
     objects(&mut page, state);
     budget_usage::write_metrics(&mut page, state);
@@ -45,13 +45,15 @@ pub fn budgets(state: &State) -> String {
 
 fn api_services(page: &mut Page, state: &State) {
     let view = state.aggregator.view();
-    let name = "aggregator_unavailable_apiservice";
-    page.family(name, Kind::Gauge, "1 if the APIService is unavailable, else 0.");
+    let name = page
+        .family(Family::gauge("aggregator_unavailable_apiservice", "1 if the APIService is unavailable, otherwise 0."));
     for server in &view.servers {
         page.sample(name, &[("name", &server.name)], u8::from(!server.is_available()));
     }
-    let name = "aggregator_unavailable_apiservice_total";
-    page.family(name, Kind::Counter, "Times that the APIService has become unavailable, by reason.");
+    let name = page.family(Family::counter(
+        "aggregator_unavailable_apiservice_total",
+        "Times that the APIService has become unavailable, by reason.",
+    ));
     for server in &view.servers {
         for (reason, count) in server.outages.lock().iter() {
             page.sample(name, &[("name", &server.name), ("reason", reason)], count);
@@ -61,13 +63,11 @@ fn api_services(page: &mut Page, state: &State) {
 
 fn objects(page: &mut Page, state: &State) {
     let sizes = state.storage.sizes();
-    let name = "apiserver_resource_objects";
-    page.family(name, Kind::Gauge, "Stored objects, by group and resource.");
+    let name = page.family(Family::gauge("apiserver_resource_objects", "Stored objects, by group and resource."));
     for (resource, objects) in &sizes {
         page.sample(name, &[("group", resource.group()), ("resource", resource.plural())], objects);
     }
-    let name = "apiserver_storage_objects";
-    page.family(name, Kind::Gauge, "Stored objects, by resource.");
+    let name = page.family(Family::gauge("apiserver_storage_objects", "Stored objects, by resource."));
     for (resource, objects) in &sizes {
         page.sample(name, &[("resource", &resource.group_resource())], objects);
     }

@@ -2,7 +2,7 @@
 
 use crate::metrics::LATENCY_BUCKETS;
 use api_resources::resource::{Name, Resource};
-use daemon::metrics::{Histogram, Kind, Page};
+use daemon::metrics::{Family, Histogram, Page};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -30,18 +30,22 @@ impl EtcdMetrics {
 
     pub fn write(&self, page: &mut Page) {
         let all = self.0.lock();
-        let name = "etcd_request_duration_seconds";
-        page.family(name, Kind::Histogram, "Time that requests to the store take.");
+        let name = page.family(Family::histogram(
+            "etcd_request_duration_seconds",
+            "Time that requests to the store take, by operation and resource.",
+        ));
         for (key, requests) in all.iter() {
             page.histogram(name, &labels(key), &requests.durations);
         }
-        let name = "etcd_request_errors_total";
-        page.family(name, Kind::Counter, "Failed requests to the store.");
+        let name = page.family(Family::counter(
+            "etcd_request_errors_total",
+            "Failed requests to the store, by operation and resource.",
+        ));
         for (key, requests) in all.iter().filter(|(_, requests)| requests.failures > 0) {
             page.sample(name, &labels(key), requests.failures);
         }
-        let name = "etcd_requests_total";
-        page.family(name, Kind::Counter, "Requests to the store.");
+        let name =
+            page.family(Family::counter("etcd_requests_total", "Requests to the store, by operation and resource."));
         for (key, requests) in all.iter() {
             page.sample(name, &labels(key), requests.durations.count());
         }
