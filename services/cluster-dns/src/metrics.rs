@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use daemon::metrics::{Histogram, Kind, Page};
+use daemon::metrics::{Family, Histogram, Page};
 
 use crate::wire::{Rcode, Transport, rtype};
 
@@ -110,58 +110,80 @@ impl Metrics {
     }
 
     pub fn write_server(&self, page: &mut Page) {
-        let name = "coredns_dns_requests_total";
-        page.family(name, Kind::Counter, "Queries by protocol, address family and type.");
+        let name = page.family(Family::counter(
+            "coredns_dns_requests_total",
+            "DNS queries, by protocol, address family and record type.",
+        ));
         for ((transport, is_ipv6, rtype), count) in &self.requests {
             let family = if *is_ipv6 { "2" } else { "1" };
             let rtype = type_label(*rtype).unwrap_or("other");
             let labels = [("family", family), ("proto", PROTOCOLS[*transport]), SERVER, ("type", rtype), ZONE];
             page.sample(name, &labels, count);
         }
-        let name = "coredns_dns_responses_total";
-        page.family(name, Kind::Counter, "Responses by code.");
+        let name = page.family(Family::counter("coredns_dns_responses_total", "DNS responses, by response code."));
         for (rcode, count) in &self.responses {
             page.sample(name, &[("rcode", &rcode_label(*rcode)), SERVER, ZONE], count);
         }
-        let name = "coredns_dns_request_duration_seconds";
-        page.family(name, Kind::Histogram, "Time from a query to its response.");
+        let name = page
+            .family(Family::histogram("coredns_dns_request_duration_seconds", "Time from a query to its response."));
         page.histogram(name, &[SERVER, ZONE], &self.duration);
-        for (name, help, sizes) in [
-            ("coredns_dns_request_size_bytes", "Sizes of queries.", &self.request_sizes),
-            ("coredns_dns_response_size_bytes", "Sizes of responses.", &self.response_sizes),
+        for (family, sizes) in [
+            (
+                Family::histogram("coredns_dns_request_size_bytes", "Size of DNS queries, by protocol."),
+                &self.request_sizes,
+            ),
+            (
+                Family::histogram("coredns_dns_response_size_bytes", "Size of DNS responses, by protocol."),
+                &self.response_sizes,
+            ),
         ] {
-            page.family(name, Kind::Histogram, help);
+            let name = page.family(family);
             for (protocol, sizes) in PROTOCOLS.into_iter().zip(sizes) {
                 page.histogram(name, &[("proto", protocol), SERVER, ZONE], sizes);
             }
         }
-        let name = "coredns_dns_do_requests_total";
-        page.family(name, Kind::Counter, "Queries that ask for DNSSEC records.");
+        let name =
+            page.family(Family::counter("coredns_dns_do_requests_total", "Queries that ask for DNSSEC records."));
         page.sample(name, &[SERVER, ZONE], self.dnssec_ok);
-        let help = "Queries dropped because too many were waiting.";
-        page.single("coredns_forward_max_concurrent_rejects_total", Kind::Counter, help, self.rejects);
-        page.single("coredns_reload_failed_total", Kind::Counter, "Invalid ConfigMaps.", self.failed_reloads);
+        let family = Family::counter(
+            "coredns_forward_max_concurrent_rejects_total",
+            "Queries dropped because too many were waiting.",
+        );
+        page.single(family, self.rejects);
+        page.single(
+            Family::counter("coredns_reload_failed_total", "Reloads that failed because the ConfigMap was invalid."),
+            self.failed_reloads,
+        );
     }
 
     pub fn write_cache(&self, page: &mut Page, entries: [u64; 2], evictions: [u64; 2]) {
-        for (name, kind, help, values) in [
-            ("coredns_cache_entries", Kind::Gauge, "Entries in the cache.", entries),
-            ("coredns_cache_hits_total", Kind::Counter, "Queries answered from the cache.", self.cache_hits),
-            ("coredns_cache_evictions_total", Kind::Counter, "Entries dropped for room.", evictions),
+        for (family, values) in [
+            (Family::gauge("coredns_cache_entries", "Entries in the cache, by type (success or denial)."), entries),
+            (Family::counter("coredns_cache_hits_total", "Queries answered from the cache."), self.cache_hits),
+            (
+                Family::counter("coredns_cache_evictions_total", "Entries evicted because the cache was full."),
+                evictions,
+            ),
         ] {
-            page.family(name, kind, help);
+            let name = page.family(family);
             for (entry_type, value) in ENTRY_TYPES.into_iter().zip(values) {
                 page.sample(name, &[SERVER, ("type", entry_type), ("zones", ".")], value);
             }
         }
         let requests = self.cache_misses + self.cache_hits.iter().sum::<u64>();
-        for (name, help, value) in [
-            ("coredns_cache_requests_total", "Lookups in the cache.", requests),
-            ("coredns_cache_misses_total", "Lookups that found no current entry.", self.cache_misses),
-            ("coredns_cache_prefetch_total", "Entries fetched again before they expired.", self.prefetches),
-            ("coredns_cache_served_stale_total", "Queries answered from expired entries.", self.served_stale),
+        for (family, value) in [
+            (Family::counter("coredns_cache_requests_total", "Lookups in the cache."), requests),
+            (Family::counter("coredns_cache_misses_total", "Lookups that found no current entry."), self.cache_misses),
+            (
+                Family::counter("coredns_cache_prefetch_total", "Entries fetched again before they expired."),
+                self.prefetches,
+            ),
+            (
+                Family::counter("coredns_cache_served_stale_total", "Queries answered from expired entries."),
+                self.served_stale,
+            ),
         ] {
-            page.family(name, Kind::Counter, help);
+            let name = page.family(family);
             page.sample(name, &[SERVER, ("zones", ".")], value);
         }
     }
@@ -173,26 +195,45 @@ impl ForwardMetrics {
     }
 
     pub fn write(&self, page: &mut Page) {
-        let name = "coredns_proxy_request_duration_seconds";
-        page.family(name, Kind::Histogram, "Time until an upstream server replied.");
+        let name = page.family(Family::histogram(
+            "coredns_proxy_request_duration_seconds",
+            "Time until an upstream server replied, by server and response code.",
+        ));
         for ((server, rcode), durations) in &self.durations {
             page.histogram(name, &[PROXY, ("rcode", &rcode_label(*rcode)), ("to", &server.to_string())], durations);
         }
-        let name = "coredns_proxy_healthcheck_failures_total";
-        page.family(name, Kind::Counter, "Failed health checks of upstream servers.");
+        let name = page.family(Family::counter(
+            "coredns_proxy_healthcheck_failures_total",
+            "Failed health checks of upstream servers.",
+        ));
         for (server, count) in &self.health_failures {
             page.sample(name, &[PROXY, ("to", &server.to_string())], count);
         }
-        for (at, name, help) in [
-            (0, "coredns_proxy_conn_cache_misses_total", "Questions that opened a connection."),
-            (1, "coredns_proxy_conn_cache_hits_total", "Questions that used an open connection."),
+        for (at, family) in [
+            (
+                0,
+                Family::counter(
+                    "coredns_proxy_conn_cache_misses_total",
+                    "Forwarded queries that opened a new connection.",
+                ),
+            ),
+            (
+                1,
+                Family::counter(
+                    "coredns_proxy_conn_cache_hits_total",
+                    "Forwarded queries that reused an open connection.",
+                ),
+            ),
         ] {
-            page.family(name, Kind::Counter, help);
+            let name = page.family(family);
             for ((server, protocol), counts) in &self.connections {
                 page.sample(name, &[("proto", protocol), PROXY, ("to", &server.to_string())], counts[at]);
             }
         }
-        let help = "Questions for which no upstream server was healthy.";
-        page.single("coredns_forward_healthcheck_broken_total", Kind::Counter, help, self.broken);
+        let family = Family::counter(
+            "coredns_forward_healthcheck_broken_total",
+            "Queries for which no upstream server was healthy.",
+        );
+        page.single(family, self.broken);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use daemon::metrics::{Histogram, Kind, Page};
+use daemon::metrics::{Family, Histogram, Page};
 use jiff::Timestamp;
 
 use crate::frontends::RouteChange;
@@ -109,48 +109,125 @@ impl Metrics {
     }
 }
 
-/// The name of a metric after `kubeproxy_`, its help text and its value.
-type Row<T> = (&'static str, &'static str, fn(&Metrics) -> T);
-type HistogramRow = (&'static str, &'static str, fn(&Metrics) -> &Histogram);
+/// A metric, and the function that reads its value.
+type Row<T> = (Family, fn(&Metrics) -> T);
+type HistogramRow = (Family, fn(&Metrics) -> &Histogram);
 /// Writes the samples of a metric with this name and label.
 type Sample<'a> = &'a dyn Fn(&mut Page, &str, (&str, &str), &Metrics);
 
 const HISTOGRAMS: [HistogramRow; 5] = [
-    ("sync_proxy_rules_duration_seconds", "Time to apply service rules.", |m| &m.syncs),
-    ("sync_full_proxy_rules_duration_seconds", "Time to write all service rules.", |m| &m.full_syncs),
-    ("sync_partial_proxy_rules_duration_seconds", "Time to apply changed service rules.", |m| &m.partial_syncs),
-    ("network_programming_duration_seconds", "Time from a change of a pod to its rules.", |m| &m.programming),
-    ("conntrack_reconciler_sync_duration_seconds", "Time to delete stale conntrack entries.", |m| &m.conntrack_syncs),
+    (
+        Family::histogram(
+            "kubeproxy_sync_proxy_rules_duration_seconds",
+            "Time to apply the rules for Services, by IP family.",
+        ),
+        |m| &m.syncs,
+    ),
+    (
+        Family::histogram(
+            "kubeproxy_sync_full_proxy_rules_duration_seconds",
+            "Time to rewrite the rules of all Services.",
+        ),
+        |m| &m.full_syncs,
+    ),
+    (
+        Family::histogram(
+            "kubeproxy_sync_partial_proxy_rules_duration_seconds",
+            "Time to apply only the rules that have changed.",
+        ),
+        |m| &m.partial_syncs,
+    ),
+    (
+        Family::histogram(
+            "kubeproxy_network_programming_duration_seconds",
+            "Time from a change of a pod or Service until its rules are in effect.",
+        ),
+        |m| &m.programming,
+    ),
+    (
+        Family::histogram(
+            "kubeproxy_conntrack_reconciler_sync_duration_seconds",
+            "Time to delete stale conntrack entries.",
+        ),
+        |m| &m.conntrack_syncs,
+    ),
 ];
 const TIMES: [Row<Timestamp>; 2] = [
-    ("sync_proxy_rules_last_timestamp_seconds", "Unix time of the last successful sync.", |m| m.updated),
-    ("sync_proxy_rules_last_queued_timestamp_seconds", "Unix time at which a sync was last requested.", |m| m.queued),
+    (
+        Family::gauge("kubeproxy_sync_proxy_rules_last_timestamp_seconds", "Unix time of the last successful sync."),
+        |m| m.updated,
+    ),
+    (
+        Family::gauge(
+            "kubeproxy_sync_proxy_rules_last_queued_timestamp_seconds",
+            "Unix time at which a sync was last requested.",
+        ),
+        |m| m.queued,
+    ),
 ];
 const COUNTERS: [Row<u64>; 2] = [
-    ("sync_proxy_rules_nftables_sync_failures_total", "Number of failed nftables syncs.", |m| m.sync_failures),
-    ("conntrack_reconciler_deleted_entries_total", "Number of stale conntrack entries deleted.", |m| m.deleted_flows),
+    (
+        Family::counter(
+            "kubeproxy_sync_proxy_rules_nftables_sync_failures_total",
+            "Failed attempts to apply the nftables rules.",
+        ),
+        |m| m.sync_failures,
+    ),
+    (
+        Family::counter(
+            "kubeproxy_conntrack_reconciler_deleted_entries_total",
+            "Stale conntrack entries that were deleted.",
+        ),
+        |m| m.deleted_flows,
+    ),
+];
+/// All changes of Services, and the pending ones.
+pub const SERVICE_CHANGES: [Family; 2] = [
+    Family::counter("kubeproxy_sync_proxy_rules_service_changes_total", "Changes of Services that affect the rules."),
+    Family::gauge(
+        "kubeproxy_sync_proxy_rules_service_changes_pending",
+        "Changes of Services that are not applied yet.",
+    ),
+];
+/// All changes of EndpointSlices, and the pending ones.
+pub const ENDPOINT_CHANGES: [Family; 2] = [
+    Family::counter(
+        "kubeproxy_sync_proxy_rules_endpoint_changes_total",
+        "Changes of EndpointSlices that affect the rules.",
+    ),
+    Family::gauge(
+        "kubeproxy_sync_proxy_rules_endpoint_changes_pending",
+        "Changes of EndpointSlices that are not applied yet.",
+    ),
+];
+/// The health endpoints, each with the counter of its responses.
+pub const PROBES: [(&str, Family); 2] = [
+    ("healthz", Family::counter("kubeproxy_proxy_healthz_total", "Responses to /healthz, by status code.")),
+    ("livez", Family::counter("kubeproxy_proxy_livez_total", "Responses to /livez, by status code.")),
 ];
 
-/// Renders the metrics of each family, labelled with its name.
+/// Renders the metrics of each IP family, labelled with its name.
 pub fn render(page: &mut Page, families: &[(&str, &Metrics)]) {
-    let mut add = |name: &str, kind, help, sample: Sample<'_>| {
-        let name = format!("kubeproxy_{name}");
-        page.family(&name, kind, help);
-        families.iter().for_each(|(family, metrics)| sample(page, &name, ("ip_family", family), metrics));
+    let mut add = |metric: Family, sample: Sample<'_>| {
+        let name = page.family(metric);
+        families.iter().for_each(|(family, metrics)| sample(page, name, ("ip_family", family), metrics));
     };
-    for (name, help, value) in HISTOGRAMS {
-        add(name, Kind::Histogram, help, &|page, name, label, metrics| page.histogram(name, &[label], value(metrics)));
+    for (metric, value) in HISTOGRAMS {
+        add(metric, &|page, name, label, metrics| page.histogram(name, &[label], value(metrics)));
     }
-    for (name, help, time) in TIMES {
-        add(name, Kind::Gauge, help, &|page, name, label, metrics| {
+    for (metric, time) in TIMES {
+        add(metric, &|page, name, label, metrics| {
             page.sample(name, &[label], time(metrics).as_duration().as_secs_f64());
         });
     }
-    for (name, help, value) in COUNTERS {
-        add(name, Kind::Counter, help, &|page, name, label, metrics| page.sample(name, &[label], value(metrics)));
+    for (metric, value) in COUNTERS {
+        add(metric, &|page, name, label, metrics| page.sample(name, &[label], value(metrics)));
     }
-    let help = "Service ports with a Local traffic policy whose endpoints are all on other nodes.";
-    add("sync_proxy_rules_no_local_endpoints_total", Kind::Gauge, help, &|page, name, label, metrics| {
+    let metric = Family::gauge(
+        "kubeproxy_sync_proxy_rules_no_local_endpoints_total",
+        "Service ports with a Local traffic policy whose endpoints are all on other nodes.",
+    );
+    add(metric, &|page, name, label, metrics| {
         for (policy, count) in ["internal", "external"].into_iter().zip(metrics.lacking_local_endpoints) {
             page.sample(name, &[label, ("traffic_policy", policy)], count);
         }

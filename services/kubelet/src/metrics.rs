@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use daemon::metrics::{Histogram, Kind, Page};
+use daemon::metrics::{Family, Histogram, Page};
 use parking_lot::Mutex;
 
 use crate::pod::{Container, Pod};
@@ -16,37 +16,66 @@ const START: &[f64] = &[
 ];
 const STORAGE: &[f64] = &[0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 15.0, 25.0, 50.0, 120.0, 300.0, 600.0];
 
-pub static RELIST_DURATION: Durations<0> =
-    Durations::new("kubelet_pleg_relist_duration_seconds", "Time to list all containers.", [], DEFAULT);
-pub static RELIST_INTERVAL: Durations<0> =
-    Durations::new("kubelet_pleg_relist_interval_seconds", "Time between two lists of all containers.", [], DEFAULT);
-pub static POD_WORKER: Durations<1> =
-    Durations::new("kubelet_pod_worker_duration_seconds", "Time to sync or stop a pod.", ["operation_type"], DEFAULT);
-pub static POD_START: Durations<0> =
-    Durations::new("kubelet_pod_start_duration_seconds", "Time from first seeing a pod until it runs.", [], START);
-pub static CGROUP_MANAGER: Durations<1> =
-    Durations::new("kubelet_cgroup_manager_duration_seconds", "Time to change cgroups.", ["operation_type"], DEFAULT);
+pub static RELIST_DURATION: Durations<0> = Durations::new(
+    Family::histogram("kubelet_pleg_relist_duration_seconds", "Time to list all containers."),
+    [],
+    DEFAULT,
+);
+pub static RELIST_INTERVAL: Durations<0> = Durations::new(
+    Family::histogram("kubelet_pleg_relist_interval_seconds", "Time between two listings of all containers."),
+    [],
+    DEFAULT,
+);
+pub static POD_WORKER: Durations<1> = Durations::new(
+    Family::histogram("kubelet_pod_worker_duration_seconds", "Time to sync or stop a pod, by operation type."),
+    ["operation_type"],
+    DEFAULT,
+);
+pub static POD_START: Durations<0> = Durations::new(
+    Family::histogram("kubelet_pod_start_duration_seconds", "Time from first seeing a pod until it runs."),
+    [],
+    START,
+);
+pub static CGROUP_MANAGER: Durations<1> = Durations::new(
+    Family::histogram("kubelet_cgroup_manager_duration_seconds", "Time to change cgroups, by operation type."),
+    ["operation_type"],
+    DEFAULT,
+);
 pub static STORAGE_OPERATION: Durations<4> = Durations::new(
-    "storage_operation_duration_seconds",
-    "Time to set up a volume.",
+    Family::histogram("storage_operation_duration_seconds", "Time to set up a volume, by volume plugin and status."),
     ["migrated", "operation_name", "status", "volume_plugin"],
     STORAGE,
 );
 pub static EVICTIONS: Numbers<1> =
-    Numbers::new("kubelet_evictions", Kind::Counter, "Evicted pods, by signal.", ["eviction_signal"]);
+    Numbers::new(Family::counter("kubelet_evictions", "Evicted pods, by eviction signal."), ["eviction_signal"]);
 pub static VOLUMES: Numbers<2> = Numbers::new(
-    "volume_manager_total_volumes",
-    Kind::Gauge,
-    "Volumes that pods ask for (desired) and have (actual).",
+    Family::gauge(
+        "volume_manager_total_volumes",
+        "Volumes that pods need (desired) and have (actual), by plugin and state.",
+    ),
     ["plugin_name", "state"],
 );
 pub static STARTS: Starts = Starts::new();
 pub static CLIENT_CERTIFICATE: Rotation = Rotation::new(
-    "kubelet_certificate_manager_client_ttl_seconds",
-    "kubelet_certificate_manager_client_expiration_renew_errors",
+    Family::gauge(
+        "kubelet_certificate_manager_client_ttl_seconds",
+        "Time until the kubelet's client certificate expires, or +Inf without one.",
+    ),
+    Family::counter(
+        "kubelet_certificate_manager_client_expiration_renew_errors",
+        "Failed attempts to obtain the kubelet's client certificate.",
+    ),
 );
-pub static SERVER_CERTIFICATE: Rotation =
-    Rotation::new("kubelet_certificate_manager_server_ttl_seconds", "kubelet_server_expiration_renew_errors");
+pub static SERVER_CERTIFICATE: Rotation = Rotation::new(
+    Family::gauge(
+        "kubelet_certificate_manager_server_ttl_seconds",
+        "Time until the kubelet's serving certificate expires, or +Inf without one.",
+    ),
+    Family::counter(
+        "kubelet_server_expiration_renew_errors",
+        "Failed attempts to obtain the kubelet's serving certificate.",
+    ),
+);
 
 /// Writes all families of this module. `now` is in Unix seconds.
 pub fn write(page: &mut Page, now: i64) {
@@ -65,16 +94,15 @@ fn pairs<'a>(labels: &[&'a str], values: &'a [String]) -> Vec<(&'a str, &'a str)
 
 /// A family of histograms with `N` labels.
 pub struct Durations<const N: usize> {
-    name: &'static str,
-    help: &'static str,
+    family: Family,
     labels: [&'static str; N],
     bounds: &'static [f64],
     series: Mutex<BTreeMap<[String; N], Histogram>>,
 }
 
 impl<const N: usize> Durations<N> {
-    const fn new(name: &'static str, help: &'static str, labels: [&'static str; N], bounds: &'static [f64]) -> Self {
-        Durations { name, help, labels, bounds, series: Mutex::new(BTreeMap::new()) }
+    const fn new(family: Family, labels: [&'static str; N], bounds: &'static [f64]) -> Self {
+        Durations { family, labels, bounds, series: Mutex::new(BTreeMap::new()) }
     }
 
     pub fn observe_since(&self, values: [&str; N], start: Instant) {
@@ -91,25 +119,23 @@ impl<const N: usize> Durations<N> {
     }
 
     fn write(&self, page: &mut Page) {
-        page.family(self.name, Kind::Histogram, self.help);
+        let name = page.family(self.family);
         for (values, histogram) in self.series.lock().iter() {
-            page.histogram(self.name, &pairs(&self.labels, values), histogram);
+            page.histogram(name, &pairs(&self.labels, values), histogram);
         }
     }
 }
 
 /// A family of counters or gauges with `N` labels.
 pub struct Numbers<const N: usize> {
-    name: &'static str,
-    kind: Kind,
-    help: &'static str,
+    family: Family,
     labels: [&'static str; N],
     series: Mutex<BTreeMap<[String; N], i64>>,
 }
 
 impl<const N: usize> Numbers<N> {
-    const fn new(name: &'static str, kind: Kind, help: &'static str, labels: [&'static str; N]) -> Self {
-        Numbers { name, kind, help, labels, series: Mutex::new(BTreeMap::new()) }
+    const fn new(family: Family, labels: [&'static str; N]) -> Self {
+        Numbers { family, labels, series: Mutex::new(BTreeMap::new()) }
     }
 
     pub fn add(&self, values: [&str; N], amount: i64) {
@@ -117,14 +143,14 @@ impl<const N: usize> Numbers<N> {
     }
 
     fn write(&self, page: &mut Page) {
-        page.family(self.name, self.kind, self.help);
+        let name = page.family(self.family);
         let series = self.series.lock();
         // A family without labels has its only series from the start, so that its first increase shows in a rate.
         if N == 0 && series.is_empty() {
-            page.sample(self.name, &[], 0);
+            page.sample(name, &[], 0);
         }
         for (values, number) in series.iter() {
-            page.sample(self.name, &pairs(&self.labels, values), number);
+            page.sample(name, &pairs(&self.labels, values), number);
         }
     }
 }
@@ -141,34 +167,32 @@ pub struct Starts {
 
 impl Starts {
     const fn new() -> Self {
-        const fn counter<const N: usize>(
-            name: &'static str,
-            help: &'static str,
-            labels: [&'static str; N],
-        ) -> Numbers<N> {
-            Numbers::new(name, Kind::Counter, help, labels)
-        }
         Starts {
-            pods: counter("kubelet_started_pods_total", "Attempts to create a pod sandbox.", []),
-            pod_errors: counter("kubelet_started_pods_errors_total", "Failed attempts to create a pod sandbox.", []),
-            user_namespaced_pods: counter(
-                "kubelet_started_user_namespaced_pods_total",
-                "Attempts to start a pod in a user namespace.",
+            pods: Numbers::new(Family::counter("kubelet_started_pods_total", "Attempts to create a pod sandbox."), []),
+            pod_errors: Numbers::new(
+                Family::counter("kubelet_started_pods_errors_total", "Failed attempts to create a pod sandbox."),
                 [],
             ),
-            user_namespaced_pod_errors: counter(
-                "kubelet_started_user_namespaced_pods_errors_total",
-                "Failed attempts to start a pod in a user namespace.",
+            user_namespaced_pods: Numbers::new(
+                Family::counter(
+                    "kubelet_started_user_namespaced_pods_total",
+                    "Attempts to start a pod in a user namespace.",
+                ),
                 [],
             ),
-            containers: counter(
-                "kubelet_started_containers_total",
-                "Attempts to start a container.",
+            user_namespaced_pod_errors: Numbers::new(
+                Family::counter(
+                    "kubelet_started_user_namespaced_pods_errors_total",
+                    "Failed attempts to start a pod in a user namespace.",
+                ),
+                [],
+            ),
+            containers: Numbers::new(
+                Family::counter("kubelet_started_containers_total", "Attempts to start a container."),
                 ["container_type"],
             ),
-            container_errors: counter(
-                "kubelet_started_containers_errors_total",
-                "Failed attempts to start a container.",
+            container_errors: Numbers::new(
+                Family::counter("kubelet_started_containers_errors_total", "Failed attempts to start a container."),
                 ["code", "container_type"],
             ),
         }
@@ -226,8 +250,8 @@ fn container_type(pod: &Pod, name: &str) -> &'static str {
 
 /// The state of one certificate.
 pub struct Rotation {
-    ttl_name: &'static str,
-    errors_name: &'static str,
+    ttl_family: Family,
+    errors_family: Family,
     /// In Unix seconds; `None` without a certificate.
     not_after: Mutex<Option<i64>>,
     /// `None` unless the kubelet renews the certificate itself.
@@ -235,8 +259,8 @@ pub struct Rotation {
 }
 
 impl Rotation {
-    const fn new(ttl_name: &'static str, errors_name: &'static str) -> Self {
-        Rotation { ttl_name, errors_name, not_after: Mutex::new(None), errors: Mutex::new(None) }
+    const fn new(ttl_family: Family, errors_family: Family) -> Self {
+        Rotation { ttl_family, errors_family, not_after: Mutex::new(None), errors: Mutex::new(None) }
     }
 
     pub fn set_expiry(&self, not_after: Option<i64>) {
@@ -249,9 +273,9 @@ impl Rotation {
 
     fn write(&self, page: &mut Page, now: i64) {
         let ttl = self.not_after.lock().map_or_else(|| "+Inf".to_owned(), |time| (time - now).to_string());
-        page.single(self.ttl_name, Kind::Gauge, "Seconds until the certificate expires; +Inf without one.", ttl);
+        page.single(self.ttl_family, ttl);
         if let Some(errors) = *self.errors.lock() {
-            page.single(self.errors_name, Kind::Counter, "Failed attempts to obtain the certificate.", errors);
+            page.single(self.errors_family, errors);
         }
     }
 }
@@ -308,7 +332,7 @@ mod tests {
 
     #[test]
     fn a_rotation_shows_the_time_left_and_its_errors() {
-        let rotation = Rotation::new("ttl", "errors");
+        let rotation = Rotation::new(Family::gauge("ttl", "Time."), Family::counter("errors", "Errors."));
         let samples = || {
             let mut page = Page::default();
             rotation.write(&mut page, 100);

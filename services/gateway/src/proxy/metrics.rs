@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use daemon::metrics::{Histogram, Kind, Page};
+use daemon::metrics::{Family, Histogram, Page};
 use http::StatusCode;
 use parking_lot::{Mutex, RwLock};
 
@@ -72,8 +72,10 @@ impl Metrics {
     pub fn page(&self, connections: usize, shed: u64) -> String {
         let all = self.routes.read().clone();
         let mut page = Page::default();
-        let family = "gateway_route_requests_total";
-        page.family(family, Kind::Counter, "Requests that have arrived for an Ingress or a route.");
+        let family = page.family(Family::counter(
+            "gateway_route_requests_total",
+            "Requests received for an Ingress or a route, by kind, namespace and name.",
+        ));
         for (source, route) in &all {
             if let [kind, namespace, name] = source.split('/').collect::<Vec<_>>()[..]
                 && KINDS.contains(&kind)
@@ -83,27 +85,35 @@ impl Metrics {
             }
         }
         let routes: Vec<_> = all.iter().map(|(source, route)| (source, route.responses.lock().clone())).collect();
-        let name = "gateway_requests_total";
-        page.family(name, Kind::Counter, "Answered requests, by route and class of status.");
+        let name = page.family(Family::counter(
+            "gateway_requests_total",
+            "Answered requests, by route and status code class, such as 2xx.",
+        ));
         for (source, responses) in &routes {
             for (class, count) in CLASSES.iter().zip(&responses.by_class).filter(|(_, count)| **count > 0) {
                 page.sample(name, &[("route", source), ("code", class)], count);
             }
         }
-        let name = "gateway_request_duration_seconds";
-        page.family(name, Kind::Histogram, "Time from a request's head to that of its response.");
+        let name = page.family(Family::histogram(
+            "gateway_request_duration_seconds",
+            "Time from a request's headers to the response's headers, by route.",
+        ));
         for (source, responses) in &routes {
             if responses.durations.count() > 0 {
                 page.histogram(name, &[("route", source)], &responses.durations);
             }
         }
-        page.single("gateway_connections", Kind::Gauge, "Open connections of clients.", connections);
-        let help = "Connections that were closed at once because of a limit.";
-        page.single("gateway_connections_refused_total", Kind::Counter, help, self.refused.load(Ordering::Relaxed));
+        page.single(Family::gauge("gateway_connections", "Open client connections."), connections);
+        let family = Family::counter(
+            "gateway_connections_refused_total",
+            "Connections that were closed immediately because of a connection limit.",
+        );
+        page.single(family, self.refused.load(Ordering::Relaxed));
         page.single(
-            "gateway_connections_shed_total",
-            Kind::Counter,
-            "Connections that were closed to make room.",
+            Family::counter(
+                "gateway_connections_shed_total",
+                "Connections that were closed to free capacity for new ones.",
+            ),
             shed,
         );
         controller::metrics::write(&mut page);

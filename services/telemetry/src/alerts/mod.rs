@@ -23,7 +23,7 @@ use client::Client;
 use controller::{Action, All, Controller};
 use daemon::backoff::Backoff;
 use daemon::fs::WriteOptions;
-use daemon::metrics::{Kind, Page};
+use daemon::metrics::{Family, Page};
 use daemon::task::blocking;
 use futures_util::stream;
 use jiff::Timestamp;
@@ -188,9 +188,15 @@ impl Alerts {
     }
 
     pub fn metrics(&self, page: &mut Page) {
-        page.single("telemetry_alerts_firing", Kind::Gauge, "Alerts that this node raises.", self.firing().len());
-        let help = "Alerts that this node, as the leader, does not send because too many fire.";
-        page.single("telemetry_alerts_left_out", Kind::Gauge, help, self.left_out.load(Ordering::Relaxed));
+        page.single(
+            Family::gauge("telemetry_alerts_firing", "Alerts that are firing on this node."),
+            self.firing().len(),
+        );
+        let family = Family::gauge(
+            "telemetry_alerts_left_out",
+            "Alerts that this node, as the leader, does not send because too many are firing.",
+        );
+        page.single(family, self.left_out.load(Ordering::Relaxed));
         self.notifier.metrics(page);
     }
 }

@@ -21,7 +21,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use daemon::metrics::{Kind, Page};
+use daemon::metrics::{Family, Page};
 use daemon::{Outcome, Shutdown};
 use futures_util::Stream;
 use futures_util::future::join_all;
@@ -83,7 +83,10 @@ impl Logs {
         let released_bytes =
             |stream: &Arc<store::Stream>| stream.segments.lock().iter().map(Segment::released_bytes).sum::<u64>();
         let kept: u64 = self.store.streams().iter().map(released_bytes).sum();
-        page.single("telemetry_log_kept_bytes", Kind::Gauge, "Bytes of log that count against its bound.", kept);
+        page.single(
+            Family::gauge("telemetry_log_kept_bytes", "Bytes of retained logs that count against the size limit."),
+            kept,
+        );
         shipping::metrics(&self.destinations, &self.store, page);
     }
 }

@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use daemon::metrics::Page;
+use daemon::metrics::{Family, Page};
 use procfs::DiskStat;
 
-use super::{DeviceFamily, attribute, entries, family, labelled, read, write_devices};
+use super::{DeviceFamily, attribute, entries, labelled, read, write_devices};
 
 /// /proc/diskstats counts sectors of 512 bytes, whatever the sector size of the disk is.
 const SECTOR: f64 = 512.0;
@@ -13,21 +13,21 @@ const MILLISECOND: f64 = 1e-3;
 
 #[rustfmt::skip]
 const FAMILIES: &[DeviceFamily<DiskStat>] = &[
-    DeviceFamily::new("node_disk_reads_completed_total", "Reads.",
+    (Family::counter("node_disk_reads_completed_total", "Completed reads, by disk."),
         |disk| disk.reads as f64),
-    DeviceFamily::new("node_disk_read_bytes_total", "Bytes read.",
+    (Family::counter("node_disk_read_bytes_total", "Bytes read, by disk."),
         |disk| disk.sectors_read as f64 * SECTOR),
-    DeviceFamily::new("node_disk_read_time_seconds_total", "Sum of the durations of reads.",
+    (Family::counter("node_disk_read_time_seconds_total", "Total time spent on reads, by disk."),
         |disk| disk.time_reading as f64 * MILLISECOND),
-    DeviceFamily::new("node_disk_writes_completed_total", "Writes.",
+    (Family::counter("node_disk_writes_completed_total", "Completed writes, by disk."),
         |disk| disk.writes as f64),
-    DeviceFamily::new("node_disk_written_bytes_total", "Bytes written.",
+    (Family::counter("node_disk_written_bytes_total", "Bytes written, by disk."),
         |disk| disk.sectors_written as f64 * SECTOR),
-    DeviceFamily::new("node_disk_write_time_seconds_total", "Sum of the durations of writes.",
+    (Family::counter("node_disk_write_time_seconds_total", "Total time spent on writes, by disk."),
         |disk| disk.time_writing as f64 * MILLISECOND),
-    DeviceFamily::new("node_disk_io_time_seconds_total", "Time with a request under way.",
+    (Family::counter("node_disk_io_time_seconds_total", "Time in which the disk had I/O in progress."),
         |disk| disk.time_in_progress as f64 * MILLISECOND),
-    DeviceFamily::new("node_disk_io_time_weighted_seconds_total", "Time multiplied by the requests under way.",
+    (Family::counter("node_disk_io_time_weighted_seconds_total", "I/O time, weighted by the requests in progress."),
         |disk| disk.weighted_time_in_progress as f64 * MILLISECOND),
 ];
 
@@ -75,24 +75,30 @@ fn write_arrays(arrays: &[Array<'_>], page: &mut Page) {
     if arrays.is_empty() {
         return;
     }
-    family(page, "node_md_disks", "Disks of a RAID array in each state.");
+    let name = page.family(Family::gauge("node_md_disks", "Disks of the RAID array, by state."));
     for array in arrays {
         for (state, count) in array.states {
-            page.sample("node_md_disks", &[("device", array.name), ("state", state)], count);
+            page.sample(name, &[("device", array.name), ("state", state)], count);
         }
     }
-    family(page, "node_md_disks_required", "Disks that a RAID array has when it is whole.");
+    let name = page.family(Family::gauge(
+        "node_md_disks_required",
+        "Active disks that the RAID array has when it is not degraded.",
+    ));
     for array in arrays {
-        page.sample("node_md_disks_required", &[("device", array.name)], array.required);
+        page.sample(name, &[("device", array.name)], array.required);
     }
     let states = arrays
         .iter()
         .flat_map(|array| ACTIVITIES.map(|activity| ([array.name, activity], f64::from(array.activity == activity))));
-    labelled(page, "node_md_state", "1 for what a RAID array is doing.", ["device", "state"], states);
+    let family = Family::gauge("node_md_state", "1 for the current state of the RAID array.");
+    labelled(page, family, ["device", "state"], states);
     let blocks = arrays.iter().map(|array| ([array.name], array.blocks));
-    labelled(page, "node_md_blocks", "Size of a RAID array in KiB.", ["device"], blocks);
+    let family = Family::gauge("node_md_blocks", "Size of the RAID array, in KiB.");
+    labelled(page, family, ["device"], blocks);
     let synced = arrays.iter().map(|array| ([array.name], array.synced_blocks));
-    labelled(page, "node_md_blocks_synced", "KiB of a RAID array that are in sync.", ["device"], synced);
+    let family = Family::gauge("node_md_blocks_synced", "Part of the RAID array that is in sync, in KiB.");
+    labelled(page, family, ["device"], synced);
 }
 
 /// Says which members have failed. An array with a list of bad blocks keeps a disk after a write error, and
@@ -107,7 +113,8 @@ fn write_members(root: &Path, arrays: &[Array<'_>], page: &mut Page) {
         }
     }
     let rows = members.iter().map(|(array, member, has_failed)| ([*array, member.as_str()], f64::from(*has_failed)));
-    labelled(page, "corten_md_member_failed", "1 if this disk of a RAID array has failed.", ["device", "member"], rows);
+    let family = Family::gauge("corten_md_member_failed", "1 if this disk of a RAID array has failed, otherwise 0.");
+    labelled(page, family, ["device", "member"], rows);
 }
 
 /// Parses the array at the start of `lines`, such as `md0 : active raid1 sdb[1](F) sda[0]` and `1024 blocks [2/1]

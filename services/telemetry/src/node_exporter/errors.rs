@@ -4,31 +4,44 @@
 
 use std::path::Path;
 
-use daemon::metrics::Page;
+use daemon::metrics::{Family, Page};
 
 use super::{attribute, entries, labelled};
 
-/// The file of a memory controller's counter, the metric of the controller, the metric of a module, and their help.
-const MEMORY: [(&str, &str, &str, &str); 2] = [
+/// The file of a memory controller's counter, the metric of the controller, and the metric of a module.
+const MEMORY: [(&str, Family, Family); 2] = [
     (
         "ce_count",
-        "node_edac_correctable_errors_total",
-        "corten_memory_module_correctable_errors_total",
-        "Memory errors that were corrected.",
+        Family::counter("node_edac_correctable_errors_total", "Corrected memory errors, by memory controller."),
+        Family::counter("corten_memory_module_correctable_errors_total", "Corrected memory errors, by memory module."),
     ),
     (
         "ue_count",
-        "node_edac_uncorrectable_errors_total",
-        "corten_memory_module_uncorrectable_errors_total",
-        "Memory errors that could not be corrected.",
+        Family::counter("node_edac_uncorrectable_errors_total", "Uncorrectable memory errors, by memory controller."),
+        Family::counter(
+            "corten_memory_module_uncorrectable_errors_total",
+            "Uncorrectable memory errors, by memory module.",
+        ),
     ),
 ];
 
-/// The file of a device's counters, the metric, and its help.
-const PCIE: [(&str, &str, &str); 3] = [
-    ("aer_dev_correctable", "corten_pcie_correctable_errors_total", "Errors from which the link has recovered."),
-    ("aer_dev_nonfatal", "corten_pcie_nonfatal_errors_total", "Errors that have failed a transaction."),
-    ("aer_dev_fatal", "corten_pcie_fatal_errors_total", "Errors that have failed the link."),
+/// The file of a device's counters, and the metric.
+const PCIE: [(&str, Family); 3] = [
+    (
+        "aer_dev_correctable",
+        Family::counter(
+            "corten_pcie_correctable_errors_total",
+            "PCIe errors from which the link recovered, by device.",
+        ),
+    ),
+    (
+        "aer_dev_nonfatal",
+        Family::counter("corten_pcie_nonfatal_errors_total", "PCIe errors that failed a transaction, by device."),
+    ),
+    (
+        "aer_dev_fatal",
+        Family::counter("corten_pcie_fatal_errors_total", "PCIe errors that failed the link, by device."),
+    ),
 ];
 
 pub fn write(root: &Path, page: &mut Page) {
@@ -48,16 +61,16 @@ fn memory(root: &Path, page: &mut Page) {
         }
         controllers.push((number.to_owned(), directory));
     }
-    for (file, of_controller, of_module, help) in MEMORY {
+    for (file, of_controller, of_module) in MEMORY {
         let counts = controllers.iter().filter_map(|(number, directory)| {
             Some(([number.as_str()], attribute(directory, file).parse::<f64>().ok()?))
         });
-        labelled(page, of_controller, help, ["controller"], counts);
+        labelled(page, of_controller, ["controller"], counts);
         let counts = modules.iter().filter_map(|(number, slot, label, directory)| {
             let count = attribute(directory, &format!("dimm_{file}")).parse::<f64>().ok()?;
             Some(([number.as_str(), slot.as_str(), label.as_str()], count))
         });
-        labelled(page, of_module, help, ["controller", "slot", "label"], counts);
+        labelled(page, of_module, ["controller", "slot", "label"], counts);
     }
 }
 
@@ -70,11 +83,11 @@ fn pcie(root: &Path, page: &mut Page) {
             devices.push((address, driver.file_name().unwrap_or_default().to_string_lossy().into_owned(), directory));
         }
     }
-    for (file, name, help) in PCIE {
+    for (file, family) in PCIE {
         let counts = devices.iter().filter_map(|(address, driver, directory)| {
             Some(([address.as_str(), driver.as_str()], total(&attribute(directory, file))?))
         });
-        labelled(page, name, help, ["device", "driver"], counts);
+        labelled(page, family, ["device", "driver"], counts);
     }
 }
 

@@ -7,13 +7,12 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use daemon::metrics::Page;
+use daemon::metrics::{Family, Page};
 use linux::mount::Mounted;
 use nix::errno::Errno;
 use nix::sys::statvfs::{FsFlags, statvfs};
 use parking_lot::Mutex;
 
-use super::family;
 use super::hung_calls::HungCalls;
 
 /// How long to wait for one mount. A hung mount delays only one scrape, because later scrapes skip it while it hangs.
@@ -40,6 +39,25 @@ struct Usage {
     is_read_only: bool,
 }
 
+/// A metric of a filesystem, and the function that reads its value.
+type UsageFamily = (Family, fn(&Usage) -> u64);
+
+const FAMILIES: [UsageFamily; 6] = [
+    (Family::gauge("node_filesystem_size_bytes", "Size of the filesystem."), |usage| usage.size),
+    (Family::gauge("node_filesystem_free_bytes", "Free space on the filesystem, including reserved space."), |usage| {
+        usage.free
+    }),
+    (
+        Family::gauge("node_filesystem_avail_bytes", "Free space on the filesystem, excluding reserved space."),
+        |usage| usage.available,
+    ),
+    (Family::gauge("node_filesystem_files", "Total inodes of the filesystem."), |usage| usage.inodes),
+    (Family::gauge("node_filesystem_files_free", "Free inodes of the filesystem."), |usage| usage.free_inodes),
+    (Family::gauge("node_filesystem_readonly", "1 if the filesystem is mounted read-only, otherwise 0."), |usage| {
+        usage.is_read_only.into()
+    }),
+];
+
 static HUNG_MOUNTS: Mutex<HungCalls<Usage>> = Mutex::new(HungCalls::new());
 
 pub fn write(page: &mut Page) {
@@ -47,25 +65,21 @@ pub fn write(page: &mut Page) {
     let results: Vec<_> =
         mounts.iter().map(|mount| HUNG_MOUNTS.lock().measure(&mount.target, usage, TIMEOUT)).collect();
 
-    let name = "node_filesystem_device_error";
-    family(page, name, "1 if it cannot be measured.");
+    let name = page.family(Family::gauge(
+        "node_filesystem_device_error",
+        "1 if the filesystem's usage cannot be read, otherwise 0.",
+    ));
     for (mount, result) in mounts.iter().zip(&results) {
         write_sample(page, name, mount, result.err(), result.is_err().into());
     }
-    let mut write_family = |name: &str, help: &str, value: fn(&Usage) -> u64| {
-        family(page, name, help);
+    for (family, value) in FAMILIES {
+        let name = page.family(family);
         for (mount, result) in mounts.iter().zip(&results) {
             if let Ok(usage) = result {
                 write_sample(page, name, mount, None, value(usage));
             }
         }
-    };
-    write_family("node_filesystem_size_bytes", "Size.", |usage| usage.size);
-    write_family("node_filesystem_free_bytes", "Free space, with what is reserved.", |usage| usage.free);
-    write_family("node_filesystem_avail_bytes", "Free space, without what is reserved.", |usage| usage.available);
-    write_family("node_filesystem_files", "Inodes.", |usage| usage.inodes);
-    write_family("node_filesystem_files_free", "Free inodes.", |usage| usage.free_inodes);
-    write_family("node_filesystem_readonly", "1 if it is mounted read-only.", |usage| usage.is_read_only.into());
+    }
 }
 
 fn write_sample(page: &mut Page, name: &str, mount: &Mounted, error: Option<Errno>, value: u64) {

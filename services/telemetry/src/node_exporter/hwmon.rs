@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use daemon::metrics::Page;
+use daemon::metrics::{Family, Page};
 use parking_lot::Mutex;
 
 use super::hung_calls::HungCalls;
@@ -15,16 +15,26 @@ use super::{attribute, entries, labelled};
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The type of sensor, its attribute, the attribute's units per unit of the metric, and the metric's name and help.
-const FAMILIES: &[(&str, &str, f64, &str, &str)] = &[
-    ("temp", "input", 1e3, "node_hwmon_temp_celsius", "Temperature."),
-    ("temp", "max", 1e3, "node_hwmon_temp_max_celsius", "Highest temperature for normal operation."),
-    ("temp", "crit", 1e3, "node_hwmon_temp_crit_celsius", "Temperature at which the device throttles or stops."),
-    ("fan", "input", 1.0, "node_hwmon_fan_rpm", "Speed of a fan."),
-    ("fan", "min", 1.0, "node_hwmon_fan_min_rpm", "Lowest speed of a working fan."),
-    ("fan", "fault", 1.0, "node_hwmon_fan_fault", "1 if the fan has failed."),
-    ("power", "input", 1e6, "node_hwmon_power_watt", "Present power."),
-    ("power", "average", 1e6, "node_hwmon_power_average_watt", "Average power."),
+/// The type of sensor, its attribute, the attribute's units per unit of the metric, and the metric.
+const FAMILIES: &[(&str, &str, f64, Family)] = &[
+    ("temp", "input", 1e3, Family::gauge("node_hwmon_temp_celsius", "Temperature, by chip and sensor.")),
+    ("temp", "max", 1e3, Family::gauge("node_hwmon_temp_max_celsius", "Highest temperature for normal operation.")),
+    (
+        "temp",
+        "crit",
+        1e3,
+        Family::gauge("node_hwmon_temp_crit_celsius", "Temperature at which the device throttles or stops."),
+    ),
+    ("fan", "input", 1.0, Family::gauge("node_hwmon_fan_rpm", "Fan speed, by chip and sensor.")),
+    ("fan", "min", 1.0, Family::gauge("node_hwmon_fan_min_rpm", "Lowest speed of a working fan.")),
+    ("fan", "fault", 1.0, Family::gauge("node_hwmon_fan_fault", "1 if the fan has failed, otherwise 0.")),
+    ("power", "input", 1e6, Family::gauge("node_hwmon_power_watt", "Current power draw, by chip and sensor.")),
+    (
+        "power",
+        "average",
+        1e6,
+        Family::gauge("node_hwmon_power_average_watt", "Average power draw, by chip and sensor."),
+    ),
 ];
 
 static HUNG_CHIPS: Mutex<HungCalls<Chip>> = Mutex::new(HungCalls::new());
@@ -48,17 +58,20 @@ pub fn write(root: &Path, page: &mut Page) {
         }
     }
     let names = chips.iter().map(|(id, chip)| ([id.as_str(), chip.name.as_str()], 1.0));
-    labelled(page, "node_hwmon_chip_names", "1, with the name of a chip's driver.", ["chip", "chip_name"], names);
+    let family =
+        Family::gauge("node_hwmon_chip_names", "Always 1. A label gives the name of the sensor chip's driver.");
+    labelled(page, family, ["chip", "chip_name"], names);
     let labels = chips.iter().flat_map(|(id, chip)| {
         chip.labels.iter().map(move |(sensor, label)| ([id.as_str(), sensor.as_str(), label.as_str()], 1.0))
     });
-    labelled(page, "node_hwmon_sensor_label", "1, with the label of a sensor.", ["chip", "sensor", "label"], labels);
-    for &(_, _, _, name, help) in FAMILIES {
+    let family = Family::gauge("node_hwmon_sensor_label", "Always 1. A label gives the sensor's description.");
+    labelled(page, family, ["chip", "sensor", "label"], labels);
+    for &(_, _, _, family) in FAMILIES {
         let values = chips.iter().flat_map(|(id, chip)| {
-            let own = chip.values.iter().filter(move |(metric, ..)| *metric == name);
+            let own = chip.values.iter().filter(move |(metric, ..)| *metric == family.name);
             own.map(move |(_, sensor, value)| ([id.as_str(), sensor.as_str()], *value))
         });
-        labelled(page, name, help, ["chip", "sensor"], values);
+        labelled(page, family, ["chip", "sensor"], values);
     }
 }
 
@@ -75,10 +88,10 @@ fn read_chip(directory: &Path) -> Chip {
         let text = || std::fs::read_to_string(&path).unwrap_or_default().trim().to_owned();
         if item == "label" {
             chip.labels.push((sensor.to_owned(), text()));
-        } else if let Some(&(_, _, divisor, metric, _)) = FAMILIES.iter().find(|row| row.0 == kind && row.1 == item)
+        } else if let Some(&(_, _, divisor, family)) = FAMILIES.iter().find(|row| row.0 == kind && row.1 == item)
             && let Ok(value) = text().parse::<f64>()
         {
-            chip.values.push((metric, sensor.to_owned(), value / divisor));
+            chip.values.push((family.name, sensor.to_owned(), value / divisor));
         }
     }
     chip

@@ -17,7 +17,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use daemon::metrics::{Kind, Page};
+use daemon::metrics::{Family, Page};
 
 /// Renders the metrics page. This call blocks, but a hung mount delays it by only a few seconds.
 pub fn page() -> String {
@@ -27,8 +27,9 @@ pub fn page() -> String {
 /// Renders the page from the directories `proc` and `sys` below `root`, which tests replace.
 fn page_of(root: &Path) -> String {
     let mut page = Page::default();
-    page.family("node_exporter_build_info", Kind::Gauge, "Always 1. Dashboards use it to list the machines.");
-    page.sample("node_exporter_build_info", &[("version", env!("CARGO_PKG_VERSION"))], 1);
+    let name =
+        page.family(Family::gauge("node_exporter_build_info", "Always 1. Dashboards use it to list the machines."));
+    page.sample(name, &[("version", env!("CARGO_PKG_VERSION"))], 1);
     system::write(root, &mut page);
     system::clock(&mut page);
     disks::write(root, &mut page);
@@ -67,55 +68,38 @@ fn numbers(text: &str) -> Vec<f64> {
     text.split_ascii_whitespace().filter_map(|word| word.parse().ok()).collect()
 }
 
-/// Starts a family. It is a counter if its name ends in `_total`, and otherwise a gauge.
-fn family(page: &mut Page, name: &str, help: &str) {
-    page.family(name, if name.ends_with("_total") { Kind::Counter } else { Kind::Gauge }, help);
-}
-
 /// Writes a family with one unlabelled sample, or nothing if the value is not known.
-fn single(page: &mut Page, name: &str, help: &str, value: Option<f64>) {
+fn single(page: &mut Page, family: Family, value: Option<f64>) {
     if let Some(value) = value {
-        family(page, name, help);
-        page.sample(name, &[], value);
+        page.single(family, value);
     }
 }
 
 /// Writes a family unless it has no samples. Each sample has the values of `labels`, and its own value.
 fn labelled<'a, const N: usize>(
     page: &mut Page,
-    name: &str,
-    help: &str,
+    family: Family,
     labels: [&str; N],
     rows: impl Iterator<Item = ([&'a str; N], f64)>,
 ) {
     for (index, (values, value)) in rows.enumerate() {
         if index == 0 {
-            family(page, name, help);
+            page.family(family);
         }
-        page.sample(name, &labels.into_iter().zip(values).collect::<Vec<_>>(), value);
+        page.sample(family.name, &labels.into_iter().zip(values).collect::<Vec<_>>(), value);
     }
 }
 
-/// A family with one sample for each device. `value` takes the sample from the statistics `T` of a device.
-struct DeviceFamily<T> {
-    name: &'static str,
-    help: &'static str,
-    value: fn(&T) -> f64,
-}
-
-impl<T> DeviceFamily<T> {
-    const fn new(name: &'static str, help: &'static str, value: fn(&T) -> f64) -> Self {
-        DeviceFamily { name, help, value }
-    }
-}
+/// A family with one sample for each device, and the function that takes it from the statistics `T` of a device.
+type DeviceFamily<T> = (Family, fn(&T) -> f64);
 
 /// Writes the families for all devices, with the name of the device in `label`. Writes nothing without devices.
 fn write_devices<T>(page: &mut Page, label: &str, families: &[DeviceFamily<T>], devices: &BTreeMap<String, T>) {
     if devices.is_empty() {
         return;
     }
-    for DeviceFamily { name, help, value } in families {
-        family(page, name, help);
+    for &(family, value) in families {
+        let name = page.family(family);
         for (device, statistics) in devices {
             page.sample(name, &[(label, device)], value(statistics));
         }

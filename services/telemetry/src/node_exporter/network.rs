@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use daemon::metrics::{Kind, Page};
+use daemon::metrics::{Family, Page};
 use procfs::net::{DeviceStatus, InterfaceDeviceStatus};
 
 use super::{DeviceFamily, labelled, parse, read, write_devices};
@@ -13,37 +13,47 @@ const POD_LINK_PREFIX: &str = "veth";
 
 #[rustfmt::skip]
 const TRAFFIC: &[DeviceFamily<DeviceStatus>] = &[
-    DeviceFamily::new("node_network_receive_bytes_total", "Bytes received.",
+    (Family::counter("node_network_receive_bytes_total", "Bytes received, by network interface."),
         |link| link.recv_bytes as f64),
-    DeviceFamily::new("node_network_receive_packets_total", "Packets received.",
+    (Family::counter("node_network_receive_packets_total", "Packets received, by network interface."),
         |link| link.recv_packets as f64),
-    DeviceFamily::new("node_network_receive_errs_total", "Errors in receiving.",
+    (Family::counter("node_network_receive_errs_total", "Receive errors, by network interface."),
         |link| link.recv_errs as f64),
-    DeviceFamily::new("node_network_receive_drop_total", "Incoming packets that were dropped.",
+    (Family::counter("node_network_receive_drop_total", "Incoming packets dropped, by network interface."),
         |link| link.recv_drop as f64),
-    DeviceFamily::new("node_network_transmit_bytes_total", "Bytes sent.",
+    (Family::counter("node_network_transmit_bytes_total", "Bytes sent, by network interface."),
         |link| link.sent_bytes as f64),
-    DeviceFamily::new("node_network_transmit_packets_total", "Packets sent.",
+    (Family::counter("node_network_transmit_packets_total", "Packets sent, by network interface."),
         |link| link.sent_packets as f64),
-    DeviceFamily::new("node_network_transmit_errs_total", "Errors in sending.",
+    (Family::counter("node_network_transmit_errs_total", "Transmit errors, by network interface."),
         |link| link.sent_errs as f64),
-    DeviceFamily::new("node_network_transmit_drop_total", "Outgoing packets that were dropped.",
+    (Family::counter("node_network_transmit_drop_total", "Outgoing packets dropped, by network interface."),
         |link| link.sent_drop as f64),
 ];
 const STATE: &[DeviceFamily<bool>] =
-    &[DeviceFamily::new("node_network_up", "1 if the link's operational state is up.", |is_up| f64::from(*is_up))];
+    &[(Family::gauge("node_network_up", "1 if the network interface is up, otherwise 0."), |is_up| f64::from(*is_up))];
 const BONDS: &[DeviceFamily<Bond>] = &[
-    DeviceFamily::new("node_bonding_slaves", "Links of a bond.", |bond| bond.members.len() as f64),
-    DeviceFamily::new("node_bonding_active", "Links of a bond that are up.", |bond| {
+    (Family::gauge("node_bonding_slaves", "Member interfaces of the bond."), |bond| bond.members.len() as f64),
+    (Family::gauge("node_bonding_active", "Member interfaces of the bond that are up."), |bond| {
         bond.members.iter().filter(|member| member.is_up).count() as f64
     }),
 ];
 
-/// The file, protocol, field and help text of each TCP counter.
-const TCP: &[(&str, &str, &str, &str)] = &[
-    ("proc/net/snmp", "Tcp", "OutSegs", "Segments sent."),
-    ("proc/net/snmp", "Tcp", "RetransSegs", "Segments sent again."),
-    ("proc/net/netstat", "TcpExt", "TCPSynRetrans", "Opening segments sent again."),
+/// The file, protocol, field and metric of each TCP counter.
+const TCP: [(&str, &str, &str, Family); 3] = [
+    ("proc/net/snmp", "Tcp", "OutSegs", Family::counter("node_netstat_Tcp_OutSegs", "TCP segments sent.")),
+    (
+        "proc/net/snmp",
+        "Tcp",
+        "RetransSegs",
+        Family::counter("node_netstat_Tcp_RetransSegs", "TCP segments retransmitted."),
+    ),
+    (
+        "proc/net/netstat",
+        "TcpExt",
+        "TCPSynRetrans",
+        Family::counter("node_netstat_TcpExt_TCPSynRetrans", "TCP SYN segments retransmitted."),
+    ),
 ];
 
 struct Bond {
@@ -74,9 +84,9 @@ pub fn write(root: &Path, page: &mut Page) {
     write_devices(page, "master", BONDS, &bonds);
     write_members(page, &bonds);
 
-    for (file, protocol, field, help) in TCP {
+    for (file, protocol, field, family) in TCP {
         if let Some(count) = counter(&read(root, file), protocol, field) {
-            page.single(&format!("node_netstat_{protocol}_{field}"), Kind::Counter, help, count);
+            page.single(family, count);
         }
     }
 }
@@ -104,9 +114,14 @@ fn write_members(page: &mut Page, bonds: &BTreeMap<String, Bond>) {
     }
     let labels = ["master", "device"];
     let up = members.iter().map(|(names, member)| (*names, f64::from(member.is_up)));
-    labelled(page, "corten_bonding_member_up", "1 if this link of a bond is up.", labels, up);
+    let family = Family::gauge("corten_bonding_member_up", "1 if this member interface of a bond is up, otherwise 0.");
+    labelled(page, family, labels, up);
     let partners = members.iter().filter_map(|(names, member)| Some((*names, f64::from(member.has_partner?))));
-    labelled(page, "corten_bonding_member_lacp_partner", "1 if this link has an LACP partner.", labels, partners);
+    let family = Family::gauge(
+        "corten_bonding_member_lacp_partner",
+        "1 if this member interface of a bond has an LACP partner, otherwise 0.",
+    );
+    labelled(page, family, labels, partners);
 }
 
 /// Finds a counter in /proc/net/snmp or /proc/net/netstat, where each protocol has a line of names and a line of

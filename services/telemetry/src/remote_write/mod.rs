@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
-use daemon::metrics::{Kind, Page};
+use daemon::metrics::{Family, Page};
 use daemon::task;
 use parking_lot::Mutex;
 use telemetry_api::Settings;
@@ -180,10 +180,11 @@ impl RemoteWrite {
         if queues.is_empty() {
             return;
         }
-        let name = "prometheus_remote_storage_highest_timestamp_in_seconds";
-        page.single(name, Kind::Gauge, "Time of the latest scrape.", self.highest_time.load(Ordering::Relaxed) / 1000);
-        for (name, kind, help, read) in FAMILIES {
-            page.family(name, *kind, help);
+        let family =
+            Family::gauge("prometheus_remote_storage_highest_timestamp_in_seconds", "Unix time of the latest scrape.");
+        page.single(family, self.highest_time.load(Ordering::Relaxed) / 1000);
+        for &(family, read) in FAMILIES {
+            let name = page.family(family);
             for (remote, queue) in &queues {
                 let url = queue.receiver.lock().url().to_owned();
                 let stats = queue.stats.lock().clone();
@@ -203,25 +204,55 @@ impl RemoteWrite {
     }
 }
 
-/// The name, the type and the help text of a metric, and the function that reads its value.
-type Family = (&'static str, Kind, &'static str, fn(&QueueStats, &Backlog) -> u64);
+/// A metric of a queue, and the function that reads its value.
+type QueueFamily = (Family, fn(&QueueStats, &Backlog) -> u64);
 
-#[rustfmt::skip]
-const FAMILIES: &[Family] = &[
-    ("prometheus_remote_storage_samples_total", Kind::Counter,
-        "Samples that the receiver took.", |stats, _| stats.sent),
-    ("prometheus_remote_storage_bytes_total", Kind::Counter,
-        "Compressed size of the requests that the receiver took.", |stats, _| stats.sent_bytes),
-    ("prometheus_remote_storage_samples_failed_total", Kind::Counter,
-        "Samples in requests that the receiver refused for good.", |stats, _| stats.refused),
-    ("prometheus_remote_storage_samples_retried_total", Kind::Counter,
-        "Samples in requests that have to be repeated.", |stats, _| stats.retried),
-    ("prometheus_remote_storage_samples_dropped_total", Kind::Counter,
-        "Samples for which the backlog had no room.", |_, backlog| backlog.dropped),
-    ("prometheus_remote_storage_samples_pending", Kind::Gauge,
-        "Samples in the backlog.", |_, backlog| backlog.pending_samples()),
-    ("prometheus_remote_storage_queue_highest_sent_timestamp_seconds", Kind::Gauge,
-        "Time of the latest sample that the receiver took.", |stats, _| stats.highest_time as u64 / 1000),
-    ("telemetry_remote_write_disk_bytes", Kind::Gauge,
-        "Size of the backlog's files.", |_, backlog| backlog.disk_bytes()),
+const FAMILIES: &[QueueFamily] = &[
+    (
+        Family::counter("prometheus_remote_storage_samples_total", "Samples that the remote write receiver accepted."),
+        |stats, _| stats.sent,
+    ),
+    (
+        Family::counter(
+            "prometheus_remote_storage_bytes_total",
+            "Compressed size of the remote write requests that the receiver accepted.",
+        ),
+        |stats, _| stats.sent_bytes,
+    ),
+    (
+        Family::counter(
+            "prometheus_remote_storage_samples_failed_total",
+            "Samples that the remote write receiver rejected permanently.",
+        ),
+        |stats, _| stats.refused,
+    ),
+    (
+        Family::counter(
+            "prometheus_remote_storage_samples_retried_total",
+            "Samples in remote write requests that had to be retried.",
+        ),
+        |stats, _| stats.retried,
+    ),
+    (
+        Family::counter(
+            "prometheus_remote_storage_samples_dropped_total",
+            "Samples dropped because the remote write backlog was full.",
+        ),
+        |_, backlog| backlog.dropped,
+    ),
+    (
+        Family::gauge("prometheus_remote_storage_samples_pending", "Samples waiting in the remote write backlog."),
+        |_, backlog| backlog.pending_samples(),
+    ),
+    (
+        Family::gauge(
+            "prometheus_remote_storage_queue_highest_sent_timestamp_seconds",
+            "Unix time of the latest sample that the remote write receiver accepted.",
+        ),
+        |stats, _| stats.highest_time as u64 / 1000,
+    ),
+    (
+        Family::gauge("telemetry_remote_write_disk_bytes", "Size of the files of the remote write backlog."),
+        |_, backlog| backlog.disk_bytes(),
+    ),
 ];

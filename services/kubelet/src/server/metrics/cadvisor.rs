@@ -7,8 +7,7 @@ use axum::extract::State;
 use axum::http::HeaderMap;
 use daemon::http::{HttpResponse, metrics_response};
 
-use super::Kind::{Counter, Gauge};
-use super::{Kind, Page, instant, seconds};
+use super::{Family, Page, instant, seconds};
 use crate::cgroups::usage::{CgroupStats, PRESSURES};
 use crate::server::ErrorResponse;
 use crate::server::stats::{self, ContainerStats, NodeMemory, NodeStats, PodStats, Usage};
@@ -18,8 +17,8 @@ pub async fn serve(State(shared): State<Arc<Shared>>, headers: HeaderMap) -> Res
     let mut pods = stats::with_layers(&shared).await?;
     pods.insert(0, root(stats::node().await, jiff::Timestamp::now()));
     let mut page = Page::default();
-    page.single("machine_cpu_cores", Gauge, "Number of logical CPU cores.", shared.machine.cpus);
-    page.single("machine_memory_bytes", Gauge, "Amount of memory installed on the machine.", shared.machine.memory);
+    page.single(Family::gauge("machine_cpu_cores", "Logical CPUs of the machine."), shared.machine.cpus);
+    page.single(Family::gauge("machine_memory_bytes", "Memory installed in the machine."), shared.machine.memory);
     containers(&mut page, &pods);
     networks(&mut page, &pods);
     Ok(metrics_response(&headers, page.into_text()))
@@ -47,8 +46,8 @@ fn root(host: NodeStats, now: jiff::Timestamp) -> PodStats {
     PodStats { usage, group, interfaces: host.interfaces, ..PodStats::default() }
 }
 
-/// A per-cgroup metric: name, type, help text and accessor.
-type Family = (&'static str, Kind, &'static str, fn(&ContainerStats) -> Option<f64>);
+/// A per-cgroup metric and its accessor.
+type CgroupFamily = (Family, fn(&ContainerStats) -> Option<f64>);
 
 fn number(value: Option<u64>) -> Option<f64> {
     value.map(|v| v as f64)
@@ -64,58 +63,105 @@ fn throttled(container: &ContainerStats) -> Option<[u64; 3]> {
     container.group.throttled.filter(|_| container.group.quota.is_some())
 }
 
-const FAMILIES: &[Family] = &[
-    ("container_cpu_usage_seconds_total", Counter, "Cumulative cpu time consumed in seconds.", |c| {
+const FAMILIES: &[CgroupFamily] = &[
+    (Family::counter("container_cpu_usage_seconds_total", "CPU time that the container has used."), |c| {
         c.usage.cpu.map(seconds)
     }),
-    ("container_cpu_cfs_periods_total", Counter, "Number of elapsed enforcement period intervals.", |c| {
-        number(throttled(c).map(|t| t[0]))
-    }),
-    ("container_cpu_cfs_throttled_periods_total", Counter, "Number of throttled period intervals.", |c| {
-        number(throttled(c).map(|t| t[1]))
-    }),
     (
-        "container_cpu_cfs_throttled_seconds_total",
-        Counter,
-        "Total time duration the container has been throttled.",
+        Family::counter("container_cpu_cfs_periods_total", "Elapsed enforcement periods of the container's CPU limit."),
+        |c| number(throttled(c).map(|t| t[0])),
+    ),
+    (
+        Family::counter(
+            "container_cpu_cfs_throttled_periods_total",
+            "Periods in which the container was throttled by its CPU limit.",
+        ),
+        |c| number(throttled(c).map(|t| t[1])),
+    ),
+    (
+        Family::counter(
+            "container_cpu_cfs_throttled_seconds_total",
+            "Time for which the container was throttled by its CPU limit.",
+        ),
         |c| throttled(c).map(|t| seconds(t[2])),
     ),
-    ("container_spec_cpu_period", Gauge, "CPU period of the container.", |c| c.group.period.map(|n| limit(Some(n)))),
-    ("container_spec_cpu_quota", Gauge, "CPU quota of the container.", |c| c.group.quota.map(|n| limit(Some(n)))),
-    ("container_spec_cpu_shares", Gauge, "CPU share of the container.", |c| c.group.shares.map(|n| limit(Some(n)))),
-    ("container_spec_memory_limit_bytes", Gauge, "Memory limit for the container.", |c| {
+    (Family::gauge("container_spec_cpu_period", "CPU period of the container, in microseconds."), |c| {
+        c.group.period.map(|n| limit(Some(n)))
+    }),
+    (Family::gauge("container_spec_cpu_quota", "CPU quota of the container, in microseconds per period."), |c| {
+        c.group.quota.map(|n| limit(Some(n)))
+    }),
+    (Family::gauge("container_spec_cpu_shares", "CPU shares of the container."), |c| {
+        c.group.shares.map(|n| limit(Some(n)))
+    }),
+    (Family::gauge("container_spec_memory_limit_bytes", "Memory limit of the container, or 0 without one."), |c| {
         c.group.shares.map(|_| limit(c.group.memory))
     }),
-    ("container_memory_usage_bytes", Gauge, "Current memory usage in bytes, including all memory.", |c| {
+    (Family::gauge("container_memory_usage_bytes", "Memory that the container uses, including the page cache."), |c| {
         number(c.usage.memory)
     }),
-    ("container_memory_working_set_bytes", Gauge, "Current working set in bytes.", |c| number(c.usage.working_set)),
-    ("container_memory_rss", Gauge, "Size of RSS in bytes.", |c| number(c.usage.rss)),
-    ("container_memory_cache", Gauge, "Bytes in the page cache.", |c| number(c.group.cache)),
-    ("container_memory_swap", Gauge, "Container swap usage in bytes.", |c| number(c.usage.swap)),
-    ("container_oom_events_total", Counter, "Count of out of memory events observed for the container", |c| {
+    (Family::gauge("container_memory_working_set_bytes", "Working set memory of the container."), |c| {
+        number(c.usage.working_set)
+    }),
+    (Family::gauge("container_memory_rss", "Resident set size (RSS) of the container, in bytes."), |c| {
+        number(c.usage.rss)
+    }),
+    (Family::gauge("container_memory_cache", "Page cache of the container, in bytes."), |c| number(c.group.cache)),
+    (Family::gauge("container_memory_swap", "Swap that the container uses, in bytes."), |c| number(c.usage.swap)),
+    (Family::counter("container_oom_events_total", "Out-of-memory (OOM) kills in the container."), |c| {
         number(c.group.oom_kills)
     }),
-    (
-        "container_fs_usage_bytes",
-        Gauge,
-        "Number of bytes that are consumed by the container on this filesystem.",
-        |c| number(c.layer.map(|(bytes, _)| bytes)),
-    ),
-    ("container_start_time_seconds", Gauge, "Start time of the container since unix epoch in seconds.", |c| {
+    (Family::gauge("container_fs_usage_bytes", "Disk space that the container's writable layer uses."), |c| {
+        number(c.layer.map(|(bytes, _)| bytes))
+    }),
+    (Family::gauge("container_start_time_seconds", "Unix time at which the container started."), |c| {
         instant(&c.started_at)
     }),
-    ("container_last_seen", Gauge, "Last time a container was seen by the exporter.", |c| {
+    (Family::gauge("container_last_seen", "Unix time at which the container's usage was last measured."), |c| {
         u64::try_from(c.usage.time).ok().filter(|t| *t > 0).map(seconds)
     }),
 ];
 
 /// Per-device counters, in the order of the cgroup statistics' `disks` arrays.
-const DISKS: [(&str, &str); 4] = [
-    ("container_fs_reads_bytes_total", "Cumulative count of bytes read"),
-    ("container_fs_writes_bytes_total", "Cumulative count of bytes written"),
-    ("container_fs_reads_total", "Cumulative count of reads completed"),
-    ("container_fs_writes_total", "Cumulative count of writes completed"),
+const DISKS: [Family; 4] = [
+    Family::counter("container_fs_reads_bytes_total", "Bytes that the container has read, by device."),
+    Family::counter("container_fs_writes_bytes_total", "Bytes that the container has written, by device."),
+    Family::counter("container_fs_reads_total", "Reads that the container has completed, by device."),
+    Family::counter("container_fs_writes_total", "Writes that the container has completed, by device."),
+];
+
+/// For each of [`PRESSURES`], the time in which some tasks waited, and the time in which all did.
+const PRESSURE_FAMILIES: [[Family; 2]; PRESSURES.len()] = [
+    [
+        Family::counter(
+            "container_pressure_cpu_waiting_seconds_total",
+            "Time in which some of the container's tasks waited for a CPU.",
+        ),
+        Family::counter(
+            "container_pressure_cpu_stalled_seconds_total",
+            "Time in which all of the container's tasks waited for a CPU.",
+        ),
+    ],
+    [
+        Family::counter(
+            "container_pressure_memory_waiting_seconds_total",
+            "Time in which some of the container's tasks waited for memory.",
+        ),
+        Family::counter(
+            "container_pressure_memory_stalled_seconds_total",
+            "Time in which all of the container's tasks waited for memory.",
+        ),
+    ],
+    [
+        Family::counter(
+            "container_pressure_io_waiting_seconds_total",
+            "Time in which some of the container's tasks waited for I/O.",
+        ),
+        Family::counter(
+            "container_pressure_io_stalled_seconds_total",
+            "Time in which all of the container's tasks waited for I/O.",
+        ),
+    ],
 ];
 
 /// Resolves `8:0` to `/dev/sda`.
@@ -151,16 +197,16 @@ fn containers(page: &mut Page, pods: &[PodStats]) {
             }
         }
     };
-    for (name, kind, help, read) in FAMILIES {
-        page.family(name, *kind, help);
+    for &(family, read) in FAMILIES {
+        let name = page.family(family);
         each(&mut |labels, container| {
             if let Some(value) = read(container) {
                 page.sample(name, labels, value);
             }
         });
     }
-    let name = "container_memory_failures_total";
-    page.family(name, Counter, "Cumulative count of memory allocation failures.");
+    let name =
+        page.family(Family::counter("container_memory_failures_total", "Page faults of the container, by type."));
     each(&mut |labels, container| {
         let Some((all, major)) = container.usage.faults else { return };
         for (kind, count) in [("pgfault", all), ("pgmajfault", major)] {
@@ -168,22 +214,21 @@ fn containers(page: &mut Page, pods: &[PodStats]) {
             page.sample(name, &scoped, count);
         }
     });
-    for (at, resource) in PRESSURES.iter().enumerate() {
-        for (state, is_full, who) in [("waiting", false, "some"), ("stalled", true, "all")] {
-            let name = format!("container_pressure_{resource}_{state}_seconds_total");
-            page.family(&name, Counter, &format!("Total time in which {who} tasks waited for {resource}."));
+    for (at, [waiting, stalled]) in PRESSURE_FAMILIES.into_iter().enumerate() {
+        for (family, is_full) in [(waiting, false), (stalled, true)] {
+            let name = page.family(family);
             each(&mut |labels, container| {
                 let Some(psi) = container.group.pressure[at] else { return };
                 page.sample(
-                    &name,
+                    name,
                     labels,
                     seconds(if is_full { psi.full } else { psi.some }.total.saturating_mul(1000)),
                 );
             });
         }
     }
-    for (at, (name, help)) in DISKS.iter().enumerate() {
-        page.family(name, Counter, help);
+    for (at, family) in DISKS.into_iter().enumerate() {
+        let name = page.family(family);
         each(&mut |labels, container| {
             for (numbers, counts) in &container.group.disks {
                 page.sample(name, &[labels, &[("device", device(numbers).as_str())]].concat(), counts[at]);
@@ -192,21 +237,47 @@ fn containers(page: &mut Page, pods: &[PodStats]) {
     }
 }
 
+/// A per-interface counter and its accessor.
+type NetworkFamily = (Family, fn(&stats::Interface) -> Option<u64>);
+
+const NETWORK_FAMILIES: [NetworkFamily; 8] = [
+    (Family::counter("container_network_receive_bytes_total", "Bytes received, by pod and interface."), |i| {
+        Some(i.received.0)
+    }),
+    (Family::counter("container_network_receive_errors_total", "Receive errors, by pod and interface."), |i| {
+        Some(i.received.1)
+    }),
+    (Family::counter("container_network_receive_packets_total", "Packets received, by pod and interface."), |i| {
+        Some(i.packets?[0])
+    }),
+    (
+        Family::counter(
+            "container_network_receive_packets_dropped_total",
+            "Incoming packets dropped, by pod and interface.",
+        ),
+        |i| Some(i.packets?[1]),
+    ),
+    (Family::counter("container_network_transmit_bytes_total", "Bytes sent, by pod and interface."), |i| {
+        Some(i.sent.0)
+    }),
+    (Family::counter("container_network_transmit_errors_total", "Transmit errors, by pod and interface."), |i| {
+        Some(i.sent.1)
+    }),
+    (Family::counter("container_network_transmit_packets_total", "Packets sent, by pod and interface."), |i| {
+        Some(i.packets?[2])
+    }),
+    (
+        Family::counter(
+            "container_network_transmit_packets_dropped_total",
+            "Outgoing packets dropped, by pod and interface.",
+        ),
+        |i| Some(i.packets?[3]),
+    ),
+];
+
 fn networks(page: &mut Page, pods: &[PodStats]) {
-    type Read = fn(&stats::Interface) -> Option<u64>;
-    let families: [(&str, &str, Read); 8] = [
-        ("receive_bytes", "Bytes received.", |i| Some(i.received.0)),
-        ("receive_errors", "Errors in receiving.", |i| Some(i.received.1)),
-        ("receive_packets", "Packets received.", |i| Some(i.packets?[0])),
-        ("receive_packets_dropped", "Packets dropped in receiving.", |i| Some(i.packets?[1])),
-        ("transmit_bytes", "Bytes sent.", |i| Some(i.sent.0)),
-        ("transmit_errors", "Errors in sending.", |i| Some(i.sent.1)),
-        ("transmit_packets", "Packets sent.", |i| Some(i.packets?[2])),
-        ("transmit_packets_dropped", "Packets dropped in sending.", |i| Some(i.packets?[3])),
-    ];
-    for (name, help, read) in families {
-        let name = format!("container_network_{name}_total");
-        page.family(&name, Counter, help);
+    for (family, read) in NETWORK_FAMILIES {
+        let name = page.family(family);
         for (pod, interface) in pods.iter().flat_map(|pod| pod.interfaces.iter().map(move |one| (pod, one))) {
             let labels = [
                 ("id", pod.group.path.as_str()),
@@ -216,7 +287,7 @@ fn networks(page: &mut Page, pods: &[PodStats]) {
                 ("pod", &pod.name),
             ];
             if let Some(value) = read(interface) {
-                page.sample(&name, &labels, value);
+                page.sample(name, &labels, value);
             }
         }
     }

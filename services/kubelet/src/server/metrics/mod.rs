@@ -10,7 +10,7 @@ use std::sync::Arc;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use daemon::http::{HttpResponse, metrics_response};
-pub use daemon::metrics::{Kind, Page};
+pub use daemon::metrics::{Family, Page};
 
 use crate::shared::Shared;
 

@@ -6,17 +6,15 @@ use axum::extract::State;
 use axum::http::HeaderMap;
 use daemon::http::{HttpResponse, metrics_response};
 
-use super::{Kind, Page};
+use super::{Family, Page};
 use crate::shared::Shared;
 
 pub async fn serve(State(shared): State<Arc<Shared>>, headers: HeaderMap) -> HttpResponse {
     let mut page = Page::default();
-    let name = "prober_probe_total";
-    page.family(
-        name,
-        Kind::Counter,
-        "Cumulative number of a liveness, readiness or startup probe for a container by result.",
-    );
+    let name = page.family(Family::counter(
+        "prober_probe_total",
+        "Liveness, readiness and startup probes, by container and result.",
+    ));
     // Drop the counters of deleted pods.
     let counts = shared.probe_metrics.of(|namespace, pod| shared.pods.get(namespace, pod).is_some());
     for (probed, count) in counts {

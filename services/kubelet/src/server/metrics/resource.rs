@@ -6,8 +6,7 @@ use axum::extract::State;
 use axum::http::HeaderMap;
 use daemon::http::{HttpResponse, metrics_response};
 
-use super::Kind::{Counter, Gauge};
-use super::{Page, instant, seconds};
+use super::{Family, Page, instant, seconds};
 use crate::server::stats::{self, ContainerStats, NodeMemory, NodeStats, PodStats, Usage};
 use crate::shared::Shared;
 
@@ -17,8 +16,8 @@ pub async fn serve(State(shared): State<Arc<Shared>>, headers: HeaderMap) -> Htt
     let host = stats::node().await;
     node(&mut page, &host, jiff::Timestamp::now().as_millisecond());
     let pod_stats = stats::without_files(&shared).await;
-    let help = "1 if there was an error while getting container metrics, 0 otherwise";
-    page.single("resource_scrape_error", Gauge, help, i32::from(pod_stats.is_err()));
+    let family = Family::gauge("resource_scrape_error", "1 if the containers' usage could not be read, otherwise 0.");
+    page.single(family, i32::from(pod_stats.is_err()));
     pods(&mut page, &pod_stats.unwrap_or_default());
     metrics_response(&headers, page.into_text())
 }
@@ -30,54 +29,61 @@ fn stamped(value: impl std::fmt::Display, millis: i64) -> String {
 
 fn node(page: &mut Page, host: &NodeStats, now: i64) {
     let NodeMemory { total: all, available, .. } = host.memory;
-    let help = "Cumulative cpu time consumed by the node in core-seconds";
-    page.single("node_cpu_usage_seconds_total", Counter, help, stamped(seconds(host.cpu), now));
-    let help = "Current working set of the node in bytes";
-    page.single("node_memory_working_set_bytes", Gauge, help, stamped(all - available.min(all), now));
-    let help = "Current swap usage of the node in bytes. Reported only on non-windows systems";
-    page.single("node_swap_usage_bytes", Gauge, help, stamped(host.swap.0 - host.swap.1.min(host.swap.0), now));
+    let family = Family::counter("node_cpu_usage_seconds_total", "CPU time that the node has used.");
+    page.single(family, stamped(seconds(host.cpu), now));
+    let family = Family::gauge("node_memory_working_set_bytes", "Working set memory of the node.");
+    page.single(family, stamped(all - available.min(all), now));
+    let family = Family::gauge("node_swap_usage_bytes", "Swap that the node uses.");
+    page.single(family, stamped(host.swap.0 - host.swap.1.min(host.swap.0), now));
 }
 
+/// The metric of containers, the same metric of pods, and their accessor.
+type UsageFamilies = (Family, Family, fn(&Usage) -> Option<String>);
+
+const USAGE: [UsageFamilies; 3] = [
+    (
+        Family::counter("container_cpu_usage_seconds_total", "CPU time that the container has used."),
+        Family::counter("pod_cpu_usage_seconds_total", "CPU time that the pod has used."),
+        |u| u.cpu.map(|n| seconds(n).to_string()),
+    ),
+    (
+        Family::gauge("container_memory_working_set_bytes", "Working set memory of the container."),
+        Family::gauge("pod_memory_working_set_bytes", "Working set memory of the pod."),
+        |u| u.working_set.map(|n| n.to_string()),
+    ),
+    (
+        Family::gauge("container_swap_usage_bytes", "Swap that the container uses."),
+        Family::gauge("pod_swap_usage_bytes", "Swap that the pod uses."),
+        |u| u.swap.map(|n| n.to_string()),
+    ),
+];
+
 fn pods(page: &mut Page, pods: &[PodStats]) {
-    type Read = fn(&Usage) -> Option<String>;
-    let families: [(&str, super::Kind, &str, Read); 3] = [
-        ("cpu_usage_seconds_total", Counter, "Cumulative cpu time consumed by the {} in core-seconds", |u| {
-            u.cpu.map(|n| seconds(n).to_string())
-        }),
-        ("memory_working_set_bytes", Gauge, "Current working set of the {} in bytes", |u| {
-            u.working_set.map(|n| n.to_string())
-        }),
-        ("swap_usage_bytes", Gauge, "Current amount of the {} swap usage in bytes", |u| u.swap.map(|n| n.to_string())),
-    ];
-    for (suffix, kind, help, read) in families {
-        let name = format!("container_{suffix}");
-        page.family(&name, kind, &help.replace("{}", "container"));
+    for (of_containers, of_pods, read) in USAGE {
+        let name = page.family(of_containers);
         for (pod, c) in pods.iter().flat_map(|p| p.containers.iter().map(move |c| (p, c))) {
             if let Some(value) = read(&c.usage) {
                 let labels = [("container", c.name.as_str()), ("namespace", &pod.namespace), ("pod", &pod.name)];
-                page.sample(&name, &labels, stamped(value, c.usage.time / 1_000_000));
+                page.sample(name, &labels, stamped(value, c.usage.time / 1_000_000));
             }
         }
-        let name = format!("pod_{suffix}");
-        page.family(&name, kind, &help.replace("{}", "pod"));
+        let name = page.family(of_pods);
         for pod in pods {
             if let Some(value) = read(&pod.usage) {
                 let labels = [("namespace", pod.namespace.as_str()), ("pod", &pod.name)];
-                page.sample(&name, &labels, stamped(value, pod.usage.time / 1_000_000));
+                page.sample(name, &labels, stamped(value, pod.usage.time / 1_000_000));
             }
         }
     }
-    containers(page, pods, "container_start_time_seconds", "Unix time at which the container started.", |c| {
-        Some(instant(&c.started_at)?.to_string())
-    });
-    containers(page, pods, "container_swap_limit_bytes", "Bytes of swap that the container may use.", |c| {
-        Some(stamped(c.group.swap_limit?, c.usage.time / 1_000_000))
-    });
+    let family = Family::gauge("container_start_time_seconds", "Unix time at which the container started.");
+    containers(page, pods, family, |c| Some(instant(&c.started_at)?.to_string()));
+    let family = Family::gauge("container_swap_limit_bytes", "Swap that the container may use.");
+    containers(page, pods, family, |c| Some(stamped(c.group.swap_limit?, c.usage.time / 1_000_000)));
 }
 
 /// Writes a gauge that only containers have.
-fn containers(page: &mut Page, pods: &[PodStats], name: &str, help: &str, read: fn(&ContainerStats) -> Option<String>) {
-    page.family(name, Gauge, help);
+fn containers(page: &mut Page, pods: &[PodStats], family: Family, read: fn(&ContainerStats) -> Option<String>) {
+    let name = page.family(family);
     for (pod, c) in pods.iter().flat_map(|p| p.containers.iter().map(move |c| (p, c))) {
         if let Some(value) = read(c) {
             let labels = [("container", c.name.as_str()), ("namespace", &pod.namespace), ("pod", &pod.name)];

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use daemon::metrics::Page;
+use daemon::metrics::{Family, Page};
 use daemon::task;
 use linux::smart::{self, Health};
 use tokio::sync::watch;
 
-use super::family;
+use super::labelled;
 use crate::machine::{Machine, MirrorDisk};
 
 /// The disks are asked rarely, since some treat the query as activity and postpone their standby.
@@ -51,13 +51,17 @@ pub(super) fn write_mirror(page: &mut Page, machine: &Machine) {
     // The map keeps one sample if several mirrors have a disk whose serial number is unknown.
     let samples: BTreeMap<&str, u8> =
         disks.map(|(serial, state)| (serial.as_str(), u8::from(*state == MirrorDisk::InSync))).collect();
-    family(page, ("corten_mirror_disk_in_sync", "serial"), "Whether a disk of a mirror is in sync.", samples);
+    let family =
+        Family::gauge("corten_mirror_disk_in_sync", "1 if a disk of a RAID 1 mirror is in sync, by serial number.");
+    labelled(page, family, "serial", samples);
 }
 
 fn write(page: &mut Page, disks: &BTreeMap<String, Health>) {
     let all = || disks.iter().map(|(device, health)| (device.as_str(), health));
     let failing = all().map(|(device, health)| (device, u8::from(health.is_failing)));
-    family(page, ("corten_disk_failing", "device"), "Whether the disk's SMART status reports a failure.", failing);
+    let family = Family::gauge("corten_disk_failing", "1 if the disk's SMART status reports a failure, otherwise 0.");
+    labelled(page, family, "device", failing);
     let used = all().filter_map(|(device, health)| Some((device, f64::from(health.percentage_used?) / 100.0)));
-    family(page, ("corten_disk_wear_ratio", "device"), "The part of the disk's rated endurance that is used.", used);
+    let family = Family::gauge("corten_disk_wear_ratio", "Fraction of the disk's rated endurance that is used up.");
+    labelled(page, family, "device", used);
 }

@@ -3,15 +3,14 @@
 use std::time::Duration;
 
 use apimachinery::cron::{self, Schedule};
-use daemon::metrics::Kind::Gauge;
-use daemon::metrics::Page;
+use daemon::metrics::{Family, Page};
 use jiff::{SignedDuration, Timestamp};
 use machine_api::v1::{TimeResponse, TimeState};
 use machine_config::Role;
 use store_api::etcdserverpb::StatusRequest;
 use store_api::etcdserverpb::maintenance_client::MaintenanceClient;
 
-use super::family;
+use super::labelled;
 use crate::config::Running;
 use crate::identity::certificates::{self, Certificate};
 use crate::machine::Machine;
@@ -22,14 +21,18 @@ use crate::subsystems::membership::{self, peers};
 const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) async fn write(page: &mut Page, machine: &Machine, running: &Running) {
-    // `family` takes the name of a metric together with the name of its only label, and then pairs of a label value and
-    // a sample value.
     let leaves = running.leaves();
     let authorities = certificates::authorities(&running.config);
-    let name_and_label = ("corten_certificate_expiration_timestamp_seconds", "file");
-    family(page, name_and_label, "Unix time at which the certificate ends.", leaves.iter().map(Certificate::expiry));
-    let name_and_label = ("corten_authority_expiration_timestamp_seconds", "field");
-    family(page, name_and_label, "Unix time at which the CA ends.", authorities.iter().map(Certificate::expiry));
+    let family = Family::gauge(
+        "corten_certificate_expiration_timestamp_seconds",
+        "Unix time at which the certificate expires, by file.",
+    );
+    labelled(page, family, "file", leaves.iter().map(Certificate::expiry));
+    let family = Family::gauge(
+        "corten_authority_expiration_timestamp_seconds",
+        "Unix time at which the CA certificate expires, by configuration field.",
+    );
+    labelled(page, family, "field", authorities.iter().map(Certificate::expiry));
     // A machine that shares its host's kernel does not control the clock.
     if machine.owns_kernel {
         clock(page, &machine.time.borrow());
@@ -46,31 +49,46 @@ pub(super) async fn write(page: &mut Page, machine: &Machine, running: &Running)
 fn clock(page: &mut Page, time: &TimeResponse) {
     let is_synchronized = time.state() == TimeState::Synchronized;
     if is_synchronized || time.state() == TimeState::Unsynchronized {
-        let help = "Whether the clock follows an NTP server.";
-        page.single("corten_time_synchronized", Gauge, help, u8::from(is_synchronized));
+        let family = Family::gauge(
+            "corten_time_synchronized",
+            "1 if the clock is synchronized with an NTP server, otherwise 0.",
+        );
+        page.single(family, u8::from(is_synchronized));
     }
     if is_synchronized {
-        let help = "How far the clock was behind its server at the last poll.";
-        page.single("corten_time_offset_seconds", Gauge, help, time.offset_nanos as f64 / 1e9);
+        let family = Family::gauge(
+            "corten_time_offset_seconds",
+            "How far the clock was behind its NTP server at the last poll.",
+        );
+        page.single(family, time.offset_nanos as f64 / 1e9);
     }
 }
 
 fn backups(page: &mut Page, machine: &Machine, running: &Running) {
     let snapshots = machine.reports.snapshots.borrow();
     let failing = snapshots.iter().map(|(place, backup)| (place.as_str(), u8::from(backup.failure.is_some())));
-    let help = "Whether a snapshot of the store is overdue, or old ones cannot be deleted.";
-    family(page, ("corten_snapshot_failing", "destination"), help, failing);
+    let family = Family::gauge(
+        "corten_snapshot_failing",
+        "1 if a snapshot of the store is overdue or old ones cannot be deleted, by destination.",
+    );
+    labelled(page, family, "destination", failing);
     let newest = snapshots.iter().filter_map(|(place, backup)| Some((place.as_str(), backup.newest?.as_second())));
-    let help = "Unix time of the newest snapshot of the store.";
-    family(page, ("corten_snapshot_newest_timestamp_seconds", "destination"), help, newest);
+    let family = Family::gauge(
+        "corten_snapshot_newest_timestamp_seconds",
+        "Unix time of the newest snapshot of the store, by destination.",
+    );
+    labelled(page, family, "destination", newest);
 
     let schedule =
         running.config.cluster.storage.backups.as_ref().and_then(|backups| cron::parse(&backups.schedule).ok());
     if let Some(due) = schedule.and_then(|schedule| due(&schedule, Timestamp::now())) {
         // A drill makes no backups, so none is ever overdue. Without the metric, an alert would ask for a schedule.
         let due = if running.config.cluster.drill.is_some() { Timestamp::UNIX_EPOCH } else { due };
-        let help = "Unix time of the latest scheduled backup of volumes that should have finished by now.";
-        page.single("corten_volume_backups_due_timestamp_seconds", Gauge, help, due.as_second());
+        let family = Family::gauge(
+            "corten_volume_backups_due_timestamp_seconds",
+            "Unix time of the latest scheduled volume backup that should have finished by now.",
+        );
+        page.single(family, due.as_second());
     }
 }
 
@@ -83,20 +101,31 @@ fn due(schedule: &Schedule, now: Timestamp) -> Option<Timestamp> {
 /// Writes the metrics of the store's members. If there is no quorum, the members' health is left out, because every
 /// member would look unhealthy. A member that has never started has no name, and is always left out.
 fn members(page: &mut Page, cluster: &Cluster) {
-    let help = "Whether this machine reaches a member of the store that has a leader.";
-    page.single("corten_store_has_quorum", Gauge, help, u8::from(cluster.has_quorum));
+    let family = Family::gauge(
+        "corten_store_has_quorum",
+        "1 if this machine reaches a member of the store that has a leader, otherwise 0.",
+    );
+    page.single(family, u8::from(cluster.has_quorum));
     let known = cluster.members.iter().filter(|member| cluster.has_quorum && !member.name.is_empty());
     let healthy = known.map(|member| (member.name.as_str(), u8::from(member.healthy)));
-    family(page, ("corten_store_member_healthy", "member"), "Whether the member answers and has a leader.", healthy);
+    let family =
+        Family::gauge("corten_store_member_healthy", "1 if the store member responds and has a leader, otherwise 0.");
+    labelled(page, family, "member", healthy);
 }
 
 async fn store(page: &mut Page, machine: &Machine, running: &Running) {
     let Ok(channel) = peers::connect(&machine.paths, &running.node.ip.to_string(), peers::PORT).await else { return };
     let Ok(response) = MaintenanceClient::new(channel).status(StatusRequest {}).await else { return };
     let status = response.into_inner();
-    page.single("corten_store_size_bytes", Gauge, "Size of this member's data.", status.db_size);
-    page.single("corten_store_quota_bytes", Gauge, "Size at which it refuses writes.", status.db_size_quota);
-    page.single("corten_store_alarms", Gauge, "Alarms of the store, a full disk among them.", status.errors.len());
+    page.single(Family::gauge("corten_store_size_bytes", "Size of this store member's data."), status.db_size);
+    page.single(
+        Family::gauge("corten_store_quota_bytes", "Size at which this store member rejects writes."),
+        status.db_size_quota,
+    );
+    page.single(
+        Family::gauge("corten_store_alarms", "Active alarms of the store, such as a full disk."),
+        status.errors.len(),
+    );
 }
 
 #[cfg(test)]

@@ -10,11 +10,11 @@ use bmc::Error;
 use bmc::in_band::sel::{self, Record};
 use bmc::in_band::sensors::{self, Reading, Sensor, Unit};
 use bmc::in_band::{DEVICE, Device, Event, Severity, Transport, sensor_type, sensor_type_name};
-use daemon::metrics::{Kind, Page};
+use daemon::metrics::{Family, Page};
 use daemon::task;
 use tokio::sync::watch;
 
-use super::family;
+use super::labelled;
 use crate::machine::{Machine, events};
 
 const INTERVAL: Duration = Duration::from_secs(60);
@@ -130,8 +130,8 @@ impl Cache {
         let removed = records.len().saturating_sub(usize::from(info.entries));
         records.drain(..removed);
         let page = &mut round.page;
-        page.single("ipmi_sel_logs_count", Kind::Gauge, "Records in the event log.", info.entries);
-        page.single("ipmi_sel_free_space_bytes", Kind::Gauge, "Free space in the event log.", info.free_bytes);
+        page.single(Family::gauge("ipmi_sel_logs_count", "Records in the BMC's event log."), info.entries);
+        page.single(Family::gauge("ipmi_sel_free_space_bytes", "Free space in the BMC's event log."), info.free_bytes);
         write_events(page, &self.sensors, records, now);
         Ok(())
     }
@@ -139,64 +139,104 @@ impl Cache {
 
 fn write_up(page: &mut Page, has_sensors: bool, has_log: bool) {
     let collectors = [("ipmi", u8::from(has_sensors)), ("sel", u8::from(has_log))];
-    family(page, ("ipmi_up", "collector"), "1 if the BMC's sensors (ipmi) or event log (sel) were read.", collectors);
+    let family =
+        Family::gauge("ipmi_up", "1 if the BMC's sensors (ipmi) or event log (sel) could be read, by collector.");
+    labelled(page, family, "collector", collectors);
 }
 
 /// The samples of one metric. Each has its labels and its value.
 type Samples = Vec<(Vec<(&'static str, String)>, f64)>;
 
-fn write_gauges(page: &mut Page, name: &str, help: &str, samples: &Samples) {
+fn write_gauges(page: &mut Page, family: Family, samples: &Samples) {
     if !samples.is_empty() {
-        page.family(name, Kind::Gauge, help);
+        page.family(family);
     }
     for (labels, value) in samples {
         let labels: Vec<(&str, &str)> = labels.iter().map(|(label, text)| (*label, text.as_str())).collect();
-        page.sample(name, &labels, value);
+        page.sample(family.name, &labels, value);
     }
 }
 
+/// Returns the metric of a sensor's reading, the metric of its state, and the divisor for the reading.
+fn families_of(sensor: &Sensor) -> (Family, Family, f64) {
+    let fan_state =
+        Family::gauge("ipmi_fan_speed_state", "State of a fan sensor: 0 is nominal, 1 warning, 2 critical.");
+    match sensor.unit {
+        Unit::Celsius => (
+            Family::gauge("ipmi_temperature_celsius", "Reading of a BMC temperature sensor."),
+            Family::gauge(
+                "ipmi_temperature_state",
+                "State of a temperature sensor: 0 is nominal, 1 warning, 2 critical.",
+            ),
+            1.0,
+        ),
+        Unit::Volts => (
+            Family::gauge("ipmi_voltage_volts", "Reading of a BMC voltage sensor."),
+            Family::gauge("ipmi_voltage_state", "State of a voltage sensor: 0 is nominal, 1 warning, 2 critical."),
+            1.0,
+        ),
+        Unit::Amperes => (
+            Family::gauge("ipmi_current_amperes", "Reading of a BMC current sensor."),
+            Family::gauge("ipmi_current_state", "State of a current sensor: 0 is nominal, 1 warning, 2 critical."),
+            1.0,
+        ),
+        Unit::Watts => (
+            Family::gauge("ipmi_power_watts", "Reading of a BMC power sensor."),
+            Family::gauge("ipmi_power_state", "State of a power sensor: 0 is nominal, 1 warning, 2 critical."),
+            1.0,
+        ),
+        Unit::Rpm => (Family::gauge("ipmi_fan_speed_rpm", "Fan speed in revolutions per minute."), fan_state, 1.0),
+        Unit::Percent if sensor.sensor_type == sensor_type::FAN => {
+            (Family::gauge("ipmi_fan_speed_ratio", "Fan speed as a fraction of its maximum."), fan_state, 100.0)
+        }
+        Unit::Percent | Unit::Other => (
+            Family::gauge("ipmi_sensor_value", "Reading of any other BMC sensor, by type."),
+            Family::gauge("ipmi_sensor_state", "State of any other sensor: 0 is nominal, 1 warning, 2 critical."),
+            1.0,
+        ),
+    }
+}
+
+/// Families with their samples, sorted by name.
+type Gauges = BTreeMap<&'static str, (Family, Samples)>;
+
+fn samples_of(gauges: &mut Gauges, family: Family) -> &mut Samples {
+    &mut gauges.entry(family.name).or_insert_with(|| (family, Samples::new())).1
+}
+
 fn write_sensors(page: &mut Page, readings: &[(&Sensor, Reading)]) {
-    let mut values = BTreeMap::<&str, Samples>::new();
-    let mut states = BTreeMap::<&str, Samples>::new();
+    let mut values = Gauges::new();
+    let mut states = Gauges::new();
     let mut problems = Samples::new();
     for (sensor, reading) in readings {
-        let (value_name, state_name, divisor) = match sensor.unit {
-            Unit::Celsius => ("ipmi_temperature_celsius", "ipmi_temperature_state", 1.0),
-            Unit::Volts => ("ipmi_voltage_volts", "ipmi_voltage_state", 1.0),
-            Unit::Amperes => ("ipmi_current_amperes", "ipmi_current_state", 1.0),
-            Unit::Watts => ("ipmi_power_watts", "ipmi_power_state", 1.0),
-            Unit::Rpm => ("ipmi_fan_speed_rpm", "ipmi_fan_speed_state", 1.0),
-            Unit::Percent if sensor.sensor_type == sensor_type::FAN => {
-                ("ipmi_fan_speed_ratio", "ipmi_fan_speed_state", 100.0)
-            }
-            Unit::Percent | Unit::Other => ("ipmi_sensor_value", "ipmi_sensor_state", 1.0),
-        };
+        let (value_family, state_family, divisor) = families_of(sensor);
         let id = ("id", sensor.record_id.to_string());
         let kind = ("type", sensor_type_name(sensor.sensor_type).to_owned());
         let mut labels = vec![id.clone(), ("name", sensor.name.clone())];
-        if value_name == "ipmi_sensor_value" {
+        if value_family.name == "ipmi_sensor_value" {
             labels.push(kind.clone());
         }
         if let Some(value) = reading.value {
-            values.entry(value_name).or_default().push((labels.clone(), value / divisor));
+            samples_of(&mut values, value_family).push((labels.clone(), value / divisor));
         }
         let state = match reading.problem {
             None | Some((_, Severity::Nominal)) => 0.0,
             Some((_, Severity::Warning)) => 1.0,
             Some((_, Severity::Critical)) => 2.0,
         };
-        states.entry(state_name).or_default().push((labels, state));
+        samples_of(&mut states, state_family).push((labels, state));
         if let Some((condition, _)) = reading.problem {
             problems.push((vec![id, ("sensor", sensor.full_name()), kind, ("condition", condition.to_owned())], state));
         }
     }
-    for (name, samples) in &values {
-        write_gauges(page, name, "Reading of a sensor of the BMC.", samples);
+    for (family, samples) in values.values().chain(states.values()) {
+        write_gauges(page, *family, samples);
     }
-    for (name, samples) in &states {
-        write_gauges(page, name, "State of a sensor: 0 is nominal, 1 is a warning and 2 is critical.", samples);
-    }
-    write_gauges(page, "corten_bmc_sensor_problem", "State of a sensor that is not nominal, in words.", &problems);
+    let family = Family::gauge(
+        "corten_bmc_sensor_problem",
+        "State of a BMC sensor that is not nominal. A label describes its condition.",
+    );
+    write_gauges(page, family, &problems);
 }
 
 /// Counts the recent faults by sensor and description. `now` is the time by the BMC's clock.
@@ -215,7 +255,11 @@ fn write_events(page: &mut Page, sensors: &[Sensor], records: &[Record], now: u3
         }
     }
     let samples: Samples = counts.into_iter().collect();
-    write_gauges(page, "corten_bmc_recent_events", "Faults in the event log from the last 24 hours.", &samples);
+    let family = Family::gauge(
+        "corten_bmc_recent_events",
+        "Faults in the BMC's event log from the last 24 hours, by sensor, event and severity.",
+    );
+    write_gauges(page, family, &samples);
 }
 
 fn fault(record: &Record) -> Option<Event> {

@@ -6,7 +6,7 @@ use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::time::Duration;
 
-use daemon::metrics::{Kind, Page};
+use daemon::metrics::{Family, Page};
 use tokio::sync::watch;
 
 use crate::host::blocking::SYSTEM;
@@ -36,7 +36,10 @@ pub(super) async fn follow(machine: &Machine, text: &watch::Sender<String>) {
         log = kept;
         total += found.inspect_err(|error| tracing::warn!("/dev/kmsg: {error}")).unwrap_or(0);
         let mut page = Page::default();
-        page.single("corten_machine_checks_total", Kind::Counter, "Kernel messages about machine checks.", total);
+        page.single(
+            Family::counter("corten_machine_checks_total", "Kernel messages about machine checks (hardware errors)."),
+            total,
+        );
         text.send_replace(page.into_text());
         tokio::time::sleep(INTERVAL).await;
     }

@@ -12,7 +12,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use daemon::metrics::{Kind, Page};
+use daemon::metrics::{Family, Page};
 use tokio::sync::watch;
 
 use crate::config::Running;
@@ -69,18 +69,18 @@ pub(crate) async fn run(machine: Arc<Machine>, running: watch::Receiver<Arc<Runn
     );
 }
 
-/// Writes a metric family with one label, unless it has no samples. It is a counter if its name ends in `_total`.
-fn family<'a, V: std::fmt::Display>(
+/// Writes a family with one label, unless it has no samples. Each sample is a value of the label, and its own value.
+fn labelled<'a, V: std::fmt::Display>(
     page: &mut Page,
-    (name, label): (&str, &str),
-    help: &str,
+    family: Family,
+    label: &str,
     samples: impl IntoIterator<Item = (&'a str, V)>,
 ) {
     for (index, (subject, value)) in samples.into_iter().enumerate() {
         if index == 0 {
-            page.family(name, if name.ends_with("_total") { Kind::Counter } else { Kind::Gauge }, help);
+            page.family(family);
         }
-        page.sample(name, &[(label, subject)], value);
+        page.sample(family.name, &[(label, subject)], value);
     }
 }
 

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use daemon::metrics::Page;
+use daemon::metrics::{Family, Page};
 use init_api::{Reply, Request, Service, State};
 use node_services::SERVICES;
 
-use super::family;
+use super::labelled;
 use crate::machine::{Machine, Paths};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -24,9 +24,12 @@ fn write_states(page: &mut Page, all: &[Service]) {
     let reported = || all.iter().filter(|service| service.state != State::Waiting);
     let running =
         reported().map(|service| (service.name.as_str(), u8::from(matches!(service.state, State::Running { .. }))));
-    family(page, ("corten_service_running", "service"), "Whether the service runs.", running);
+    let family = Family::gauge("corten_service_running", "1 if the system service is running, otherwise 0.");
+    labelled(page, family, "service", running);
     let restarts = reported().map(|service| (service.name.as_str(), service.restarts));
-    family(page, ("corten_service_restarts_total", "service"), "Restarts after an unexpected exit.", restarts);
+    let family =
+        Family::counter("corten_service_restarts_total", "Restarts of the system service after an unexpected exit.");
+    labelled(page, family, "service", restarts);
 }
 
 /// Writes the CPU and memory usage from the services' cgroups, whose counters outlast a restart of the service.
@@ -41,11 +44,19 @@ pub(super) fn usage(page: &mut Page, paths: &Paths) {
         })
     };
     let seconds = read("cpu.stat", "usage_usec ").map(|(name, micros)| (name, micros / 1e6));
-    family(page, ("corten_service_cpu_seconds_total", "service"), "Processor time since the boot.", seconds);
-    let help = "Anonymous memory, which the kernel cannot reclaim without swap.";
-    family(page, ("corten_service_memory_anonymous_bytes", "service"), help, read("memory.stat", "anon "));
-    let help = "All memory charged to the service, including the page cache.";
-    family(page, ("corten_service_memory_bytes", "service"), help, read("memory.current", ""));
+    let family =
+        Family::counter("corten_service_cpu_seconds_total", "CPU time that the system service has used since boot.");
+    labelled(page, family, "service", seconds);
+    let family = Family::gauge(
+        "corten_service_memory_anonymous_bytes",
+        "Anonymous memory of the system service, which the kernel cannot reclaim without swap.",
+    );
+    labelled(page, family, "service", read("memory.stat", "anon "));
+    let family = Family::gauge(
+        "corten_service_memory_bytes",
+        "All memory charged to the system service, including the page cache.",
+    );
+    labelled(page, family, "service", read("memory.current", ""));
 }
 
 #[cfg(test)]

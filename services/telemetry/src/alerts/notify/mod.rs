@@ -9,7 +9,7 @@ pub mod notification_log;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use daemon::metrics::{Kind, Page};
+use daemon::metrics::{Family, Page};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -125,27 +125,25 @@ impl Notifier {
         if self.destinations().next().is_none() {
             return;
         }
-        let mut family = |name: &str, kind: Kind, help: &str, value: fn(&Destination) -> u64| {
-            page.family(name, kind, help);
+        let mut write = |family: Family, value: fn(&Destination) -> u64| {
+            let name = page.family(family);
             for destination in self.destinations() {
                 page.sample(name, &[("receiver", &destination.name)], value(destination));
             }
         };
-        family(
-            "telemetry_alert_messages_total",
-            Kind::Counter,
-            "Messages that the receiver has taken.",
-            |destination| destination.sent.load(Ordering::Relaxed),
+        let family =
+            Family::counter("telemetry_alert_messages_total", "Alert notifications that were accepted, by receiver.");
+        write(family, |destination| destination.sent.load(Ordering::Relaxed));
+        let family = Family::counter(
+            "telemetry_alert_message_errors_total",
+            "Failed attempts to send an alert notification, by receiver.",
         );
-        family("telemetry_alert_message_errors_total", Kind::Counter, "Attempts that have failed.", |destination| {
-            destination.errors.load(Ordering::Relaxed)
-        });
-        family(
+        write(family, |destination| destination.errors.load(Ordering::Relaxed));
+        let family = Family::gauge(
             "telemetry_alert_receiver_failing",
-            Kind::Gauge,
-            "Whether the last attempt has failed.",
-            |destination| destination.is_failing.load(Ordering::Relaxed).into(),
+            "1 if the last attempt to notify the receiver failed, otherwise 0.",
         );
+        write(family, |destination| destination.is_failing.load(Ordering::Relaxed).into());
     }
 }
 

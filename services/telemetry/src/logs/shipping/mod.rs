@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use daemon::fs::{WriteOptions, remove_if_exists, write_atomic};
-use daemon::metrics::{Kind, Page};
+use daemon::metrics::{Family, Page};
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 use telemetry_api::settings::{LogDestination, LogSource};
@@ -127,32 +127,48 @@ impl Destination {
     }
 }
 
-/// The name, the help text and the field of a counter.
-type Counter = (&'static str, &'static str, fn(&Counts) -> &AtomicU64);
+/// A counter, and the field that holds its value.
+type Counter = (Family, fn(&Counts) -> &AtomicU64);
 
 const COUNTERS: [Counter; 5] = [
-    ("telemetry_log_sent_lines_total", "Lines sent to a destination, with repetitions.", |counts| &counts.sent),
-    ("telemetry_log_refused_lines_total", "Lines that a destination refused for good.", |counts| &counts.refused),
-    ("telemetry_log_truncated_lines_total", "Lines that were cut to fit a message.", |counts| &counts.truncated),
-    ("telemetry_log_dropped_bytes_total", "Bytes of log evicted before they were sent.", |counts| {
-        &counts.dropped_bytes
-    }),
-    ("telemetry_log_send_failures_total", "Attempts to send that will be repeated.", |counts| &counts.failures),
+    (
+        Family::counter("telemetry_log_sent_lines_total", "Log lines sent, including repeated ones, by destination."),
+        |counts| &counts.sent,
+    ),
+    (
+        Family::counter("telemetry_log_refused_lines_total", "Log lines that the destination rejected permanently."),
+        |counts| &counts.refused,
+    ),
+    (
+        Family::counter("telemetry_log_truncated_lines_total", "Log lines that were truncated to fit into a message."),
+        |counts| &counts.truncated,
+    ),
+    (
+        Family::counter(
+            "telemetry_log_dropped_bytes_total",
+            "Bytes of logs that were deleted before they could be sent.",
+        ),
+        |counts| &counts.dropped_bytes,
+    ),
+    (
+        Family::counter("telemetry_log_send_failures_total", "Failed attempts to send logs that will be retried."),
+        |counts| &counts.failures,
+    ),
 ];
 
 pub fn metrics(destinations: &[std::sync::Arc<Destination>], store: &Store, page: &mut Page) {
-    const BACKLOG: &str = "telemetry_log_backlog_bytes";
     if destinations.is_empty() {
         return;
     }
-    let mut family = |name, kind, help, value: &dyn Fn(&Destination) -> u64| {
-        page.family(name, kind, help);
+    let mut write = |family: Family, value: &dyn Fn(&Destination) -> u64| {
+        let name = page.family(family);
         for destination in destinations {
             page.sample(name, &[("destination", &destination.name)], value(destination));
         }
     };
-    for (name, help, counter) in COUNTERS {
-        family(name, Kind::Counter, help, &|destination| counter(&destination.counts).load(Ordering::Relaxed));
+    for (family, counter) in COUNTERS {
+        write(family, &|destination| counter(&destination.counts).load(Ordering::Relaxed));
     }
-    family(BACKLOG, Kind::Gauge, "Bytes of log that wait to be sent.", &|destination| destination.backlog(store));
+    let family = Family::gauge("telemetry_log_backlog_bytes", "Bytes of logs waiting to be sent, by destination.");
+    write(family, &|destination| destination.backlog(store));
 }
