@@ -145,7 +145,7 @@ impl Api {
                 format!("the machine has not joined its cluster ({})", self.machine.phase.borrow().reason())
             }
             State::Maintenance { reason, .. } => format!(
-                "the machine is in maintenance mode ({reason}): it only accepts apply-config, dashboard, describe device, disks, get devices, install, links and version, with --insecure"
+                "the machine is in maintenance mode ({reason}): it only accepts apply-config, describe device, disks, get devices, install, links, top and version, with --insecure"
             ),
         })
     }
@@ -653,6 +653,10 @@ impl MachineService for Api {
         request: Request<StoreBackup>,
     ) -> Result<Response<StoreRestoreResponse>, Status> {
         uninterrupted(restore::undo(self.machine.clone(), self.running()?, request.into_inner().name)).await
+    }
+
+    async fn store_back_up(&self, _: Request<StoreRequest>) -> Result<Response<StoreBackUpResponse>, Status> {
+        uninterrupted(store::back_up(self.machine.clone(), self.running()?)).await
     }
 
     async fn store_backups(

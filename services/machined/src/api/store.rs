@@ -1,6 +1,8 @@
 //! The RPCs that inspect and maintain the store (Corten's etcd): members, status, snapshots, defragmentation, alarms
 //! and leadership. They are forwarded to this machine's member, with the API server's client certificate.
 
+use std::sync::Arc;
+
 use machine_api::v1::*;
 use machine_config::Role;
 use store_api::etcdserverpb as pb;
@@ -54,6 +56,12 @@ pub(super) async fn status(machine: &Machine, running: &Running) -> Result<Store
 pub(super) async fn snapshot(machine: &Machine, running: &Running) -> Result<SnapshotStream, Status> {
     let channel = connect(machine, running).await?;
     Ok(stream(snapshots::take(channel, running.config.cluster_identity()).await?.chunks))
+}
+
+/// Saves a snapshot in each destination of the scheduled snapshots.
+pub(super) async fn back_up(machine: Arc<Machine>, running: Arc<Running>) -> Result<StoreBackUpResponse, Status> {
+    require_control_plane(&running)?;
+    snapshots::on_demand::back_up(&machine, &running).await
 }
 
 /// Lists the old data directories that restores have kept. Unless `set_aside_only` is true, it also lists the scheduled

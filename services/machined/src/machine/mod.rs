@@ -49,6 +49,7 @@ pub(crate) struct Machine {
     pub(crate) callers: callers::Callers,
     pub(crate) images: Images,
     pub(crate) peers: peers::Peers,
+    pub(crate) snapshot_writers: SnapshotWriters,
     /// The state of the NTP client.
     pub(crate) time: watch::Sender<TimeResponse>,
     pub(crate) clock_jump: watch::Sender<Option<ClockJump>>,
@@ -184,6 +185,13 @@ pub(crate) struct Offer {
     pub(crate) problem: Option<String>,
 }
 
+/// Admits one writer at a time, scheduled or on demand, to each destination for snapshots of the store.
+#[derive(Debug, Default)]
+pub(crate) struct SnapshotWriters {
+    pub(crate) directory: Mutex<()>,
+    pub(crate) bucket: Mutex<()>,
+}
+
 /// The machine's membership in the control plane.
 #[derive(Debug, Default)]
 pub(crate) struct Membership {
@@ -260,6 +268,7 @@ impl Machine {
             callers: callers::Callers::default(),
             images: Images::default(),
             peers: peers::Peers::default(),
+            snapshot_writers: SnapshotWriters::default(),
             time: watch::Sender::default(),
             clock_jump: watch::Sender::default(),
             trial,

@@ -1,4 +1,5 @@
 //! Scheduled snapshots appear in a directory and in buckets of rclone and MinIO, are pruned, and can be restored.
+//! `cortenctl store backup` adds snapshots outside the schedule.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -15,7 +16,7 @@ use qemu::up;
 use serde_json::{Value, json};
 
 use crate::context::Context;
-use crate::scenarios::config::apply::contains;
+use crate::scenarios::config::apply::{contains, refused};
 use crate::scenarios::operations::inspect;
 use crate::support::{openssl, packages};
 
@@ -63,10 +64,12 @@ pub fn run(context: &Context) -> Result<()> {
         folders.iter().try_for_each(|folder| appear_and_expire(context, folder))?;
         patch(context, &json!({"schedule": "@yearly", "retention": 1}))?;
         let files: Vec<PathBuf> = folders.iter().map(|folder| the_last_one(context, folder)).collect::<Result<_>>()?;
+        let requested = on_demand(context, &folders)?;
         if server.is_some() {
             wrong_credentials(context)?;
         }
-        files.iter().try_for_each(|file| restore(context, file))?;
+        requested.iter().try_for_each(|file| restore(context, file, "recent"))?;
+        files.iter().try_for_each(|file| restore(context, file, "before"))?;
         minio.as_ref().map_or(Ok(()), |programs| with_minio(context, &programs.join("minio")))
     })
 }
@@ -111,7 +114,7 @@ fn with_minio(context: &Context, minio: &Path) -> Result<()> {
         context.cortenctl(&["store", "fetch", &name, "-o", &fetched.display().to_string()]).map(drop)
     })?;
     ensure!(fs::read(fetched)? == fs::read(folder.join("newest"))?, "cortenctl and curl fetch different bytes");
-    restore(context, &folder.join("newest"))
+    restore(context, &folder.join("newest"), "before")
 }
 
 /// Starts an S3 server with a private CA, and returns the settings for it.
@@ -183,6 +186,27 @@ fn the_last_one(context: &Context, folder: &Path) -> Result<PathBuf> {
     Ok(folder.join(name))
 }
 
+/// Saves two snapshots in quick succession while none is due, and returns the first one in each folder.
+fn on_demand(context: &Context, folders: &[PathBuf]) -> Result<Vec<PathBuf>> {
+    // The scheduled snapshots must stay for the later steps.
+    patch(context, &json!({"retention": 10}))?;
+    context.kubectl("create configmap recent --from-literal=state=kept")?;
+    let said = [context.cortenctl(&["store", "backup"])?, context.cortenctl(&["store", "backup"])?];
+    let mut files = Vec::new();
+    for folder in folders {
+        let names: Vec<String> = own(folder)?.into_iter().collect();
+        ensure!(names.len() == 3, "{} has {names:?} after {said:?}", folder.display());
+        contains(&said[0], &names[1])?;
+        contains(&said[1], &names[2])?;
+        let time = names[2].trim_start_matches(CLUSTER).trim_start_matches('-').trim_end_matches(".snapshot");
+        let newest = format!("newest from {}", time.parse::<jiff::Timestamp>()?);
+        context.within(LIMIT, "the new time in health", || contains(&verdict(context), &newest))?;
+        files.push(folder.join(&names[1]));
+    }
+    println!("  store backup saves a snapshot in every destination");
+    Ok(files)
+}
+
 fn wrong_credentials(context: &Context) -> Result<()> {
     patch(context, &json!({"s3": {"secretKey": "another-secret-key"}}))?;
     context.within(LIMIT, "a warning about the credentials", || {
@@ -190,6 +214,7 @@ fn wrong_credentials(context: &Context) -> Result<()> {
         contains(&line, "Warning").and(contains(&line, "SignatureDoesNotMatch"))?;
         contains(&context.cortenctl(&["events"])?, "SignatureDoesNotMatch")
     })?;
+    refused(context.cortenctl(&["store", "backup"]), "SignatureDoesNotMatch")?;
     inspect::support(context)?;
     println!("  wrong credentials are named in health and events, and a support bundle has none");
     Ok(())
@@ -199,12 +224,13 @@ fn verdict(context: &Context) -> String {
     context.health_check(context.node(), "snapshots")
 }
 
-fn restore(context: &Context, file: &Path) -> Result<()> {
-    context.within(LIMIT, "a write", || context.kubectl("delete configmap before --request-timeout=5s").map(drop))?;
+/// Deletes the ConfigMap `name`, and expects the snapshot to bring it back.
+fn restore(context: &Context, file: &Path, name: &str) -> Result<()> {
+    let delete = format!("delete configmap {name} --request-timeout=5s");
+    let get = format!("get configmap {name} -o jsonpath={{.data.state}} --request-timeout=5s");
+    context.within(LIMIT, "a write", || context.kubectl(&delete).map(drop))?;
     context.cortenctl(&["store", "restore", &file.display().to_string()])?;
-    context.within(LIMIT, "the state of the snapshot", || {
-        contains(&context.kubectl("get configmap before -o jsonpath={.data.state} --request-timeout=5s")?, "kept")
-    })?;
+    context.within(LIMIT, "the state of the snapshot", || contains(&context.kubectl(&get)?, "kept"))?;
     println!("  {} restores", file.display());
     Ok(())
 }

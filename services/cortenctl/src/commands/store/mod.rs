@@ -24,9 +24,10 @@ pub(crate) enum Store {
         #[command(flatten)]
         output: Output,
     },
-    /// Remove a member whose machine is gone, and delete its Node
+    /// Remove the member of a control plane node that is permanently gone, and delete its Node
+    #[command(after_help = crate::help::examples(&["store remove-member cp-3"]))]
     RemoveMember {
-        /// Name or ID of the member, as shown by `members`
+        /// Name or ID of the member, as shown by `store members`
         member: String,
     },
     /// Show the status of each member
@@ -34,57 +35,72 @@ pub(crate) enum Store {
         #[command(flatten)]
         output: Output,
     },
-    /// Save a snapshot of the store to a file
+    /// Save a snapshot of the store to a local file
+    #[command(after_help = crate::help::examples(&["store snapshot cluster.snapshot"]))]
     Snapshot {
-        /// Path to write to; must not exist
+        /// Path of the file to write, which must not exist
         file: PathBuf,
     },
-    /// List the scheduled snapshots, and the data that restores have set aside
+    /// Save a snapshot of the store to the configured directory and S3 bucket now
+    ///
+    /// One control plane node writes the snapshot to the destinations in `cluster.snapshots`. The snapshot counts
+    /// toward the retention, like a scheduled one. The command fails if any destination fails.
+    #[command(after_help = crate::help::examples(&["store backup", "store backup -n 192.0.2.10"]))]
+    Backup,
+    /// List the scheduled snapshots, and the previous data that each restore has kept
     Backups {
         #[command(flatten)]
         output: Output,
     },
-    /// Download a scheduled snapshot, even while the store is down
+    /// Download a scheduled snapshot, which works even while the store is down
     Fetch {
-        /// Name of the snapshot, as shown by `backups` [default: the machine's newest]
+        /// Name of the snapshot, as shown by `store backups` [default: the machine's newest snapshot]
         name: Option<String>,
-        /// Path to write to; must not exist [default: the snapshot's name]
+        /// Path of the file to write, which must not exist [default: the snapshot's name]
         #[arg(short, long, value_name = "FILE")]
         output: Option<PathBuf>,
     },
-    /// Restore the store from a snapshot, with this machine as its only member
+    /// Restore the store from a snapshot, with the selected machine as its only member
+    ///
+    /// All Kubernetes objects are replaced with those in the snapshot, and pods that are not in the snapshot are
+    /// stopped. The previous data is kept for `cortenctl store undo-restore`. Snapshots taken by etcd cannot be
+    /// restored, because their format differs.
+    #[command(after_help = crate::help::examples(&["store restore cluster.snapshot -n 192.0.2.10"]))]
     Restore {
         /// Path to the snapshot file
         file: PathBuf,
-        /// Accept a snapshot of another cluster, or one whose encryption keys the machine lacks
+        /// Accept a snapshot of another cluster, or one whose encryption keys the machine does not have
         #[arg(long)]
         force: bool,
     },
-    /// Bring back the data that a restore has replaced, with this machine as the only member
+    /// Return to the data that a restore replaced, with the selected machine as the only member
     UndoRestore {
-        /// Name of the replaced data, as shown by `backups` [default: the data that the last restore replaced]
+        /// Name of the replaced data, as shown by `store backups` [default: the data that the last restore replaced]
         name: Option<String>,
     },
     /// Defragment the store to reclaim disk space
     Defrag,
-    /// List or disarm active alarms
+    /// List or disarm the store's active alarms
     Alarm {
+        /// What to do with the alarms
         #[arg(value_enum, default_value = "list")]
         action: Alarm,
         #[command(flatten)]
         output: Output,
     },
-    /// Transfer leadership to another member; must be sent to the current leader
+    /// Transfer the store's leadership to another member. Name the current leader with -n
     MoveLeader {
-        /// ID of the new leader, as shown by `members`
-        #[arg(value_parser = parse_member_id)]
+        /// Hexadecimal ID of the new leader, as shown by `store members`
+        #[arg(value_parser = parse_member_id, value_name = "ID")]
         to: u64,
     },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Alarm {
+    /// List the active alarms
     List,
+    /// Clear the active alarms
     Disarm,
 }
 
@@ -98,6 +114,7 @@ pub(crate) async fn run(args: Store, global: &Global) -> anyhow::Result<()> {
         Store::RemoveMember { member } => remove_member(&member, global).await,
         Store::Status { output } => status(output, global).await,
         Store::Snapshot { file } => snapshots::take(&file, global).await,
+        Store::Backup => snapshots::back_up(global).await,
         Store::Backups { output } => snapshots::list(output, global).await,
         Store::Fetch { name, output } => snapshots::fetch(name.as_deref(), output, global).await,
         Store::Restore { file, force } => restore::from_snapshot(&file, force, global).await,
@@ -186,7 +203,7 @@ async fn remove_member(text: &str, global: &Global) -> anyhow::Result<()> {
     let id = format!("{:x}", member.id);
     let state = if member.healthy { "is running and healthy" } else { "is not healthy" };
     let action =
-        format!("shut out {} (member {id}, which {state}) until it is reset, and delete its Node", member.name);
+        format!("remove and block {} (member {id}, which {state}) until it is reset, and delete its Node", member.name);
     confirm::ask_in_cluster(global, &action)?;
     let removed = client.store_remove_member(StoreRemoveMemberRequest { member: id }).await?.into_inner();
     println!("removed member {:x} at {}", removed.id, removed.peer_urls.join(","));

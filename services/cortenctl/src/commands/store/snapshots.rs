@@ -1,5 +1,6 @@
-//! Snapshots of the store (Corten's etcd). `cortenctl store snapshot` takes one now, `store backups` lists those that
-//! the control planes take on a schedule, and `store fetch` downloads a scheduled snapshot.
+//! Snapshots of the store (Corten's etcd). `cortenctl store snapshot` saves one to a local file, and `store backup` to
+//! the destinations of the scheduled snapshots. `store backups` lists those destinations' snapshots, and `store fetch`
+//! downloads one.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -20,6 +21,19 @@ use crate::{Global, labels, listing};
 
 pub(super) async fn take(file: &Path, global: &Global) -> anyhow::Result<()> {
     save(connect::control_plane(global).await?.store_snapshot(StoreRequest {}).await?.into_inner(), file).await
+}
+
+/// Has one control plane node save a snapshot in each of its destinations.
+pub(super) async fn back_up(global: &Global) -> anyhow::Result<()> {
+    let mut client = connect::control_plane(global).await?;
+    let host = client.version(VersionRequest {}).await?.into_inner().hostname;
+    let response = client.store_back_up(StoreRequest {}).await?.into_inner();
+    for StoreBackup { name, place, .. } in &response.saved {
+        println!("{}", printable(&format!("{host}: saved {name} in {place}")));
+    }
+    let failures = response.failures.join("; ");
+    ensure!(failures.is_empty(), "{}", printable(&format!("{host} cannot save a snapshot in {failures}")));
+    Ok(())
 }
 
 /// Lists the scheduled snapshots, and the `set-aside` backups: the previous data of a store, which a restore has kept.

@@ -155,10 +155,11 @@ pub(super) const RULES: &[Rule] = &[
     logged("VolumeRestore", ADMINS, RUNNING),
     logged("VolumeMove", ADMINS, RUNNING),
     logged("VolumeBind", ADMINS, RUNNING),
-    // The store (Corten's etcd).
+    // The store (Corten's etcd). StoreBackUp needs an administrator, because its snapshots displace older ones.
     quiet("StoreMembers", EVERY_ROLE, RUNNING),
     quiet("StoreStatus", EVERY_ROLE, RUNNING),
     logged("StoreSnapshot", BACKUPS, RUNNING),
+    logged("StoreBackUp", ADMINS, RUNNING),
     quiet("StoreBackups", BACKUPS, RUNNING),
     logged("StoreFetch", BACKUPS, RUNNING),
     logged("StoreUndoRestore", ADMINS, RUNNING),

@@ -1,5 +1,6 @@
 //! Takes scheduled snapshots of the store (Corten's etcd). The destinations are a directory on each control-plane
-//! machine, and an S3 bucket that all of these machines share. Only the store's leader writes to the bucket.
+//! machine, and an S3 bucket that all of these machines share. Only the store's leader writes to the bucket on
+//! schedule. [`on_demand`] saves additional snapshots.
 //!
 //! The only state is the destination itself. A *period* lasts from one scheduled time to the next, and a snapshot is
 //! due if the destination has none from the current period. This rule copes with restarts, missed times and changes of
@@ -9,6 +10,7 @@ mod bucket;
 pub(crate) mod configurations;
 mod directory;
 pub(crate) mod fetch;
+pub(crate) mod on_demand;
 mod plan;
 mod quota;
 mod take;
@@ -29,14 +31,13 @@ use machine_config::{Bucket, Role, Snapshots};
 use store_api::etcdserverpb as pb;
 use store_api::etcdserverpb::cluster_client::ClusterClient;
 use store_api::etcdserverpb::maintenance_client::MaintenanceClient;
-use tokio::sync::{RwLock, watch};
+use tokio::sync::{Mutex, RwLock, watch};
 use tonic::Status;
 use tonic::transport::Channel;
 
 use crate::config::Running;
 use crate::identity::discovery;
 use crate::machine::events::Kind;
-use crate::machine::reports::Backup;
 use crate::machine::{Machine, Paths};
 use crate::subsystems::membership;
 use crate::subsystems::services::args::STORE_DATA;
@@ -119,15 +120,16 @@ struct Job<'a> {
 
 impl Job<'_> {
     async fn run(self) {
-        // This is the status that the job reports: the time of its newest snapshot, and its current failure.
-        let mut backup = Backup::default();
-        self.publish(&backup);
+        let mut failure: Option<String> = None;
+        self.publish(None);
         loop {
             let mut backoff = RETRY;
             let mut grace_start = Instant::now();
             let finished_period = loop {
+                let turn = self.destination.mutex(self.machine).lock().await;
                 let period = plan::period(&self.settings.schedule, Timestamp::now());
-                let outcome = self.reconcile(&period, &mut backup.newest).await;
+                let outcome = self.reconcile(&period).await;
+                drop(turn);
                 let has_store = membership::has_store(self.machine).await;
                 match outcome {
                     Ok(()) => break period,
@@ -136,31 +138,32 @@ impl Job<'_> {
                     // These errors usually go away by themselves, so they are reported only after the grace period.
                     Err(Error::Store(_) | Error::NotUploaded | Error::Api) if grace_start.elapsed() < GRACE_PERIOD => {}
                     Err(error) => {
-                        let failure = error.to_string();
-                        let previous = backup.failure.replace(failure.clone());
-                        if previous.as_ref() != Some(&failure) {
-                            self.machine.console_warn(&format!("snapshots in {}: {failure}", self.destination));
+                        let text = error.to_string();
+                        let previous = failure.replace(text.clone());
+                        if previous.as_ref() != Some(&text) {
+                            self.machine.console_warn(&format!("snapshots in {}: {text}", self.destination));
                         }
                     }
                 }
-                self.publish(&backup);
+                self.publish(failure.clone());
                 tokio::time::sleep(backoff.next_delay()).await;
             };
-            backup.failure = None;
-            self.publish(&backup);
+            failure = None;
+            self.publish(None);
             daemon::clock::sleep_through(finished_period).await;
         }
     }
 
-    fn publish(&self, backup: &Backup) {
+    /// Reports the job's current failure, or that it has none.
+    fn publish(&self, failure: Option<String>) {
         self.machine.reports.snapshots.send_modify(|all| {
-            all.insert(self.destination.to_string(), backup.clone());
+            all.entry(self.destination.to_string()).or_default().failure = failure;
         });
     }
 
     /// Ensures that the destination has a snapshot from `period`, and deletes the snapshots beyond the retention count.
-    /// Sets `newest` to the time of the newest snapshot.
-    async fn reconcile(&self, period: &Range<Timestamp>, newest: &mut Option<Timestamp>) -> Result<(), Error> {
+    /// Reports the time of the newest snapshot.
+    async fn reconcile(&self, period: &Range<Timestamp>) -> Result<(), Error> {
         let paths = &self.machine.paths;
         let destination = self.destination;
         let names = destination.list(paths, self.cluster).await.map_err(Error::Destination)?;
@@ -168,7 +171,7 @@ impl Job<'_> {
         // Find the times of this cluster's snapshots. Older ones belong to an earlier cluster with the same name.
         let times = plan::since(config_backup::snapshot_times(self.cluster, &names), founded, period);
         let plan = plan::plan(&times, period, self.settings.retention);
-        *newest = plan.newest;
+        destination.report_newest(self.machine, plan.newest);
         if !plan.is_due && plan.expired.is_empty() {
             return Ok(());
         }
@@ -177,27 +180,11 @@ impl Job<'_> {
             return if plan.is_due { Err(Error::NotUploaded) } else { Ok(()) };
         }
         if plan.is_due {
-            // The time is rounded down to seconds, as in the name. It is kept within the period, so that a backward
-            // step of the clock cannot give the new snapshot the name of an expired one.
-            let time = Timestamp::from_second(Timestamp::now().as_second()).unwrap_or_default().max(period.start);
-            let name = config_backup::snapshot_name(self.cluster, time);
-            let snapshot = with_timeout(take(channel, self.running.config.cluster_identity())).await?;
-            // Snapshots must not take the disk space that the store needs.
-            if let Destination::Directory(path) = destination
-                && path.starts_with(ON_STORE_DISK)
-            {
-                let past = times.iter().filter(|old| **old < time);
-                let old: Vec<String> = past.map(|old| config_backup::snapshot_name(self.cluster, *old)).collect();
-                quota::enforce(&paths.at(path), &paths.at(STORE_DATA), &old, snapshot.bytes)
-                    .await
-                    .map_err(|e| Error::Destination(e.into()))?;
-            }
-            let message = format!("saved snapshot {name} of {} bytes in {destination}", snapshot.bytes);
+            // The time is kept within the period, so that a backward step of the clock cannot give the new snapshot the
+            // name of an expired one.
+            let time = this_second().max(period.start);
             let _writing = self.writing.read().await;
-            destination.put(paths, &name, snapshot).await.map_err(Error::Destination)?;
-            *newest = Some(time);
-            tracing::info!("{message}");
-            self.machine.events.record(Kind::Notice, &message);
+            save(self.machine, self.running, destination, channel, time, &times).await?;
         }
         for time in plan.expired {
             destination
@@ -207,6 +194,45 @@ impl Job<'_> {
         }
         Ok(())
     }
+}
+
+/// Takes a snapshot from the member at `channel`, and saves it in `destination` under the name for `time`, which it
+/// returns. `existing` lists the snapshots that may be deleted to free space, oldest first.
+///
+/// The caller must hold the destination's [mutex](Destination::mutex).
+async fn save(
+    machine: &Machine,
+    running: &Running,
+    destination: Destination<'_>,
+    channel: Channel,
+    time: Timestamp,
+    existing: &[Timestamp],
+) -> Result<String, Error> {
+    let paths = &machine.paths;
+    let cluster = &running.config.cluster.name;
+    let name = config_backup::snapshot_name(cluster, time);
+    let snapshot = with_timeout(take(channel, running.config.cluster_identity())).await?;
+    // Snapshots must not take the disk space that the store needs.
+    if let Destination::Directory(path) = destination
+        && path.starts_with(ON_STORE_DISK)
+    {
+        let past = existing.iter().filter(|old| **old < time);
+        let old: Vec<String> = past.map(|old| config_backup::snapshot_name(cluster, *old)).collect();
+        quota::enforce(&paths.at(path), &paths.at(STORE_DATA), &old, snapshot.bytes)
+            .await
+            .map_err(|e| Error::Destination(e.into()))?;
+    }
+    let message = format!("saved snapshot {name} of {} bytes in {destination}", snapshot.bytes);
+    destination.put(paths, &name, snapshot).await.map_err(Error::Destination)?;
+    destination.report_newest(machine, Some(time));
+    tracing::info!("{message}");
+    machine.events.record(Kind::Notice, &message);
+    Ok(name)
+}
+
+/// Returns the current time, rounded down to seconds as in the name of a snapshot.
+fn this_second() -> Timestamp {
+    Timestamp::from_second(Timestamp::now().as_second()).unwrap_or_default()
 }
 
 /// Connects to the local member, and also returns whether that member is the leader. The linearizable read fails on
@@ -241,6 +267,24 @@ impl<'a> Destination<'a> {
     fn all(settings: &'a Snapshots) -> Vec<Self> {
         let directory = settings.directory.as_deref().map(Self::Directory);
         directory.into_iter().chain(settings.s3.as_ref().map(Self::Bucket)).collect()
+    }
+
+    /// Returns the mutex to hold from listing the destination until the last change to it. Each kind of destination has
+    /// its own, so that a slow bucket does not delay the directory.
+    fn mutex(self, machine: &Machine) -> &Mutex<()> {
+        match self {
+            Self::Directory(_) => &machine.snapshot_writers.directory,
+            Self::Bucket(_) => &machine.snapshot_writers.bucket,
+        }
+    }
+
+    /// Reports the time of the newest snapshot, unless the destination has been removed from the settings.
+    fn report_newest(self, machine: &Machine, newest: Option<Timestamp>) {
+        machine.reports.snapshots.send_modify(|all| {
+            if let Some(backup) = all.get_mut(&self.to_string()) {
+                backup.newest = newest;
+            }
+        });
     }
 
     async fn get(self, paths: &Paths, name: &str) -> Result<Chunks, Failure> {

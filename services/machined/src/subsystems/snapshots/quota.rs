@@ -30,10 +30,10 @@ pub(super) async fn enforce(directory: &Path, store_data: &Path, old: &[String],
     // This leaves out the file system's reserved blocks, which are for the store.
     let available = disk.blocks_available() * disk.fragment_size();
     let count = surplus(total, available, &sizes, bytes).ok_or_else(|| {
-        io::Error::other(format!("a snapshot of {} would leave the store too little room", format_size(bytes)))
+        io::Error::other(format!("a snapshot of {} would leave the store too little free space", format_size(bytes)))
     })?;
     for name in &old[..count] {
-        tracing::info!("deleting snapshot {name} to make room for the next");
+        tracing::info!("deleting snapshot {name} to free space for the next");
         tokio::fs::remove_file(directory.join(name)).await?;
     }
     Ok(())
@@ -92,7 +92,7 @@ mod tests {
                 .await
                 .unwrap_err()
                 .to_string()
-                .contains("too little room")
+                .contains("too little free space")
         );
         assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 2);
     }
