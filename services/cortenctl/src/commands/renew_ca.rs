@@ -69,7 +69,7 @@ pub(crate) async fn run(global: &Global) -> anyhow::Result<()> {
         println!("updated {}", path.display());
     }
     if members[0].config.cluster.machines_enabled {
-        println!("Machines that sleep still have the expired CAs: see `cortenctl machines`.");
+        println!("Powered-off machines still have the expired CAs: see `cortenctl machines`.");
     }
     println!("Next: download kubeconfigs again, and replace the old keys with rotate-ca.");
     Ok(())

@@ -22,91 +22,104 @@ pub(super) const HEADING: &[&str] =
     &["CLAIM", "NAME", "DISK", "FORMAT", "SIZE BYTES", "STATE", "LAST BACKUP", "MESSAGE"];
 /// How long to wait for information that the command can do without.
 const OPTIONAL_LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
-const CLAIM: &str = "NAMESPACE/CLAIM";
+const CLAIM: &str = "NAMESPACE/PVC";
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Volumes {
-    /// List the cluster's volumes or, with -n, those that are on the disks of these machines
+    /// List the cluster's volumes or, with -n, the volumes on the disks of those machines
     List {
         #[command(flatten)]
         output: Output,
     },
-    /// List the backups in the bucket, oldest first
+    /// List the volume backups in the bucket, oldest first
     Backups {
-        /// List only those of a namespace or of a claim
-        #[arg(value_name = "NAMESPACE[/CLAIM]")]
+        /// List only the backups of this namespace or PersistentVolumeClaim
+        #[arg(value_name = "NAMESPACE[/PVC]")]
         of: Option<String>,
         #[command(flatten)]
         output: Output,
     },
-    /// Back up a claim's volume now
+    /// Back up the volume of a PersistentVolumeClaim now
+    #[command(after_help = crate::help::examples(&["volumes backup shop/data"]))]
     Backup {
+        /// Namespace and name of the PersistentVolumeClaim
         #[arg(value_name = CLAIM, value_parser = parse_claim)]
         claim: VolumeClaim,
     },
-    /// Keep a backup from being pruned
+    /// Protect a backup from being deleted when it expires
     Pin {
-        /// A backup that `volumes backups` lists
+        /// ID of the backup, as shown by `volumes backups`
         #[arg(value_name = "ID")]
         backup: BackupId,
     },
-    /// Let a pinned backup expire again
+    /// Allow a pinned backup to expire again
     Unpin {
-        /// A backup that `volumes backups` lists
+        /// ID of the backup, as shown by `volumes backups`
         #[arg(value_name = "ID")]
         backup: BackupId,
     },
-    /// Give a claim the content of a backup, creating the claim if it does not exist
+    /// Restore a PersistentVolumeClaim from a backup
+    ///
+    /// The backup replaces the current content of the PVC. The PVC is created if it does not exist.
+    #[command(after_help = crate::help::examples(&[
+        "volumes restore shop/data",
+        "volumes restore shop/data --as data-copy --to worker-2",
+    ]))]
     Restore(Restore),
-    /// Move a claim's volume to another node, by way of a backup
+    /// Move the volume of a PersistentVolumeClaim to another node, by backing it up and restoring it
+    #[command(after_help = crate::help::examples(&["volumes move shop/data --to worker-2"]))]
     Move {
+        /// Namespace and name of the PersistentVolumeClaim
         #[arg(value_name = CLAIM, value_parser = parse_claim)]
         claim: VolumeClaim,
-        /// Name of the Node
+        /// Name of the Node to move the volume to
         #[arg(long, value_name = "NODE")]
         to: String,
     },
-    /// Give a claim a volume that is on a disk already, creating the claim if it does not exist
+    /// Bind a PersistentVolumeClaim to a volume that is already on a disk, creating the PVC if it does not exist
     Bind {
+        /// Namespace and name of the PersistentVolumeClaim
         #[arg(value_name = CLAIM, value_parser = parse_claim)]
         claim: VolumeClaim,
-        /// Name of the volume, which `volumes list` shows
+        /// Name of the volume, as shown by `volumes list`
         #[arg(long, value_name = "NAME")]
         volume: String,
-        /// Class of a claim that is created [default: that of the volume's last claim]
-        #[arg(long, value_name = "CLASS")]
+        /// StorageClass of the PVC, if it has to be created [default: that of the volume's last PVC]
+        #[arg(long, value_name = "NAME")]
         storage_class: Option<String>,
     },
-    /// Bring back the deleted volume of a claim, creating the claim if it does not exist
+    /// Recover the deleted volume of a PersistentVolumeClaim, creating the PVC if it does not exist
     Undelete {
+        /// Namespace and name of the PersistentVolumeClaim
         #[arg(value_name = CLAIM, value_parser = parse_claim)]
         claim: VolumeClaim,
-        /// Name of the volume, which `volumes list -n NODE` shows [default: the claim's only deleted volume]
+        /// Name of the volume, as shown by `volumes list -n NODE` [default: the PVC's only deleted volume]
         #[arg(long, value_name = "NAME")]
         volume: Option<String>,
-        /// Class of a claim that is created [default: that of the volume's last claim]
-        #[arg(long, value_name = "CLASS")]
+        /// StorageClass of the PVC, if it has to be created [default: that of the volume's last PVC]
+        #[arg(long, value_name = "NAME")]
         storage_class: Option<String>,
     },
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Restore {
+    /// Namespace and name of the PersistentVolumeClaim
     #[arg(value_name = CLAIM, value_parser = parse_claim)]
     claim: VolumeClaim,
-    /// A backup that `volumes backups` lists [default: the claim's newest from this cluster]
+    /// ID of the backup, as shown by `volumes backups` [default: the PVC's newest backup from this cluster]
     #[arg(long, value_name = "ID")]
     backup: Option<BackupId>,
-    /// Take the newest backup from another cluster, which `volumes backups` names
+    /// Use the newest backup from this other cluster, as named by `volumes backups`
     #[arg(long, value_name = "CLUSTER", conflicts_with = "backup")]
     from_cluster: Option<String>,
-    /// Name of the Node [default: the Node of the claim's volume, or else of the claim's first pod]
+    /// Name of the Node to restore the volume on [default: the Node of the PVC's volume, else that of its first pod]
     #[arg(long, value_name = "NODE")]
     to: Option<String>,
-    /// Class of a claim that is created [default: that of the claim that was backed up]
-    #[arg(long, value_name = "CLASS")]
+    /// StorageClass of the PVC, if it has to be created [default: that of the PVC that was backed up]
+    #[arg(long, value_name = "NAME")]
     storage_class: Option<String>,
-    /// Restore into this other claim, in the same namespace
+    /// Restore into the PVC with this name instead, in the same namespace
     #[arg(long = "as", value_name = "NEWCLAIM")]
     as_claim: Option<String>,
 }
@@ -117,7 +130,7 @@ fn parse_claim(text: &str) -> anyhow::Result<VolumeClaim> {
         [namespace, name] if !namespace.is_empty() && !name.is_empty() => {
             Ok(VolumeClaim { namespace: namespace.to_owned(), name: name.to_owned() })
         }
-        _ => bail!("name the claim with its namespace, as in default/data"),
+        _ => bail!("name the PVC with its namespace, as in default/data"),
     }
 }
 
@@ -237,7 +250,10 @@ async fn restore(args: Restore, mut client: Client, global: &Global) -> anyhow::
     let claim = VolumeClaim { namespace, name: args.as_claim.unwrap_or(name) };
     let time = labels::with_age(&backup.time.to_string());
     let claim_path = format_claim(Some(&claim));
-    confirm::ask_in_cluster(global, &format!("replace any content of {claim_path} by the backup {backup} of {time}"))?;
+    confirm::ask_in_cluster(
+        global,
+        &format!("replace any content of {claim_path} with the backup {backup} of {time}"),
+    )?;
     let request = VolumeRestoreRequest {
         claim: Some(claim.clone()),
         backup: backup.to_string(),
@@ -274,7 +290,7 @@ pub(super) async fn warn_of_removal(client: &mut Client, node: &str) {
     let volumes = volumes_if_known(client).await;
     let lines: String = volumes.iter().filter(|volume| volume.node == node && volume.bound).map(summary).collect();
     if !lines.is_empty() {
-        eprint!("{}", printable(&format!("These claims have their volumes on {node}:\n{lines}")));
+        eprint!("{}", printable(&format!("These PVCs have their volumes on {node}:\n{lines}")));
     }
 }
 
@@ -311,7 +327,7 @@ fn erasure_warning(node: &str, volumes: &[Volume]) -> String {
     if lines.is_empty() {
         return String::new();
     }
-    format!("A reset of {node} erases the volumes of these claims:\n{lines}")
+    format!("A reset of {node} erases the volumes of these PVCs:\n{lines}")
 }
 
 /// Returns a line with a volume's claim, size and last backup.

@@ -33,25 +33,25 @@ const ENDPOINT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct Apply {
     #[command(flatten)]
     files: Files,
-    /// Remove and erase this machine, which the file must no longer list; can be repeated
+    /// Remove this machine from the cluster and erase it. Delete it from the cluster file first; can be repeated
     #[arg(long, value_delimiter = ',', value_name = "HOSTNAME")]
     remove: Vec<String>,
-    /// Remove the machines of --remove even if they do not answer; they are then neither drained nor erased
+    /// Remove the machines named by --remove even if they do not respond. They are then neither drained nor erased
     #[arg(long, requires = "remove")]
     remove_unreachable: bool,
-    /// Have the machines check the plan, and show it; changes nothing
+    /// Show the plan and have the machines check it, without changing anything
     #[arg(long)]
     dry_run: bool,
     /// Reconfigure a machine even if that may disconnect it, stop a service or leave stored data unreadable
     #[arg(long)]
     force: bool,
-    /// Afterwards, merge the administrator's kubeconfig into this file
+    /// Merge the administrator's kubeconfig into this file when the cluster is ready
     #[arg(long, value_name = "FILE")]
     kubeconfig: Option<PathBuf>,
-    /// Write the administrator's credentials for cortenctl to this file, unless it exists
+    /// Write the administrator's credentials for cortenctl to this file, unless the file exists
     #[arg(long, value_name = "FILE")]
     credentials: Option<PathBuf>,
-    /// Time that a machine may take for one step, such as a reboot
+    /// Timeout for each step on a machine, such as a reboot
     #[arg(long, default_value = "20m", value_parser = apimachinery::duration::parse, value_name = "DURATION")]
     timeout: Duration,
     #[command(flatten)]
@@ -62,7 +62,7 @@ pub(crate) struct Apply {
 pub(crate) struct Diff {
     #[command(flatten)]
     files: Files,
-    /// Time that a machine may take to answer
+    /// How long to wait for a machine to respond
     #[arg(long, default_value = "30s", value_parser = apimachinery::duration::parse, value_name = "DURATION")]
     timeout: Duration,
 }
@@ -244,7 +244,7 @@ fn describe_unlisted(machine: &Target) -> String {
 async fn list_known(session: &Session<'_>, desired: &Desired, args: &Apply) -> anyhow::Result<Vec<Target>> {
     match members::known(session, &desired.targets).await {
         Err(error) if args.remove.is_empty() => {
-            progress::warn(&format!("machines that the file lacks cannot be found: {}", one_line(&error)));
+            progress::warn(&format!("cannot look for machines that are not in the file: {}", one_line(&error)));
             Ok(Vec::new())
         }
         outcome => outcome.context("--remove"),

@@ -59,7 +59,7 @@ pub(super) fn reconfiguration(desired: &Document, member: &Member) -> anyhow::Re
     let found = changes(&member.running, desired);
     if let Some(change) = found.iter().find(|change| SIGNERS.iter().any(|start| change.path.starts_with(*start))) {
         bail!(
-            "{} differs from the secrets: finish any rotation of the authorities, and get the current secrets with \
+            "{} differs from the secrets: finish any CA rotation, and get the current secrets with \
              `cortenctl cluster export`",
             change.path
         );

@@ -17,10 +17,11 @@ use crate::{Global, connect, documents, labels, output, progress};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Files {
-    /// The cluster file
+    /// Path to the cluster file
     #[arg(short, long, default_value = "cluster.yaml", value_name = "FILE")]
     pub(super) file: PathBuf,
-    /// The cluster's secrets, as from `gen secrets`; - stands for a pipe
+    /// Path to the cluster's secrets, in the format of `gen secrets`, or - for standard input (standard output for
+    /// `cluster export`)
     #[arg(long, default_value = "secrets.yaml", value_name = "FILE")]
     pub(super) secrets: PathBuf,
 }

@@ -23,10 +23,11 @@ pub(super) const API_PORT: u16 = 6443;
 
 #[derive(Debug, Default, PartialEq, clap::Args)]
 pub(crate) struct Settings {
-    /// URL of the API server, as https://host:6443 [default: the virtual IP, else the first control plane]
+    /// URL of the Kubernetes API server, as https://HOST:6443 [default: the virtual IP, else the first control plane
+    /// node]
     #[arg(long, value_name = "URL")]
     endpoint: Option<String>,
-    /// Unused address that the control planes share, so that the endpoint survives the loss of one
+    /// Unused IPv4 address for the control plane nodes to share, so that the API server stays reachable if one fails
     #[arg(long, value_name = "ADDR")]
     virtual_ip: Option<Ipv4Addr>,
     #[command(flatten)]
@@ -135,12 +136,7 @@ impl ClusterDirectory {
             let name = config.cluster.name;
             ensure!(name == args.name, "{} belongs to cluster {name}, not to {}", path_of(file), args.name);
             let is_trusted = context.ca.contains(config.machine.ca_cert.trim());
-            ensure!(
-                is_trusted,
-                "{} and {} have different certificate authorities",
-                path_of(file),
-                path_of(CREDENTIALS)
-            );
+            ensure!(is_trusted, "{} and {} have different CAs", path_of(file), path_of(CREDENTIALS));
         }
         let endpoint = configs.controlplane.check()?.cluster.endpoint.to_string();
         Ok(Self { path, is_new: false, configs, endpoint, context, credentials })

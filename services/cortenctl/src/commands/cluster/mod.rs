@@ -43,14 +43,30 @@ use target::{MachineFlags, Target};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Cluster {
-    /// Create, add, reconfigure and upgrade machines until the cluster matches cluster.yaml; run it again to resume
+    /// Create, add, reconfigure and upgrade machines until the cluster matches cluster.yaml
+    ///
+    /// The command shows a plan and asks for confirmation. It removes a machine only if you name it with --remove. New
+    /// machines have no certificate of the cluster yet, so they need --fingerprint or --insecure. To resume an
+    /// interrupted run, run the command again.
+    #[command(after_help = crate::help::examples(&[
+        "cluster apply --insecure --kubeconfig ~/.kube/config --credentials ~/.corten/config",
+        "cluster apply --remove worker-1",
+    ]))]
     Apply(apply::Apply),
-    /// Show how the cluster differs from cluster.yaml; the exit code is 3 if it does
+    /// Show how the cluster differs from cluster.yaml
+    ///
+    /// The exit code is 0 if the cluster matches the file, and 3 if it differs.
     Diff(apply::Diff),
     /// Write cluster.yaml and secrets.yaml for a running cluster
     Export(export::Export),
-    /// Install and configure machines, bootstrap them, wait for their Nodes and merge the kubeconfig; run it again to
-    /// resume
+    /// Create a cluster from machines that are in maintenance mode
+    ///
+    /// The command installs and configures the machines, bootstraps the cluster, waits until the Nodes are Ready and
+    /// merges the administrator's kubeconfig into yours. It saves the cluster's configurations and keys in a directory.
+    /// To resume an interrupted run, run the command again.
+    #[command(after_help = crate::help::examples(&[
+        "cluster create demo --insecure --control-plane 192.0.2.10 --worker 192.0.2.11 --disk /dev/sda",
+    ]))]
     #[command(mut_arg("control_plane", |flag| flag.required(true)))]
     Create {
         #[command(flatten)]
@@ -63,14 +79,24 @@ pub(crate) enum Cluster {
         #[arg(long, value_name = "FILE")]
         kubeconfig: Option<PathBuf>,
     },
-    /// Install and configure further machines, and wait for their Nodes; run it again to resume
+    /// Add machines that are in maintenance mode to a cluster
+    ///
+    /// The command installs and configures the machines with the files in the cluster's directory, and waits until
+    /// their Nodes are Ready. To resume an interrupted run, run the command again.
+    #[command(after_help = crate::help::examples(&["cluster add demo --insecure --worker 192.0.2.12 --disk /dev/sda"]))]
     Add {
         #[command(flatten)]
         common: Common,
         #[command(flatten)]
         machines: MachineFlags,
     },
-    /// Rebuild a lost cluster's configurations, store and volumes from its backups; run it again to resume
+    /// Rebuild a lost cluster from its backups (disaster recovery)
+    ///
+    /// The command restores the machine configurations, the store and the volumes onto blank machines. It only reads
+    /// the backup bucket. To resume an interrupted run, run the command again.
+    #[command(after_help = crate::help::examples(&[
+        "cluster restore demo --recovery-file recovery.yaml --insecure --disk /dev/sda --dry-run",
+    ]))]
     Restore(restore::Args),
 }
 
@@ -80,10 +106,10 @@ pub(crate) struct Common {
     name: String,
     #[command(flatten)]
     disk: DiskFlags,
-    /// Directory with the cluster's configurations and keys [default: NAME]
+    /// Directory for the cluster's configurations and keys [default: the name of the cluster]
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// Time that a machine may take for one step, such as a reboot
+    /// Timeout for each step on a machine, such as a reboot
     #[arg(long, default_value = "20m", value_parser = apimachinery::duration::parse, value_name = "DURATION")]
     timeout: Duration,
 }
@@ -99,7 +125,7 @@ pub(crate) async fn run(command: &Cluster, global: &Global) -> anyhow::Result<()
         global.nodes.is_empty() && global.endpoints.is_empty() && global.config.is_none() && global.context.is_none();
     ensure!(
         has_no_context || matches!(command, Cluster::Export(_)),
-        "leave out -n, -e, --config and --context: this command finds the machines and keys by flags of its own"
+        "leave out -n, -e, --config and --context: this command has its own flags for the machines and keys"
     );
     match command {
         Cluster::Apply(args) => apply::apply(args, global).await,

@@ -104,7 +104,7 @@ async fn install(
         installation.send(&target.address, &mut client, report).await?;
     }
     // The machine is rebooting. Fail, so that the caller retries until the machine runs from its disk.
-    bail!("it has yet to boot from its disk, which must be first in its boot order")
+    bail!("it has not booted from its disk yet, which must be first in its boot order")
 }
 
 async fn configure(session: &Session<'_>, target: &Target) -> anyhow::Result<()> {

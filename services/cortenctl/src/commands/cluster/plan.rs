@@ -283,7 +283,7 @@ impl Step {
             Self::Bootstrap => "bootstrap".to_owned(),
             Self::RestoreStore(_) => "start the store from the snapshot".to_owned(),
             Self::ReleaseName => format!(
-                "take over the Node {}, and revoke the machine that has had it",
+                "take over the Node {}, and revoke the certificates of its previous machine",
                 target.hostname.as_deref().unwrap_or_default()
             ),
             Self::AwaitReady { ignored } if ignored.is_empty() => "wait until its Node is Ready".to_owned(),
@@ -293,7 +293,7 @@ impl Step {
                 ignored.join(", ")
             ),
             Self::AwaitHealthy => "wait until it is healthy".to_owned(),
-            Self::Uncordon => "lift a cordon that an interrupted run has left".to_owned(),
+            Self::Uncordon => "uncordon its Node, which an interrupted run left cordoned".to_owned(),
             Self::Reconfigure(change) => {
                 let action = if change.reboots { "drain, reconfigure and reboot" } else { "reconfigure" };
                 format!("{action}\n  {}", change.notes.join("\n  "))

@@ -97,7 +97,7 @@ impl<'a> Session<'a> {
             installations: BTreeMap::new(),
             disruption: None,
             other_keys_hint: "name that cluster's secrets with --secrets, export them again with `cortenctl cluster \
-                              export` if you have rotated the authorities",
+                              export` if you have rotated the CAs",
             credentials: connect::credentials(&context)?,
             endpoints: context.endpoints,
             global,

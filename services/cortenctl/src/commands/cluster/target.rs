@@ -14,10 +14,10 @@ use crate::{connect, documents};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct MachineFlags {
-    /// IP addresses of control-plane machines, as their consoles show them, separated by commas
+    /// IP addresses of the control plane nodes, as their consoles show them, separated by commas
     #[arg(long, value_delimiter = ',', value_name = "ADDR")]
     control_plane: Vec<String>,
-    /// IP addresses of workers, separated by commas
+    /// IP addresses of the worker nodes, separated by commas
     #[arg(long, value_delimiter = ',', value_name = "ADDR")]
     worker: Vec<String>,
     #[command(flatten)]
@@ -26,7 +26,8 @@ pub(crate) struct MachineFlags {
 
 #[derive(Debug, clap::Args)]
 pub(super) struct MachinePatches {
-    /// Patch for one machine, such as its host name or static address, inline or as ADDR=@FILE; can be repeated
+    /// Patch for the machine at ADDR only, for example to set its host name or static address. Give the patch inline or
+    /// as ADDR=@FILE; can be repeated
     #[arg(long, value_name = "ADDR=PATCH", value_parser = address_and_patch)]
     config_patch_for: Vec<(String, String)>,
 }

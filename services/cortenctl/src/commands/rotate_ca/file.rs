@@ -13,7 +13,7 @@ use machine_config::{Document, Label, Purpose, RotationPhase, Secrets};
 pub(super) enum SecretsFileError {
     #[error("it belongs to another cluster; name a new file with --secrets")]
     OtherCluster,
-    #[error("it does not start from this cluster's present authorities; name a new file with --secrets")]
+    #[error("it does not start from this cluster's current CAs; name a new file with --secrets")]
     OtherAuthorities,
     #[error("the cluster is in another rotation; name the file of that rotation with --secrets")]
     OtherRotation,

@@ -33,19 +33,19 @@ const CHECKS: [&str; 5] = ["services", "certificates", "membership", "kube-apise
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct RotateCa {
-    /// Last phase to run; earlier ones are completed first
+    /// Last phase to run. Earlier phases are completed first
     #[arg(long, value_enum, value_name = "PHASE")]
     until: Phase,
-    /// File with the new secrets; it is generated unless it exists
+    /// Path to the new secrets, which are generated if the file does not exist
     #[arg(long, default_value = "new-secrets.yaml", value_name = "FILE")]
     secrets: PathBuf,
     /// Replace only these CAs or keys, separated by commas [default: all]
     #[arg(long, value_enum, value_delimiter = ',', value_name = "NAME")]
     only: Vec<Signer>,
-    /// Take the new secrets from a file that rotate-ca has not made, such as one from `gen secrets`
+    /// Accept a secrets file that rotate-ca did not create, such as one from `gen secrets`
     #[arg(long)]
     force: bool,
-    /// Time for each machine to become healthy
+    /// How long to wait for each machine to become healthy
     #[arg(long, default_value = "5m", value_name = "DURATION", value_parser = apimachinery::duration::parse)]
     timeout: Duration,
     /// Show what would change, without changing anything
@@ -55,20 +55,24 @@ pub(crate) struct RotateCa {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 enum Phase {
-    /// Accept the new authorities too
+    /// Trust the new CAs and keys in addition to the old ones
     Trust,
-    /// Issue all certificates and tokens from the new ones
+    /// Issue all certificates and tokens with the new CAs and keys
     Issue,
-    /// Refuse the old ones
+    /// Stop trusting the old CAs and keys
     Drop,
 }
 
 /// A CA or key that a rotation can replace. The variants are in the order of [`Secrets::signers`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum Signer {
+    /// The CA of the machine API
     Machine,
+    /// The CA of Kubernetes
     Kubernetes,
+    /// The CA of the store
     Store,
+    /// The key that signs service account tokens
     ServiceAccount,
 }
 
@@ -218,7 +222,10 @@ fn read_secrets(args: &RotateCa, members: &[Member], global: &Global) -> anyhow:
         // accepted the file only because its rotation is already under way, and `--only` is ignored.
         None => !args.force,
     };
-    ensure!(agrees, "{name} was not made for these signers: leave out --only, or name a new file with --secrets");
+    ensure!(
+        agrees,
+        "{name} was not created for these CAs and keys: leave out --only, or name a new file with --secrets"
+    );
     Ok((new, label))
 }
 
@@ -247,9 +254,9 @@ fn action(until: Phase, signers: Option<Vec<Signer>>, members: &[Member]) -> Str
     };
     let machines = members.iter().map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ");
     match until {
-        Phase::Trust => format!("make {machines} trust new authorities{signers}"),
-        Phase::Issue => format!("make {machines} sign with new authorities{signers}"),
-        Phase::Drop => format!("make {machines} refuse all credentials from the old authorities{signers}"),
+        Phase::Trust => format!("make {machines} trust new CAs{signers}"),
+        Phase::Issue => format!("make {machines} sign with new CAs{signers}"),
+        Phase::Drop => format!("make {machines} reject all credentials from the old CAs{signers}"),
     }
 }
 

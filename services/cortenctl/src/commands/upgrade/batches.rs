@@ -23,7 +23,7 @@ impl Amount {
             None => text.parse().map(Self::Count),
         };
         match parsed {
-            Ok(Self::Percent(101..)) | Err(_) => bail!("expected a number, or a share of at most 100%"),
+            Ok(Self::Percent(101..)) | Err(_) => bail!("expected a number, or a percentage of at most 100%"),
             Ok(amount) => Ok(amount),
         }
     }
@@ -77,7 +77,7 @@ impl Failures {
         let can_continue = errors.is_empty() || (is_worker && self.errors.len() + errors.len() <= self.allowed);
         for error in errors {
             if can_continue {
-                progress::warn(&format!("set aside: {}", output::one_line(&error)));
+                progress::warn(&format!("skipped: {}", output::one_line(&error)));
             }
             self.errors.push(error);
         }
@@ -94,7 +94,7 @@ impl Failures {
     pub(super) fn finish(&self) -> anyhow::Result<()> {
         match self.errors.len() {
             0 => Ok(()),
-            count => Err(anyhow!("machines that were set aside: {count}: {}", self.list())),
+            count => Err(anyhow!("machines that failed and were skipped: {count}: {}", self.list())),
         }
     }
 
@@ -184,7 +184,7 @@ mod tests {
             // By default the first failure stops the run.
             ("cAaab", 1, 0, false, "c A", "A"),
             // An allowed failure is reported at the end.
-            ("cAaab", 2, 1, false, "c Aa a b", "machines that were set aside: 1: A"),
+            ("cAaab", 2, 1, false, "c Aa a b", "machines that failed and were skipped: 1: A"),
             // The second failure is one too many.
             ("cAaBbb", 2, 1, false, "c Aa Bb", "stopped after 2 machines failed: B; A"),
             // A control plane is never set aside.

@@ -14,19 +14,19 @@ use crate::{Global, connect, context};
 /// The flags that limit how much a run may disrupt the cluster.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Disruption {
-    /// How many workers of one zone to upgrade in each batch: a number, or a percentage such as 5%
+    /// How many worker nodes of one zone to upgrade at a time: a number, or a percentage such as 5%
     #[arg(long, default_value = "1", value_parser = Amount::parse, value_name = "AMOUNT")]
     max_unavailable: Amount,
-    /// Time in which a machine must become healthy after a change or an upgrade
+    /// How long to wait for a machine to become healthy after a change or an upgrade
     #[arg(long, default_value = "10m", value_parser = duration::parse, value_name = "DURATION")]
     pub(crate) health_timeout: Duration,
-    /// Time for the eviction of a machine's pods
+    /// How long to wait for a machine's pods to be evicted
     #[arg(long, default_value = "5m", value_parser = duration::parse, value_name = "DURATION")]
     drain_timeout: Duration,
     /// Do not cordon or drain the Nodes
     #[arg(long)]
     no_drain: bool,
-    /// Reboot a control-plane machine even if the store has no quorum without it
+    /// Reboot a control plane node even if the store loses its quorum during the reboot
     #[arg(long)]
     allow_outage: bool,
     #[command(flatten)]

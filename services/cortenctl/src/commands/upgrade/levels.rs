@@ -18,17 +18,17 @@ pub(super) struct Member {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum VersionSkewError {
     #[error(
-        "{name} runs Kubernetes {now}, and an upgrade does not go down to {next}; `cortenctl rollback` returns a \
+        "{name} runs Kubernetes {now}, and an upgrade cannot downgrade it to {next}; `cortenctl rollback` returns a \
          machine to its previous system"
     )]
     Down { name: String, now: Level, next: Level },
     #[error(
         "{name} runs Kubernetes {now}, which is more than one minor version below {next}; upgrade the whole cluster \
-         to each level in between first"
+         to each minor version in between first"
     )]
     TooFar { name: String, now: Level, next: Level },
     #[error(
-        "the image has Kubernetes {next}, and this cortenctl knows the rules of {own}; use the cortenctl of the \
+        "the image has Kubernetes {next}, and this cortenctl is built for {own}; use the cortenctl of the \
          image's release"
     )]
     WrongClient { next: Level, own: Level },

@@ -36,7 +36,7 @@ use topology::Topology;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Upgrade {
-    /// The signed image: a file or an http(s) URL with its .manifest beside it, or oci://REFERENCE
+    /// Signed image to install: a file or an HTTP(S) URL with its .manifest file next to it, or oci://REFERENCE
     #[arg(long)]
     image: String,
     /// Upgrade even if the new system writes data that the current one cannot read, which rules out a rollback
@@ -45,7 +45,7 @@ pub(crate) struct Upgrade {
     /// Continue even if a driver layer cannot be fetched for the image's kernel
     #[arg(long)]
     skip_missing_layers: bool,
-    /// Upgrade to the next minor version of Kubernetes even if check-upgrade finds problems that block it
+    /// Upgrade to the next minor version of Kubernetes even if `check-upgrade` finds blocking problems
     #[arg(long)]
     ignore_findings: bool,
     /// The version that the image must have, if a cluster file names one.
@@ -59,28 +59,29 @@ pub(crate) struct Upgrade {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Options {
-    /// Upgrade all machines of the cluster. A rollback does not accept this flag
+    /// Upgrade all machines of the cluster. `rollback` does not accept this flag
     #[arg(long)]
     cluster: bool,
-    /// How many workers of one zone to take in each batch: a number, or a percentage such as 5%
+    /// How many worker nodes of one zone to change at a time: a number, or a percentage such as 5%
     #[arg(long, default_value = "1", value_parser = Amount::parse, value_name = "AMOUNT")]
     max_unavailable: Amount,
-    /// How many workers may fail and be skipped without stopping the run: a number or a percentage
+    /// How many worker nodes may fail and be skipped before the command stops: a number or a percentage
     #[arg(long, default_value = "0", value_parser = Amount::parse, value_name = "AMOUNT")]
     max_failures: Amount,
-    /// Check the machines, the manifest and a local image, and show the order; changes nothing
+    /// Check the machines, the manifest and a local image, and show the order of the machines, without changing
+    /// anything
     #[arg(long)]
     dry_run: bool,
-    /// Time from boot in which the new system must become healthy
+    /// How long the new system has to become healthy after it boots, from 10s to 12h
     #[arg(long, default_value = "10m", value_parser = duration::parse, value_name = "DURATION")]
     health_timeout: Duration,
-    /// Time for the eviction of a machine's pods
+    /// How long to wait for a machine's pods to be evicted
     #[arg(long, default_value = "5m", value_parser = duration::parse, value_name = "DURATION")]
     drain_timeout: Duration,
-    /// Do not cordon or drain the Nodes. Both steps need the Kubernetes API
+    /// Do not cordon or drain the Nodes. Use this if the Kubernetes API is down
     #[arg(long)]
     no_drain: bool,
-    /// Reboot a control-plane machine even if the store has no quorum without it
+    /// Reboot a control plane node even if the store loses its quorum during the reboot
     #[arg(long)]
     allow_outage: bool,
 }
@@ -173,7 +174,7 @@ pub(crate) async fn rollback(options: &Options, global: &Global) -> anyhow::Resu
     // that are done.
     ensure!(
         !options.cluster,
-        "to take a whole cluster back, upgrade it to the earlier image, or roll back each machine, workers first"
+        "to roll back a whole cluster, upgrade it to the earlier image, or roll back each machine, workers first"
     );
     run(None, options, global).await
 }
@@ -228,7 +229,10 @@ async fn run(upgrade: Option<&Upgrade>, options: &Options, global: &Global) -> a
     }
     if image.is_some_and(|image| image.options.no_way_back) && !options.dry_run {
         let names: Vec<String> = plans().map(|plan| plan.status.hostname.clone()).collect();
-        confirm::ask_in_cluster(global, &format!("upgrade {} with no way back", output::abridged(&names, ", ")))?;
+        confirm::ask_in_cluster(
+            global,
+            &format!("upgrade {} without the option of a rollback", output::abridged(&names, ", ")),
+        )?;
     }
     if options.dry_run {
         failures.finish()?;
@@ -322,7 +326,9 @@ async fn check_minor_version_change(
         Err(error) => Err(error),
     };
     match checked {
-        Err(_) if upgrade.ignore_findings => progress::warn("going on, although the cluster has not passed the checks"),
+        Err(_) if upgrade.ignore_findings => {
+            progress::warn("continuing, although the cluster has not passed the checks")
+        }
         outcome => outcome?,
     }
     Ok(())

@@ -66,7 +66,7 @@ pub(super) fn check_quorum(machine: &UpgradeStatusResponse, outage: Outage) -> a
         down if down.is_empty() => format!("it has too few voters ({voters})"),
         down => format!("other members are down ({down})"),
     };
-    bail!("the store would lose its quorum while {name} reboots, because {cause}; to go on, pass --allow-outage")
+    bail!("the store would lose its quorum while {name} reboots, because {cause}; to continue, pass --allow-outage")
 }
 
 #[cfg(test)]

@@ -180,7 +180,10 @@ impl Source {
         let (mut rejections, mut with_some_keys) = (Vec::new(), None);
         for &time in self.configurations.iter().rev() {
             let checked = parse(&self.get(time).await?).and_then(|configurations| {
-                ensure!(uid.as_ref().is_none_or(|uid| *uid == configurations.cluster_uid), "it is of a later cluster");
+                ensure!(
+                    uid.as_ref().is_none_or(|uid| *uid == configurations.cluster_uid),
+                    "it belongs to a cluster that was created later"
+                );
                 let identity = open(&configurations, key)?[0].config.cluster_identity().unwrap_or_default();
                 if let Some(mismatch) = restore::mismatch(&label.cluster, &identity) {
                     bail!("{name} does not fit: {mismatch}");
@@ -194,7 +197,7 @@ impl Source {
             });
             match checked {
                 Ok(choice) => {
-                    rejections.iter().for_each(|reason| progress::warn(&format!("passing over {reason}")));
+                    rejections.iter().for_each(|reason| progress::warn(&format!("skipping {reason}")));
                     return Ok(choice);
                 }
                 Err(error) => {

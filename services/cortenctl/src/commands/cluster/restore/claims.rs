@@ -68,11 +68,11 @@ impl<'a> Facts<'a> {
             ));
         }
         match (own.last(), own.iter().rfind(|id| id.volume == volume.name)) {
-            (None, _) => Action::Warn("has no backup, so its data is lost; delete the claim to start it empty".into()),
+            (None, _) => Action::Warn("has no backup, so its data is lost; delete the PVC to start it empty".into()),
             // The claim may have been moved since the snapshot, but it may also have been recreated empty.
             (Some(newest), Some(of_volume)) if of_volume != newest => Action::Refuse(format!(
-                "its newest backup is of another volume than it has in the snapshot: add --backup {newest} for that \
-                 one, or --backup {of_volume} for the newest of the snapshot's volume"
+                "its newest backup is of a different volume than the one in the snapshot: add --backup {newest} for \
+                 that one, or --backup {of_volume} for the newest of the snapshot's volume"
             )),
             (Some(newest), _) => Action::Restore(newest),
         }

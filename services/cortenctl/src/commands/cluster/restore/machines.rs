@@ -88,7 +88,11 @@ impl Machines {
         let placed = place(recorded, &args.machine)?;
         for (machine, address) in placed.iter().filter(|_| drill.is_some()) {
             let is_free = recorded.iter().all(|other| other.address != *address);
-            ensure!(is_free, "{address} is production's: name a spare server with --machine {}=ADDR", machine.name);
+            ensure!(
+                is_free,
+                "{address} is in use by the original cluster: name a spare server with --machine {}=ADDR",
+                machine.name
+            );
         }
         let build = |endpoint: Option<&str>| {
             let targets = placed.iter().map(|(machine, address)| target(machine, address, endpoint, args, drill));
@@ -105,7 +109,7 @@ impl Machines {
         for target in &machines.targets {
             plan::check_keys(target, machines.targets[0].config.tree()).map_err(|_| {
                 let name = target.hostname.as_deref().unwrap_or_default();
-                anyhow::anyhow!("{name} has other keys than the first control plane: patch it, or leave it out")
+                anyhow::anyhow!("{name} has different keys than the first control plane: patch it, or leave it out")
             })?;
         }
         Ok(machines)
@@ -267,7 +271,7 @@ mod tests {
         for (flags, reason) in [
             ("--machine x", "the backup has no x, only a, b, w"),
             ("--machine a --machine a=192.0.2.9", "a is named twice"),
-            ("--machine a --drill", "192.0.2.1 is production's"),
+            ("--machine a --drill", "192.0.2.1 is in use by the original cluster"),
             ("--machine w", "must name a control plane"),
             ("--machine a=192.0.2.2 --machine b", "192.0.2.2 is named twice"),
             ("--machine a=server", "not an IP address"),

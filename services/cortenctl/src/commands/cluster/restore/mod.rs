@@ -37,26 +37,28 @@ const SURVIVOR: &str = "if the others are lost, that machine has newer data than
 pub(crate) struct Args {
     #[command(flatten)]
     common: Common,
-    /// The file that `gen recovery-file` has written
+    /// Path to the recovery file that `gen recovery-file` wrote
     #[arg(long, value_name = "FILE")]
     recovery_file: PathBuf,
-    /// Restore this machine, on the server at this address; can be repeated [default: all, at their former addresses]
+    /// Restore the machine with this host name, on the server at ADDR if given; can be repeated [default: all machines,
+    /// at their former addresses]
     #[arg(long, value_name = "HOSTNAME[=ADDR]")]
     machine: Vec<Placement>,
     #[command(flatten)]
     patches: Patches,
     #[command(flatten)]
     machine_patches: MachinePatches,
-    /// Name of the snapshot of the store [default: the newest]
+    /// Name of the store snapshot to restore [default: the newest]
     #[arg(long, value_name = "NAME")]
     snapshot: Option<String>,
-    /// Fill a claim from this backup instead of its newest; can be repeated
+    /// Restore a PersistentVolumeClaim from the backup with this ID instead of its newest backup; can be repeated
     #[arg(long, value_name = "ID")]
     backup: Vec<BackupId>,
-    /// Build the copy NAME-drill, which leaves the running cluster alone and starts pods only on request
+    /// Rehearse the restore in a separate cluster named NAME-drill. The running cluster is not affected, and the copy
+    /// starts pods only on request
     #[arg(long, requires = "machine")]
     drill: bool,
-    /// Only show the plan
+    /// Show the plan without changing anything
     #[arg(long)]
     dry_run: bool,
     /// File to merge the kubeconfig into [default: the first in $KUBECONFIG, else ~/.kube/config]
@@ -162,7 +164,7 @@ fn cluster_directory(
     let restored = machines.targets[0].config.check()?;
     ensure!(
         directory.context.ca.contains(restored.machine.ca_cert.trim()),
-        "{} has other keys than the backup: name a new directory with --dir",
+        "{} has different keys than the backup: name a new directory with --dir",
         directory.path.display()
     );
     let endpoint = restored.cluster.endpoint.to_string();
@@ -225,7 +227,7 @@ fn last_steps(args: &Args, kubeconfig: &Path) -> Vec<String> {
     if args.drill {
         steps.push("remove the other Nodes from the drill".to_owned());
     }
-    steps.push("fill each claim in the store whose volume is missing from its backup".to_owned());
+    steps.push("restore each PVC whose volume is missing from its backup".to_owned());
     steps.push(format!("merge the kubeconfig into {}, as its current context", kubeconfig.display()));
     steps
 }

@@ -100,7 +100,7 @@ async fn observe(session: &Session<'_>, machines: &Machines) -> anyhow::Result<O
     for volume in bound.iter().filter(|volume| machines.target(&volume.node).is_some()) {
         let is_there = on_disks.iter().any(|(node, record)| *node == volume.node && record.id == volume.name);
         let is_unreported = volume.state == "node down" || (volume.state == "bound" && volume.problem.is_empty());
-        ensure!(is_there || !is_unreported, "{} has yet to report that {} is lost", volume.node, volume.name);
+        ensure!(is_there || !is_unreported, "{} has not yet reported that {} is lost", volume.node, volume.name);
     }
     Ok(Observed { bound, on_disks })
 }

@@ -29,7 +29,8 @@ const UNCHECKED: [&str; 2] = ["events", "secrets"];
 
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct Preflight {
-    /// An API server whose objects and requests are checked; can be repeated [default: port 6443 of each control plane]
+    /// Address of an API server whose objects and requests are checked; can be repeated [default: port 6443 of each
+    /// control plane node]
     #[arg(long, value_name = "HOST:PORT")]
     api_server: Vec<String>,
 }
