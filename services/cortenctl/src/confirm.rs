@@ -17,7 +17,7 @@ pub(crate) fn ask(global: &Global, action: &str) -> anyhow::Result<()> {
     }
     // In a script, standard input is meant for other commands, and must not be taken as an answer.
     ensure!(io::stdin().is_terminal(), "nothing was changed: without a terminal, confirm with --yes");
-    eprint!("Go on? [y/N] ");
+    eprint!("Continue? [y/N] ");
     let mut answer = String::new();
     io::stdin().read_line(&mut answer)?;
     ensure!(["y", "yes"].contains(&answer.trim().to_lowercase().as_str()), "nothing was changed");

@@ -100,7 +100,7 @@ pub(crate) async fn control_plane_at(global: &Global) -> anyhow::Result<(String,
         ([node], _) => Ok((node.clone(), credentials.open(node).await?)),
         ([], []) => first_reachable(&context.endpoints, &credentials).await,
         ([], endpoints) => first_reachable(endpoints, &credentials).await,
-        _ => bail!("this command is cluster-wide: specify at most one control-plane machine with -n"),
+        _ => bail!("this command is cluster-wide: specify at most one control plane node with -n"),
     }
 }
 

@@ -1,13 +1,13 @@
 //! Makes `--help` list the commands in groups, like `kubectl --help`. This needs a custom template, because clap
-//! supports headings only for flags.
+//! supports headings only for flags. This module also formats the examples of commands.
 
 use clap::Subcommand as _;
 
 /// Each heading with the names of its commands.
-const GROUPS: &[(&str, &[&str])] = &[
+pub(crate) const GROUPS: &[(&str, &[&str])] = &[
     ("Setup", &["cluster", "gen", "install", "bootstrap", "kubeconfig"]),
     ("Configuration", &["apply-config", "patch", "get", "validate"]),
-    ("Status", &["dashboard", "ui", "health", "alerts", "version", "events", "services"]),
+    ("Status", &["dashboard", "top", "health", "alerts", "version", "events", "services"]),
     ("Hardware", &["machines", "disks", "mounts", "memory", "links", "describe", "time"]),
     ("Troubleshooting", &["logs", "dmesg", "processes", "netstat", "bgp", "pcap", "boot-report", "boots", "support"]),
     ("Maintenance", &["upgrade", "check-upgrade", "rollback", "reboot", "shutdown", "reset", "remove-worker"]),
@@ -31,13 +31,18 @@ pub(crate) fn template() -> String {
     text + "\nOptions:\n{options}"
 }
 
+/// Returns the section of a command's help that shows these command lines, which are given without `cortenctl`.
+pub(crate) fn examples(lines: &[&str]) -> String {
+    lines.iter().fold("Examples:".to_owned(), |text, line| format!("{text}\n  cortenctl {line}"))
+}
+
 fn commands() -> clap::Command {
     crate::Command::augment_subcommands(clap::Command::new("cortenctl"))
 }
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory as _;
+    use clap::{CommandFactory as _, Parser as _};
 
     use super::*;
 
@@ -51,5 +56,27 @@ mod tests {
         assert_eq!(grouped, offered);
         let help = crate::Cli::command().render_help().to_string();
         assert!(help.contains("\nStatus Commands:\n  dashboard ") && help.contains("--nodes"), "{help}");
+    }
+
+    #[test]
+    fn everything_is_described_and_the_examples_parse() {
+        let mut pending = vec![crate::Cli::command()];
+        while let Some(command) = pending.pop() {
+            let name = command.get_name();
+            assert!(command.get_about().is_some(), "{name} has no description");
+            for argument in command.get_arguments() {
+                assert!(argument.get_help().is_some(), "{} of {name} has no description", argument.get_id());
+            }
+            let examples = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+            for example in examples.lines().skip(1) {
+                // Every second part is in quotes, and is one word.
+                let parts = example.split('\'').enumerate();
+                let words = parts.flat_map(
+                    |(index, part)| if index % 2 == 1 { vec![part] } else { part.split_whitespace().collect() },
+                );
+                assert_eq!(crate::Cli::try_parse_from(words).err().map(|error| error.to_string()), None, "{example}");
+            }
+            pending.extend(command.get_subcommands().cloned());
+        }
     }
 }

@@ -243,7 +243,7 @@ impl Machines {
         match self.list.as_mut_slice() {
             [] => bail!("no machine specified: use -n"),
             [machine] => machine.connect().await,
-            _ => Err(self.selection_error("takes one machine, which -n names")),
+            _ => Err(self.selection_error("takes one machine: name it with -n")),
         }
     }
 
@@ -521,7 +521,7 @@ mod tests {
         assert_eq!(machines(&["a", "b"], Selection::Implicit).targets()[0].0, "a.example");
         let expected = "this command acts only on the machines that -n names; found 2: a.example (a), b.example (b)";
         assert_eq!(machines(&["a", "b"], Selection::Implicit).require_explicit().unwrap_err().to_string(), expected);
-        let expected = "this command takes one machine, which -n names; found 2: a.example (a), b.example (b)";
+        let expected = "this command takes one machine: name it with -n; found 2: a.example (a), b.example (b)";
         assert_eq!(
             machines(&["a", "b"], Selection::Explicit).connect_single().await.unwrap_err().to_string(),
             expected

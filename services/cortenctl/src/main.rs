@@ -5,6 +5,10 @@
 //! subcommand has a module in `commands/`.
 #![allow(clippy::disallowed_methods, reason = "a tool may block, since it has no health check and no Lease")]
 
+// This module comes first, so that its macros replace the standard ones in all other modules.
+#[macro_use]
+mod print;
+
 mod causes;
 mod commands;
 mod confirm;
@@ -18,6 +22,8 @@ mod machines;
 mod names;
 mod output;
 mod progress;
+#[cfg(test)]
+mod reference;
 mod sleeping_machines;
 
 use std::path::PathBuf;
@@ -40,14 +46,15 @@ struct Cli {
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Global Options")]
 struct Global {
-    /// Path to the client configuration file [default: $CORTENCONFIG, else ~/.corten/config]
+    /// Path to the client configuration file, which holds your credentials [default: $CORTENCONFIG, else
+    /// ~/.corten/config]
     #[arg(long, global = true, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Context to use instead of the current one
+    /// Context of the client configuration file to use [default: the current context]
     #[arg(long, global = true, value_name = "NAME")]
     context: Option<String>,
-    /// Target machines, by host name, address or address:port [default: the context's nodes, else all machines].
-    /// Disruptive commands never default to more than one machine
+    /// Machines to act on, as host names, addresses or address:port, separated by commas. Disruptive commands never
+    /// default to more than one machine [default: the context's nodes, else all machines]
     #[arg(short, long, global = true, value_delimiter = ',', value_name = "ADDR")]
     nodes: Vec<String>,
     /// At startup, the host names in `nodes` are replaced by addresses. This maps each such address back to its name,
@@ -57,17 +64,19 @@ struct Global {
     /// The text of a cortenctl.yaml that takes the place of the file, so that credentials need not be written to disk.
     #[arg(skip)]
     credentials: Option<String>,
-    /// Control-plane machines to discover the cluster from; the first reachable one is used
+    /// Control plane nodes from which to discover the cluster, separated by commas. The first reachable one is used
+    /// [default: the context's endpoints]
     #[arg(short, long, global = true, value_delimiter = ',', value_name = "ADDR")]
     endpoints: Vec<String>,
-    /// Do not verify the certificate of a machine: one in maintenance mode, or one that cannot join
+    /// Do not verify the machine's certificate. Use this for a machine that is in maintenance mode or cannot join the
+    /// cluster
     #[arg(short, long, global = true)]
     insecure: bool,
-    /// Like --insecure, but accept only the certificate whose fingerprint the machine's console shows. For
-    /// `cluster`, list one for each machine, separated by commas
+    /// Like --insecure, but accept only the certificate with this fingerprint, which the machine's console shows. For
+    /// `cluster` commands, list one fingerprint for each machine, separated by commas
     #[arg(long, global = true, value_name = "HEX")]
     fingerprint: Option<String>,
-    /// Do not ask before a step that cannot be undone
+    /// Do not ask for confirmation before a step that cannot be undone
     #[arg(short, long, global = true)]
     yes: bool,
 }
@@ -90,61 +99,135 @@ enum Command {
     /// Create, change or restore a whole cluster, from cluster.yaml or from flags
     #[command(subcommand)]
     Cluster(Box<commands::cluster::Cluster>),
-    /// Generate configuration files and secrets
+    /// Generate configuration files, secrets and keys without contacting a machine
     #[command(subcommand)]
     Gen(commands::gen_config::Gen),
-    /// Show the client and machine versions
+    /// Show the versions of cortenctl and of the machines
     Version(commands::version::Version),
-    /// Show a live view of the state of all machines
-    Dashboard,
-    /// Check all machines, and give the reason for each verdict
+    /// Show a live view of all machines in the terminal
+    ///
+    /// This command corresponds to `talosctl dashboard`. Use the up and down keys to select a machine, and q to quit.
+    /// If the output is not a terminal, the view is printed once. For the web dashboard, use `cortenctl dashboard`.
+    #[command(after_help = help::examples(&["top", "top -n worker-1"]))]
+    Top,
+    /// Run the health checks of the machines and show the reason for each result
+    ///
+    /// The command exits with an error if a check fails or a machine does not respond.
+    #[command(after_help = help::examples(&["health", "health --wait 5m"]))]
     Health(commands::health::Health),
-    /// List the cluster's alerts, and what to do about them
+    /// List the alerts that are firing, with a remedy for each
     Alerts(commands::alerts::Alerts),
-    /// List, start, stop or restart services
+    /// List, start, stop or restart system services, such as the kubelet
     #[command(alias = "service")]
     Services(commands::services::Services),
-    /// Print or search the logs of services or pods
+    /// Print or search the logs of system services or pods
+    ///
+    /// The log of a single service is read from each machine directly, which works while Kubernetes is down. Searches,
+    /// merged logs and the logs of pods need Kubernetes.
+    #[command(after_help = help::examples(&[
+        "logs kubelet -n worker-1 --tail 20 --follow",
+        "logs --namespace shop --workload deployment/web --since 15m --grep timeout",
+    ]))]
     Logs(Box<commands::logs::Logs>),
     /// Print the kernel log
     Dmesg(commands::dmesg::Dmesg),
     /// Stop all services and reboot a machine
+    #[command(after_help = help::examples(&["reboot -n worker-1"]))]
     Reboot(commands::power::Reboot),
     /// Stop all services and power off a machine
     Shutdown(commands::power::Shutdown),
-    /// Erase a machine's data and configuration, then reboot it
+    /// Erase a machine's data and configuration, remove it from the cluster and reboot it
+    ///
+    /// This cannot be undone. You must name the machine with -n. To remove a machine that no longer responds, use
+    /// `cortenctl remove-worker` or `cortenctl store remove-member`.
+    #[command(after_help = help::examples(&["reset -n worker-1"]))]
     Reset(commands::power::Reset),
-    /// Revoke the certificates of a worker that cannot be reset, and delete its Node
-    RemoveWorker { name: String },
-    /// Open the web dashboard in a browser, signed in
-    Ui(commands::ui::Ui),
-    /// Download a kubeconfig for the administrator or another person
+    /// Remove a worker node that cannot be reset: revoke its certificates and delete its Node
+    RemoveWorker {
+        /// Name of the worker's Node
+        name: String,
+    },
+    /// Open the web dashboard in a browser and sign in
+    ///
+    /// The command gets a one-time sign-in link from a control plane node, prints it and opens it. For a live view in
+    /// the terminal, use `cortenctl top`.
+    #[command(after_help = help::examples(&["dashboard", "dashboard --print --url https://localhost:10443"]))]
+    Dashboard(commands::dashboard::Dashboard),
+    /// Download a kubeconfig for the administrator or for another user
+    ///
+    /// A control plane node issues a new client certificate for the kubeconfig. Kubernetes cannot revoke a certificate,
+    /// so keep the lifetime short for other users.
+    #[command(after_help = help::examples(&[
+        "kubeconfig admin.kubeconfig",
+        "kubeconfig alice.kubeconfig --user alice --group developers --ttl 8h",
+    ]))]
     Kubeconfig(commands::kubeconfig::Kubeconfig),
-    /// Create, renew or revoke people's credentials for the machine API
+    /// Create, renew or revoke users' credentials for the machine API
     #[command(subcommand)]
     Credentials(commands::credentials::Credentials),
     /// List, pull, import or remove container images
     #[command(alias = "image")]
     Images(commands::images::Images),
-    /// Apply a configuration to a machine
+    /// Apply a configuration file to a machine
+    ///
+    /// The file replaces the whole configuration of one machine. It is validated before it is sent. To change single
+    /// fields, or several machines, use `cortenctl patch`.
+    #[command(after_help = help::examples(&[
+        "apply-config --insecure -n 192.0.2.10 -f controlplane.yaml",
+        "apply-config -n worker-1 -f worker.yaml --mode try --timeout 5m",
+    ]))]
     ApplyConfig(commands::apply_config::ApplyConfig),
-    /// Initialize the cluster on one control-plane machine; needed once in the life of a cluster
+    /// Start a new cluster on its first control plane node
+    ///
+    /// Run this command once for each cluster, on one control plane node. The other control plane nodes then join
+    /// automatically. `cortenctl cluster create` and `cortenctl cluster apply` include this step.
+    #[command(after_help = help::examples(&["bootstrap -n 192.0.2.10"]))]
     Bootstrap,
-    /// List all servers, including powered-off ones, with their power state and last operation
+    /// List all Machine objects, including powered-off servers, with their power state and last operation
     Machines(commands::fleet::Fleet),
-    /// List disks and their contents, or repair a mirror
+    /// List disks and their contents, or repair a mirror (RAID 1)
     Disks(commands::disks::Disks),
-    /// Install Corten on a disk of a machine in maintenance mode
+    /// Install Corten on a disk of a machine that is in maintenance mode
+    ///
+    /// A machine is in maintenance mode if it has no configuration yet, for example after it has booted from the ISO
+    /// image. The flags must select exactly one disk, or two disks for a mirror. The selected disks are erased.
+    /// `cortenctl disks --insecure` lists the disks.
+    #[command(after_help = help::examples(&["install --insecure -n 192.0.2.10 --disk /dev/sda"]))]
     Install(commands::install::Install),
-    /// Write a signed image to a machine's spare slot and boot it; the machine rolls back unless it becomes healthy
+    /// Upgrade machines to a signed image, with an automatic rollback on failure
+    ///
+    /// Each machine has two system slots. The command writes the image to the inactive slot, drains the Node and
+    /// reboots the machine. The machine returns to its previous system unless it becomes healthy within
+    /// --health-timeout. To resume an interrupted upgrade, run the command again.
+    #[command(after_help = help::examples(&[
+        "upgrade -n worker-1 --image corten.efi",
+        "upgrade --cluster --image corten.efi --dry-run",
+    ]))]
     Upgrade(commands::upgrade::Upgrade),
-    /// List the objects and settings of the cluster that this release's Kubernetes version refuses
+    /// List the objects and settings in the cluster that this release's Kubernetes version would reject
+    ///
+    /// Run the cortenctl of the release to which you want to upgrade. `cortenctl upgrade` runs the same checks before
+    /// it changes the minor version of Kubernetes.
     CheckUpgrade(commands::upgrade::preflight::Preflight),
-    /// Return a machine to the system that it ran before
+    /// Return a machine to the system that it ran before its last upgrade
+    ///
+    /// The command drains the Node and boots the machine's other system slot. Roll back worker nodes before control
+    /// plane nodes.
+    #[command(after_help = help::examples(&["rollback -n worker-1"]))]
     Rollback(commands::upgrade::Options),
-    /// Open the encrypted disk of a locked machine with its recovery passphrase
+    /// Unlock a machine's encrypted disk with the recovery passphrase
+    ///
+    /// Use this command if a machine cannot unlock its disk by itself, for example after its TPM was replaced. It
+    /// requires --fingerprint or --insecure.
+    #[command(after_help = help::examples(&["unlock --insecure -n 192.0.2.10 --passphrase-file passphrase.txt"]))]
     Unlock(commands::unlock::Unlock),
-    /// Change some fields of a machine's configuration
+    /// Change fields in the configuration of one or more machines
+    ///
+    /// The machines are changed one at a time, and each must become healthy before the next one is changed.
+    #[command(after_help = help::examples(&[
+        "patch -n worker-1 -p 'machine: {kubelet: {extraConfig: {maxPods: 200}}}' --dry-run",
+        "patch -n cp-1,cp-2,cp-3 -p @patch.yaml",
+    ]))]
     Patch(commands::apply_config::Patch),
     /// Print a machine's configuration, or list devices or driver layers
     #[command(subcommand)]
@@ -152,47 +235,69 @@ enum Command {
     /// Show the details of a device
     #[command(subcommand)]
     Describe(commands::describe::Describe),
-    /// Check a configuration file without contacting a machine
+    /// Check a machine configuration file without contacting a machine
+    ///
+    /// Settings that are passed on to services are not checked. `cortenctl apply-config --dry-run` checks those too.
+    #[command(after_help = help::examples(&["validate -f controlplane.yaml"]))]
     Validate(commands::validate::Validate),
-    /// Show where the gateway would treat Ingress manifests differently from ingress-nginx; needs no cluster
+    /// Show where Corten's gateway would treat Ingress manifests differently from ingress-nginx
+    ///
+    /// The command reads files and needs no cluster. Use it before you migrate from ingress-nginx.
+    #[command(after_help = help::examples(&["check-ingress manifests/"]))]
     CheckIngress(commands::check_ingress::CheckIngress),
-    /// Print a completion script for a shell
+    /// Print a shell completion script
+    #[command(after_help = help::examples(&["completion bash"]))]
     Completion(commands::completion::Completion),
     /// List processes and their memory usage
     Processes(commands::processes::Processes),
-    /// List network cards, bonds, bridges and VLANs
+    /// List network interfaces: NICs, bonds, bridges and VLANs
     Links(commands::links::Links),
-    /// List mounted file systems and their usage
+    /// List mounted filesystems and their usage
     Mounts(commands::mounts::Mounts),
-    /// Show the usage of memory and swap
+    /// Show memory and swap usage
     Memory(commands::memory::Memory),
     /// List TCP and UDP sockets and their processes
     Netstat(commands::netstat::Netstat),
-    /// List BGP sessions with their last errors, or routes
+    /// List BGP sessions with their last errors, or the advertised routes
     Bgp(commands::bgp::Bgp),
-    /// List recent events, such as restarts of services and changes of the configuration
+    /// List recent machine events, such as service restarts and configuration changes
+    ///
+    /// These are not Kubernetes Events, which `kubectl get events` lists.
     Events(commands::events::Events),
-    /// Capture the packets of a network link in pcap format
+    /// Capture packets on a network interface, in the pcap format of tcpdump and Wireshark
+    #[command(after_help = help::examples(&[
+        "pcap -n worker-1 --interface eth0 --port 53 --duration 30s --output dns.pcap",
+    ]))]
     Pcap(commands::pcap::Pcap),
-    /// Collect logs and state of all machines in an archive without secrets
+    /// Collect the logs and state of all machines in a support bundle
+    ///
+    /// The secrets in each machine's configuration are removed from every file in the archive.
+    #[command(after_help = help::examples(&["support --output support.tar.gz"]))]
     Support(commands::support::Support),
-    /// Show the timing of each boot stage
+    /// Show how long each stage of the boot took
     BootReport(commands::boot_report::BootReport),
-    /// List the last boots and why each one ended
+    /// List recent boots and why each one ended
     Boots(commands::boots::Boots),
-    /// Show the clock of each machine and its synchronization
+    /// Show each machine's clock and the state of its NTP synchronization
     Time(commands::time::Time),
-    /// Replace the certificate authorities and the key that signs tokens, on all machines
+    /// Replace the cluster's CAs and its service account key on all machines
+    ///
+    /// A rotation has three phases: trust, issue and drop. Each phase changes one machine at a time and waits until
+    /// that machine is healthy. To resume an interrupted rotation, run the command again with the same secrets file.
+    #[command(after_help = help::examples(&["rotate-ca --until trust", "rotate-ca --until drop --dry-run"]))]
     RotateCa(commands::rotate_ca::RotateCa),
-    /// Give expired certificate authorities a new end date, with the same keys
+    /// Extend the validity of expired CAs, keeping their keys
+    ///
+    /// A cluster with expired CAs cannot list its machines, so name all of them by address with -n.
+    #[command(after_help = help::examples(&["renew-ca -n 192.0.2.10,192.0.2.11"]))]
     RenewCa,
-    /// Manage bootstrap tokens for joining machines
+    /// Manage the bootstrap tokens with which worker nodes join the cluster
     #[command(subcommand)]
     Token(commands::token::Token),
-    /// Manage the cluster's etcd-compatible store
+    /// Manage the store, which is the cluster's etcd-compatible datastore
     #[command(subcommand)]
     Store(commands::store::Store),
-    /// List, back up, restore or move the volumes of claims
+    /// List, back up, restore or move the volumes of PersistentVolumeClaims (PVCs)
     #[command(subcommand, alias = "volume")]
     Volumes(commands::volumes::Volumes),
 }
@@ -269,8 +374,8 @@ async fn dispatch(command: Command, global: &Global) -> anyhow::Result<()> {
         Command::Cluster(args) => commands::cluster::run(&args, global).await,
         Command::Gen(gen_config) => commands::gen_config::run(gen_config, global),
         Command::Version(args) => commands::version::run(args, global).await,
-        Command::Dashboard => commands::dashboard::run(global).await,
-        Command::Ui(args) => commands::ui::run(args, global).await,
+        Command::Top => commands::top::run(global).await,
+        Command::Dashboard(args) => commands::dashboard::run(args, global).await,
         Command::Health(args) => commands::health::run(args, global).await,
         Command::Alerts(args) => commands::alerts::run(args, global).await,
         Command::Machines(args) => commands::fleet::run(args, global).await,

@@ -78,7 +78,7 @@ pub(crate) type Rows = Vec<Vec<String>>;
 
 #[derive(Debug, Clone, Copy, Default, clap::Args)]
 pub(crate) struct Output {
-    /// Format of the output
+    /// Output format
     #[arg(short = 'o', long = "output", value_enum, default_value_t, global = true)]
     format: Format,
 }

@@ -16,7 +16,7 @@ const WARNING_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Fails if a machine sleeps, or if that cannot be found out.
 pub(crate) async fn require_none(control_plane: &mut Client) -> anyhow::Result<()> {
-    let names = list(control_plane).await.context("cannot tell whether machines sleep")?;
+    let names = list(control_plane).await.context("cannot tell whether the autoscaler has powered off machines")?;
     ensure!(names.is_empty(), describe(&names));
     Ok(())
 }
@@ -30,7 +30,7 @@ pub(crate) async fn warn(global: &Global) {
     if let Ok(Ok(names)) = tokio::time::timeout(WARNING_TIMEOUT, listed).await
         && !names.is_empty()
     {
-        progress::warn(&format!("going on, although {}", describe(&names)));
+        progress::warn(&format!("continuing, although {}", describe(&names)));
     }
 }
 
@@ -51,7 +51,7 @@ pub(crate) async fn fleet(control_plane: &mut Client) -> anyhow::Result<Vec<Flee
 
 fn describe(names: &[String]) -> String {
     format!(
-        "sleeping machines cannot take part: {}; wake them by removing sleepAfter, minOn and maxOn from their \
+        "powered-off machines cannot take part: {}; power them on by removing sleepAfter, minOn and maxOn from their \
          MachinePools, and wait for their Nodes, or delete the Machines of those that are gone",
         abridged(names, ", ")
     )

@@ -70,8 +70,8 @@ const fn own_machine(name: &'static str, why_not: &'static str, run: Run) -> Sce
 pub const SCENARIOS: &[Scenario] = &[
     everywhere("machine", operations::machine::run),
     everywhere("inspect", operations::inspect::run),
-    everywhere("dashboard", operations::dashboard::run),
-    own_machine("display", "a node in namespaces has no virtual terminals", operations::dashboard::on_display),
+    everywhere("top", operations::top::run),
+    own_machine("display", "a node in namespaces has no virtual terminals", operations::top::on_display),
     everywhere("commands", operations::commands::run),
     everywhere("hardening", security::hardening::run),
     everywhere("documents", operations::documents::run),

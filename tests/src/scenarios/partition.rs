@@ -12,7 +12,7 @@ use super::Scenario;
 const FIRST: &[&str] = &[
     "machine",
     "inspect",
-    "dashboard",
+    "top",
     "commands",
     "hardening",
     "documents",

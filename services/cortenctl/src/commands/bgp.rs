@@ -10,7 +10,7 @@ use crate::{Global, listing};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Bgp {
-    /// List the routes instead, with the reason for each that a machine withholds
+    /// List routes instead of sessions, with the reason for each route that is not advertised
     #[arg(long)]
     routes: bool,
     #[command(flatten)]

@@ -9,7 +9,7 @@ use crate::{Global, listing};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Boots {
-    /// Instead of the table, print each boot's events from the BMC, and the kernel's last messages if it panicked
+    /// Instead of the table, print the BMC's events for each boot, and the kernel's last messages after a panic
     #[arg(long)]
     logs: bool,
     #[command(flatten)]

@@ -43,7 +43,7 @@ const FOREIGN_ROUTES: [&str; 6] =
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct CheckIngress {
-    /// Files of YAML or JSON, folders to search for them, or - for standard input
+    /// YAML or JSON files, directories to search for such files, or - for standard input
     #[arg(required = true, value_name = "PATH")]
     paths: Vec<PathBuf>,
     /// Assume that cluster.gateway.hostOwnership is off, so that any namespace can use any host
@@ -201,7 +201,7 @@ impl Manifests {
             && class.contains(NGINX_CLASS)
         {
             let message =
-                format!("the class {class} lacks ingress-nginx's defaults, and shares the address of all classes");
+                format!("IngressClass {class} lacks ingress-nginx's defaults, and shares its address with all others");
             findings.push(Finding { effect: Effect::Ignored, reason: "OtherClass", message });
         }
         findings

@@ -20,13 +20,19 @@ use crate::{Global, context, listing};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Credentials {
-    /// Write a client configuration file for one person
+    /// Create a client configuration file with credentials for one user
+    ///
+    /// The private key is generated on your computer. Only a certificate signing request is sent to the cluster.
+    #[command(after_help = crate::help::examples(&["credentials create alice alice.yaml --roles reader"]))]
     Create(Create),
-    /// Replace your own key and certificate, keeping the name, the roles and the length of the validity period
+    /// Renew your own key and certificate, keeping the user name, the roles and the length of the validity period
     Renew,
-    /// Make all machines permanently refuse every certificate with this user name
-    Revoke { user: String },
-    /// List the names that each machine refuses
+    /// Permanently revoke all certificates with a user name, on all machines
+    Revoke {
+        /// User name to revoke
+        user: String,
+    },
+    /// List the user names that are revoked on each machine
     Revoked {
         #[command(flatten)]
         output: Output,
@@ -35,29 +41,33 @@ pub(crate) enum Credentials {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Create {
-    /// Name of the person, which appears in the machines' logs
+    /// Name of the user, which appears in the machines' logs
     user: String,
-    /// Path to write to; must not exist
+    /// Path of the file to write, which must not exist
     file: PathBuf,
-    /// Roles, separated by commas
+    /// Roles to grant, separated by commas
     #[arg(long, required = true, value_delimiter = ',')]
     roles: Vec<Role>,
-    /// Time until the certificate expires, at most 8760h
-    #[arg(long, default_value = "2160h", value_parser = duration::parse)]
+    /// Lifetime of the certificate, at most 8760h (365 days)
+    #[arg(long, default_value = "2160h", value_parser = duration::parse, value_name = "DURATION")]
     ttl: Duration,
-    /// Do not let the person renew the certificate
+    /// Do not allow the user to renew the certificate
     #[arg(long)]
     no_renewal: bool,
 }
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
 enum Role {
+    /// Full access
     #[value(alias = machine_api::ADMIN)]
     Admin,
+    /// Like reader; can also control services, reboot, shut down, pull images and maintain the store
     #[value(alias = machine_api::OPERATOR)]
     Operator,
+    /// Read state, health, alerts, events and logs
     #[value(alias = machine_api::READER)]
     Reader,
+    /// Take snapshots of the store, and read its members and status
     #[value(alias = machine_api::BACKUP)]
     Backup,
 }
@@ -124,7 +134,7 @@ async fn revoke(user: &str, global: &Global) -> anyhow::Result<()> {
         let request = CredentialsRevokeRequest { user: user.to_owned() };
         Ok(client.credentials_revoke(request).await?.into_inner().is_shared)
     };
-    let action = format!("revoke the name {user} for good on all machines, beginning with");
+    let action = format!("permanently revoke the user name {user} on all machines, beginning with");
     let (informed, outcome) =
         Machines::find(global).await?.confirm(global, &action).await?.run_concurrently(work).await.split();
     for (node, _) in &informed {
@@ -134,7 +144,7 @@ async fn revoke(user: &str, global: &Global) -> anyhow::Result<()> {
     let has_reached_control_plane = informed.iter().any(|(_, is_shared)| *is_shared);
     if !has_reached_control_plane {
         outcome?;
-        anyhow::bail!("no control-plane machine was told, so the other machines will not learn of the revocation");
+        anyhow::bail!("no control plane node was reached, so the other machines will not learn of the revocation");
     }
     if let Err(error) = outcome {
         eprintln!("cortenctl: {}; they will learn of it from the control plane", output::one_line(&error));

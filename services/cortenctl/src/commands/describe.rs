@@ -12,9 +12,9 @@ use crate::output::{self, Output};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Describe {
-    /// Show a device with its health, its users and the attributes by which it can be selected
+    /// Show a PCI or USB device with its health, its users and the attributes by which it can be selected
     Device {
-        /// The name from `get devices`, or the address on the bus
+        /// Name of the device, as shown by `get devices`, or its bus address
         name: String,
         #[command(flatten)]
         output: Output,
@@ -71,7 +71,10 @@ fn describe(node: &str, devices: &[DeviceStatus], knows_classes: bool) -> String
     let mut entries = vec![("Name", vec![device.name.clone()]), ("Node", vec![node.to_owned()])];
     entries.extend(state(status));
     if knows_classes && lacks_only_a_class(status) {
-        entries.push(("Not offered", vec!["no class selects it; add one under machine.devices.classes".to_owned()]));
+        entries.push((
+            "Not offered",
+            vec!["no device class selects it; add one under machine.devices.classes".to_owned()],
+        ));
     }
     entries.extend(hardware(device));
     entries.push(("Sensors", sensors(status.sensors)));
@@ -116,7 +119,7 @@ fn state(status: &DeviceStatus) -> [Entry; 8] {
         ("Class", vec![status.device_class.as_ref().map_or_else(|| "none".to_owned(), class)]),
         ("Resource", status.resource_name.iter().map(|name| format!("{name}{replicas}")).collect()),
         ("Withheld", status.withheld.iter().cloned().collect()),
-        ("Machine's use", device.used_by_machine.iter().cloned().collect()),
+        ("Used by host", device.used_by_machine.iter().cloned().collect()),
         ("Unavailable", device.unavailable.iter().cloned().collect()),
         ("Allocated to", allocations.collect()),
     ]
@@ -193,7 +196,7 @@ Health:         no link
 Remedy:         plug it in
 Class:          none
 Withheld:       both a and b select it
-Machine's use:  eth0 has an address
+Used by host:   eth0 has an address
 Unavailable:    it is divided
 PCIe link:      2.5 GT/s, x4
 SR-IOV:         2 of at most 7 virtual functions
@@ -240,7 +243,11 @@ Attributes:     kind == \"network\"
             (json!({"problem": {"reason": "no driver", "remedy": ""}}), true, false),
         ] {
             let text = describe("n1", &[serde_json::from_value(fields).unwrap()], knows_classes);
-            assert_eq!(text.contains("no class selects it; add one under machine.devices.classes"), expected, "{text}");
+            assert_eq!(
+                text.contains("no device class selects it; add one under machine.devices.classes"),
+                expected,
+                "{text}"
+            );
         }
     }
 }

@@ -14,10 +14,10 @@ use crate::{Global, listing};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Devices {
-    /// Include bridges, and devices of the kind `other` that no class offers
+    /// Include bridges, and devices of the kind `other` that are in no device class
     #[arg(short, long)]
     all: bool,
-    /// List only devices of these kinds
+    /// List only devices of these kinds, separated by commas
     #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(KINDS.map(Kind::as_str)))]
     kind: Vec<String>,
     #[command(flatten)]
@@ -69,7 +69,10 @@ pub(super) async fn of_machines(
     let ask = async |node: &str, client: Client| {
         let (devices, unmanaged) = fetch(client).await?;
         if !unmanaged.is_empty() {
-            eprintln!("cortenctl: {node}: no classes or allocations: {}", output::printable(&unmanaged));
+            eprintln!(
+                "cortenctl: {node}: cannot show device classes or allocations: {}",
+                output::printable(&unmanaged)
+            );
         }
         choose(devices, unmanaged.is_empty())
     };
@@ -145,7 +148,7 @@ mod tests {
             (
                 json!({"productName": "L4", "driver": "nvidia", "numaNode": 0, "deviceClass": "a",
                     "allocations": [pod, claim]}),
-                "L4|nvidia|0|a|healthy|pod ml/a, claim ml/b",
+                "L4|nvidia|0|a|healthy|pod ml/a, ResourceClaim ml/b",
             ),
             (json!({"vendor": 0x10de, "problem": {"reason": "no driver", "remedy": ""}}), "10de:0000||||no driver|"),
             (json!({"withheld": "in use", "usedByMachine": "eth0"}), "0000:0000|||(withheld)|healthy|the machine"),

@@ -20,18 +20,18 @@ pub(crate) struct Disks {
 enum Action {
     /// List all disks (the default)
     List,
-    /// Rebuild a degraded mirror onto a disk, while the machine runs
+    /// Replace a failed disk: rebuild a degraded mirror onto another disk while the machine runs
     Replace {
         #[command(flatten)]
         disk: OneDisk,
         /// Erase the disk even if it is not blank
         #[arg(long)]
         wipe: bool,
-        /// Rebuild the mirror of this user volume [default: that of the system disk]
+        /// Rebuild the mirror of this volume from machine.volumes [default: the mirror of the system disk]
         #[arg(long, value_name = "NAME")]
         volume: Option<String>,
     },
-    /// Start a waiting mirror from a stale or diverged disk, and give up all later writes
+    /// Start a waiting mirror from an outdated or diverged disk, and discard all writes that the disk lacks
     Accept {
         #[command(flatten)]
         disk: OneDisk,
@@ -93,7 +93,7 @@ async fn accept(disk: OneDisk, global: &Global) -> anyhow::Result<()> {
     let name = disk.name();
     confirm::ask_in_cluster(
         global,
-        &format!("use the disk {name} of {machine}, and give up the writes that it lacks"),
+        &format!("use the disk {name} of {machine}, and discard the writes that it lacks"),
     )?;
     client.disk_accept(disk.selection()).await?;
     output::text("accepted; the mirror starts in a moment\n")

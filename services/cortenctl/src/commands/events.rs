@@ -12,11 +12,11 @@ use crate::{Global, listing};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Events {
-    /// Keep streaming new events; JSON then has one object per line
+    /// Keep streaming new events. JSON output then has one object per line
     #[arg(short, long)]
     follow: bool,
     /// Number of most recent events to show for each machine [default: all]
-    #[arg(long, value_name = "EVENTS")]
+    #[arg(long, value_name = "COUNT")]
     tail: Option<u32>,
     #[command(flatten)]
     output: output::Output,

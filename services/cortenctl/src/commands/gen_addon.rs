@@ -13,10 +13,10 @@ pub(crate) struct Addon {
     /// Path to the machine configuration file
     #[arg(short, long)]
     file: PathBuf,
-    /// Patch to apply first, inline or as @FILE; can be repeated
+    /// Patch to apply to the file first, inline or as @FILE; can be repeated
     #[arg(short = 'p', long, value_name = "PATCH")]
     config_patch: Vec<String>,
-    /// systemd's empty addon for the machine's processor, such as addonx64.efi.stub
+    /// Path to systemd's addon stub for the machine's CPU architecture, such as addonx64.efi.stub
     #[arg(long, value_name = "FILE")]
     stub: PathBuf,
     /// File to write the unsigned addon to

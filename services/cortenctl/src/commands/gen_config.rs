@@ -21,22 +21,30 @@ use crate::{Global, confirm, context, documents, labels, output, progress};
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Gen {
     /// Generate controlplane.yaml, worker.yaml and cortenctl.yaml for a cluster
+    ///
+    /// The first two files are machine configurations, and the third holds the administrator's credentials. New secrets
+    /// are generated unless you pass --with-secrets. Keep the files private.
+    #[command(after_help = crate::help::examples(&[
+        "gen config demo https://192.0.2.10:6443 -o demo",
+        "gen config demo https://192.0.2.10:6443 --with-secrets secrets.yaml --config-patch @patch.yaml",
+    ]))]
     Config(Config),
-    /// Generate a file with a cluster's certificate authorities and keys
+    /// Generate a file with a cluster's CAs and keys
+    #[command(after_help = crate::help::examples(&["gen secrets --cluster demo -o secrets.yaml"]))]
     Secrets(SecretsFile),
-    /// Generate the file from which `cluster restore` starts, and print the patch that backs up the configurations
+    /// Generate the recovery file for `cluster restore`, and print the patch that enables configuration backups
     RecoveryFile(gen_recovery_file::Args),
     /// Print the JSON Schema of the machine configuration, or of cluster.yaml
     Schema {
-        /// Print the schema of cluster.yaml
+        /// Print the schema of cluster.yaml instead of that of the machine configuration
         #[arg(long)]
         cluster: bool,
     },
-    /// Generate the unsigned addon with the kernel arguments of a configuration, to sign it for Secure Boot
+    /// Generate an unsigned UEFI addon with a configuration's kernel arguments, which you then sign for Secure Boot
     Addon(gen_addon::Addon),
-    /// Generate the key that signs upgrades, and print the patch that makes machines trust it
+    /// Generate a key for signing upgrades, and print the patch that makes machines trust it
     UpgradeKey(gen_manifest::UpgradeKey),
-    /// Generate the signed manifest with which machines accept an image as an upgrade
+    /// Generate the signed manifest that machines require before they install an image or a driver layer
     Manifest(gen_manifest::Manifest),
 }
 
@@ -44,26 +52,26 @@ pub(crate) enum Gen {
 pub(crate) struct Config {
     /// Name of the cluster
     name: String,
-    /// URL of the API server, as https://host:6443
+    /// URL of the Kubernetes API server, as https://HOST:6443
     endpoint: String,
     /// Directory to write the files to
     #[arg(short, long, default_value = ".", value_name = "DIR")]
     output: PathBuf,
-    /// Extra subject alternative names for the machine API and API server certificates
+    /// Extra subject alternative names for the certificates of the machine API and the API server, separated by commas
     #[arg(long, value_delimiter = ',', value_name = "NAME")]
     additional_sans: Vec<String>,
-    /// Disk that machines partition if it is blank, such as /dev/sda
+    /// Disk that each machine partitions if the disk is blank, such as /dev/sda
     #[arg(long, value_name = "DEVICE")]
     install_disk: Option<String>,
-    /// Use the secrets from `gen secrets` instead of new ones; - reads standard input
+    /// Use the secrets in this file from `gen secrets` instead of generating new ones; - reads standard input
     #[arg(long, value_name = "FILE")]
     with_secrets: Option<PathBuf>,
     #[command(flatten)]
     patches: Patches,
-    /// Name of the administrator in cortenctl.yaml
+    /// User name of the administrator in cortenctl.yaml
     #[arg(long, default_value = "admin", value_name = "NAME")]
     user: String,
-    /// Kinds of file to write, separated by commas
+    /// Files to generate, separated by commas
     #[arg(short = 't', long, value_delimiter = ',', default_value = "controlplane,worker,cortenctl")]
     output_types: Vec<OutputType>,
     /// Overwrite files that already exist
@@ -73,13 +81,13 @@ pub(crate) struct Config {
 
 #[derive(Debug, Clone, Default, PartialEq, clap::Args)]
 pub(super) struct Patches {
-    /// Patch for all machines, inline or as @FILE; can be repeated
+    /// Patch for the configuration of all machines, inline or as @FILE; can be repeated
     #[arg(long, value_name = "PATCH")]
     pub(super) config_patch: Vec<String>,
-    /// Patch for the control planes only
+    /// Patch for control plane nodes only, inline or as @FILE; can be repeated
     #[arg(long, value_name = "PATCH")]
     pub(super) config_patch_control_plane: Vec<String>,
-    /// Patch for the workers only
+    /// Patch for worker nodes only, inline or as @FILE; can be repeated
     #[arg(long, value_name = "PATCH")]
     pub(super) config_patch_worker: Vec<String>,
 }
@@ -136,8 +144,11 @@ impl Configs {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum OutputType {
+    /// controlplane.yaml, the configuration of control plane nodes
     Controlplane,
+    /// worker.yaml, the configuration of worker nodes
     Worker,
+    /// cortenctl.yaml, the administrator's credentials
     Cortenctl,
 }
 
@@ -146,10 +157,10 @@ pub(crate) struct SecretsFile {
     /// File to write the secrets to, or - for standard output
     #[arg(short, long, default_value = "secrets.yaml", value_name = "FILE")]
     output: PathBuf,
-    /// Take the secrets of an existing cluster from this configuration instead of generating new ones
+    /// Extract the secrets of an existing cluster from this control plane configuration instead of generating new ones
     #[arg(long, value_name = "FILE")]
     from_controlplane_config: Option<PathBuf>,
-    /// Name of the cluster that new secrets are for
+    /// Name of the cluster, which is recorded in the new file
     #[arg(long, value_name = "NAME", conflicts_with = "from_controlplane_config")]
     cluster: Option<String>,
     /// Overwrite the file if it already exists
@@ -265,7 +276,7 @@ fn read_secrets(file: &Path, cluster: &str, global: &Global) -> anyhow::Result<(
     let secrets = Secrets::parse(&file.display().to_string(), &text)?;
     let owner = label.as_ref().map_or("", |label| label.cluster.name.as_str());
     if !owner.is_empty() && owner != cluster {
-        confirm::ask(global, &format!("give cluster {cluster} the authorities and keys of cluster {owner}"))?;
+        confirm::ask(global, &format!("give cluster {cluster} the CAs and keys of cluster {owner}"))?;
     }
     let created = creation_time(&secrets, label)?;
     Ok((secrets, created))

@@ -17,19 +17,20 @@ use crate::{documents, labels, output};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct UpgradeKey {
-    /// File with the private key; it is created unless it exists
+    /// Path to the private key, which is generated if the file does not exist
     #[arg(long, default_value = "upgrade.key", value_name = "FILE")]
     key: PathBuf,
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Manifest {
-    /// A driver layer, or the unified kernel image, corten.efi; sign that for Secure Boot first
+    /// Path to a driver layer or to the unified kernel image, corten.efi. If you use Secure Boot, sign the image for it
+    /// first
     image: PathBuf,
-    /// File with the private key
+    /// Path to the private key from `gen upgrade-key`
     #[arg(long, default_value = "upgrade.key", value_name = "FILE")]
     key: PathBuf,
-    /// Also write image and manifest as an OCI archive, to copy to a registry
+    /// Also write the image and its manifest to this OCI archive, which you can copy to a registry
     #[arg(long, value_name = "FILE")]
     oci: Option<PathBuf>,
 }
@@ -66,7 +67,7 @@ pub(crate) fn manifest(args: &Manifest) -> anyhow::Result<()> {
     };
     write(Path::new(&format!("{name}{MANIFEST_SUFFIX}")), signed.as_bytes())?;
     let Some(path) = &args.oci else { return Ok(()) };
-    let arch = arch.with_context(|| format!("{name} is for an unknown processor"))?;
+    let arch = arch.with_context(|| format!("{name} is for an unknown CPU architecture"))?;
     write(path, &oci_archive(file, &image, &signed, arch.oci)?)
 }
 

@@ -12,10 +12,10 @@ use crate::{documents, labels, output};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Configuration of a control plane that has cluster.snapshots.s3
+    /// Path to a control plane configuration that sets cluster.snapshots.s3
     #[arg(id = "control_plane_config", value_name = "CONFIG")]
     config: PathBuf,
-    /// File to write; an existing one keeps its key, and gets the present settings of the bucket
+    /// Path of the file to write. An existing file keeps its key and is updated with the current bucket settings
     #[arg(long, default_value = "recovery.yaml", value_name = "FILE")]
     file: PathBuf,
 }
@@ -39,7 +39,7 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<()> {
     let identity = ClusterIdentity { name: cluster, ..ClusterIdentity::default() };
     let label = Label::new(Purpose::Recovery, identity, Timestamp::now());
     replace_secret(&args.file, &label.prepend_to(&text)).with_context(|| name.clone())?;
-    eprintln!("wrote {name}; keep it away from the cluster, and secret, since it opens all of the cluster's keys");
+    eprintln!("wrote {name}; keep it secret and outside the cluster, since it decrypts all of the cluster's keys");
     let advice = "# Apply this to the control planes only.";
     output::text(&format!("{advice}\ncluster:\n  snapshots:\n    recoveryKey: {}\n", key.public_key()))
 }

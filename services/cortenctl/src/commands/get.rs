@@ -10,19 +10,20 @@ use crate::{Global, listing, output};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Get {
-    /// Print the running configuration, including its secrets
+    /// Print a machine's running configuration, including its secrets
+    #[command(after_help = crate::help::examples(&["get config -n worker-1"]))]
     Config {
-        /// Print the configuration of the next boot instead
+        /// Print the stored configuration, which the next boot uses, instead
         #[arg(long)]
         stored: bool,
-        /// Format of the output
+        /// Output format
         #[arg(short, long, value_enum, default_value_t)]
         output: Format,
     },
-    /// List GPUs, network cards and other devices with their classes, health and users
+    /// List GPUs, NICs and other devices with their device classes, health and users
     #[command(alias = "device")]
     Devices(devices::Devices),
-    /// List the driver layers with their states
+    /// List the driver layers (add-on images with kernel modules) and their states
     Layers(output::Output),
 }
 

@@ -22,7 +22,7 @@ const MAX_DETAILED: usize = 20;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Health {
-    /// Keep checking for this long, such as 5m, until nothing fails
+    /// Repeat the checks until none fails, for at most this long, such as 5m [default: check once]
     #[arg(long, value_name = "DURATION", value_parser = apimachinery::duration::parse)]
     wait: Option<Duration>,
     #[command(flatten)]

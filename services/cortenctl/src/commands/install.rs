@@ -19,7 +19,7 @@ use crate::{Global, confirm};
 pub(crate) struct Install {
     #[command(flatten)]
     disk: DiskFlags,
-    /// Stay in maintenance mode afterwards
+    /// Do not reboot after the installation; the machine stays in maintenance mode
     #[arg(long)]
     no_reboot: bool,
 }
@@ -40,10 +40,10 @@ pub(super) struct DiskFlags {
 #[derive(Debug, Clone, Default, PartialEq, clap::Args)]
 #[group(multiple = true)]
 struct Selector {
-    /// Select the disk by its device path, such as /dev/sda, or two disks to mirror: /dev/sda,/dev/sdb
+    /// Select the disk by its device path, such as /dev/sda. For a mirror, name two disks: /dev/sda,/dev/sdb
     #[arg(long, value_name = "DEVICE")]
     disk: Option<String>,
-    /// Select the disk by its serial number, or two disks to mirror with A,B; * matches any text
+    /// Select the disk by its serial number; * matches any text. For a mirror, separate two serial numbers by a comma
     #[arg(long)]
     serial: Option<String>,
     /// Select the disk by its model; * matches any text

@@ -14,7 +14,7 @@ use crate::{Global, output};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Logs {
-    /// Name of the service. If several are given, their logs are merged
+    /// Name of a system service, as shown by `services`. The logs of several services are merged
     #[arg(value_name = "SERVICE", required_unless_present = "pods", conflicts_with = "pods")]
     services: Vec<String>,
     /// Keep streaming new lines
@@ -23,16 +23,17 @@ pub(crate) struct Logs {
     /// Number of most recent lines to show [default: all]
     #[arg(long, value_name = "LINES")]
     tail: Option<u32>,
-    /// Merge the machines' lines by time. Needs Kubernetes. Implied by --since, --until, --grep and the pod options
+    /// Merge the lines of all machines by time, which needs Kubernetes. Implied by --since, --until, --grep and the pod
+    /// options
     #[arg(long)]
     merge: bool,
-    /// Only lines from this time on: a duration ago, such as 15m, or a time such as 2026-01-31T12:00:00Z
+    /// Show only lines from this time on: a duration before now, such as 15m, or a time such as 2026-01-31T12:00:00Z
     #[arg(long, value_name = "TIME", value_parser = time)]
     since: Option<Timestamp>,
-    /// Only lines up to this time
+    /// Show only lines up to this time, in the same format as --since
     #[arg(long, value_name = "TIME", value_parser = time, conflicts_with = "follow")]
     until: Option<Timestamp>,
-    /// Only lines that contain this text
+    /// Show only lines that contain this text
     #[arg(long, value_name = "TEXT")]
     grep: Option<String>,
     #[command(flatten)]
@@ -41,24 +42,24 @@ pub(crate) struct Logs {
 
 #[derive(Debug, clap::Args)]
 #[group(id = "pods")]
-#[command(next_help_heading = "Pods, Running or Deleted")]
+#[command(next_help_heading = "Pod Options (for running and deleted pods)")]
 struct Pods {
-    /// The pods of this namespace
+    /// Show the logs of the pods in this namespace
     #[arg(long, value_name = "NAME")]
     namespace: Option<String>,
-    /// The pods of all namespaces, as without --namespace
+    /// Show the logs of the pods in all namespaces. This is the default for the other pod options
     #[arg(short = 'A', long, conflicts_with = "namespace")]
     all_namespaces: bool,
-    /// The pods with these labels, such as app=web
+    /// Show the logs of the pods that match this label selector, such as app=web
     #[arg(short = 'l', long, value_name = "SELECTOR")]
     selector: Option<String>,
-    /// The pods of this workload, such as deployment/web
+    /// Show the logs of the pods of this workload, such as deployment/web
     #[arg(long, value_name = "KIND/NAME", value_parser = workload)]
     workload: Option<String>,
-    /// The pods of this name
+    /// Show the logs of the pods with this name
     #[arg(long, value_name = "NAME")]
     pod: Option<String>,
-    /// Only the containers of this name
+    /// Show only the logs of the containers with this name
     #[arg(long, value_name = "NAME")]
     container: Option<String>,
 }

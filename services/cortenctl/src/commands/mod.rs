@@ -44,7 +44,7 @@ mod subnets;
 pub(crate) mod support;
 pub(crate) mod time;
 pub(crate) mod token;
-pub(crate) mod ui;
+pub(crate) mod top;
 pub(crate) mod unlock;
 pub(crate) mod upgrade;
 pub(crate) mod validate;

@@ -8,7 +8,7 @@ use crate::{Global, listing};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Netstat {
-    /// Show only sockets that wait for clients
+    /// Show only listening sockets
     #[arg(short, long)]
     listening: bool,
     #[command(flatten)]

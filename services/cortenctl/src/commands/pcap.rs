@@ -14,25 +14,25 @@ use crate::{Global, output};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Pcap {
-    /// Name of the link, as shown by `links`
+    /// Name of the network interface, as shown by `links`
     #[arg(long, value_name = "NAME")]
     interface: String,
-    /// Stop after this time, such as 30s or 5m
+    /// Stop after this duration, such as 30s or 5m [default: no limit]
     #[arg(long, value_parser = apimachinery::duration::parse)]
     duration: Option<Duration>,
-    /// Stop after this many packets
+    /// Stop after this many packets [default: no limit]
     #[arg(short, long)]
     count: Option<u64>,
-    /// Keep only packets from or to this IP address
+    /// Capture only packets from or to this IP address
     #[arg(long, value_name = "ADDR")]
     host: Option<IpAddr>,
-    /// Keep only packets from or to this port
+    /// Capture only packets from or to this port
     #[arg(long)]
     port: Option<u16>,
-    /// Keep only packets of this protocol
+    /// Capture only packets of this protocol
     #[arg(long, value_enum)]
     protocol: Option<Protocol>,
-    /// Path to write to, which must not exist, or `-` for standard output
+    /// Path of the file to write, which must not exist, or - for standard output
     #[arg(short, long, default_value = "-", value_name = "FILE")]
     output: PathBuf,
 }
@@ -70,7 +70,7 @@ pub(crate) async fn run(args: Pcap, global: &Global) -> anyhow::Result<()> {
         }
     }
     if dropped > 0 {
-        eprintln!("cortenctl: at least {dropped} packets of the link were dropped");
+        eprintln!("cortenctl: at least {dropped} packets on the interface were dropped");
     }
     Ok(())
 }

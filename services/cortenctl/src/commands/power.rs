@@ -23,10 +23,10 @@ pub(crate) struct Shutdown {}
 
 #[derive(Debug, Default, clap::Args)]
 pub(crate) struct Reset {
-    /// Confirm erasing the cluster's store; required for the last control-plane machine
+    /// Confirm that the cluster's store is erased too. Required to reset the last control plane node
     #[arg(long)]
     destroy_cluster: bool,
-    /// Reset a control-plane machine even if it cannot leave the store, which may cost the quorum
+    /// Reset a control plane node even if it cannot leave the store first. The store may then lose its quorum
     #[arg(long)]
     force: bool,
 }
@@ -85,7 +85,7 @@ pub(crate) async fn reset(args: &Reset, global: &Global) -> anyhow::Result<()> {
 pub(crate) async fn remove_worker(name: String, global: &Global) -> anyhow::Result<()> {
     let mut client = connect::control_plane(global).await?;
     if client.store_members(StoreRequest {}).await?.get_ref().members.iter().any(|member| member.name == name) {
-        bail!("{name} is no worker: see cortenctl store remove-member");
+        bail!("{name} is not a worker: see cortenctl store remove-member");
     }
     // An unknown name is not an error, because a worker whose Node was deleted still has certificates to revoke.
     let is_known =

@@ -20,11 +20,21 @@ enum Action {
     /// List all services (the default)
     List,
     /// Start a stopped or failed service
-    Start { name: String },
+    Start {
+        /// Name of the service, as shown by `services list`
+        name: String,
+    },
     /// Stop a service until it is started again
-    Stop { name: String },
-    /// Stop a service and start it again
-    Restart { name: String },
+    Stop {
+        /// Name of the service, as shown by `services list`
+        name: String,
+    },
+    /// Restart a service
+    #[command(after_help = crate::help::examples(&["services restart kubelet -n worker-1"]))]
+    Restart {
+        /// Name of the service, as shown by `services list`
+        name: String,
+    },
 }
 
 #[derive(Clone, Copy)]

@@ -31,7 +31,7 @@ const ERRORS: &str = "errors.txt";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Support {
-    /// Path to write to; must not exist
+    /// Path of the archive to write, which must not exist
     #[arg(short, long, default_value = "support.tar.gz", value_name = "FILE")]
     output: PathBuf,
 }

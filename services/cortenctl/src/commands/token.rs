@@ -12,9 +12,10 @@ use crate::output::{self, Output};
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Token {
     /// Create a bootstrap token and print it
+    #[command(after_help = crate::help::examples(&["token create --ttl 2h"]))]
     Create {
-        /// Time until the token expires, such as 2h30m; 0 means never
-        #[arg(long, default_value = "24h", value_parser = parse_ttl)]
+        /// Lifetime of the token, such as 2h30m; 0 means that it never expires
+        #[arg(long, default_value = "24h", value_parser = parse_ttl, value_name = "DURATION")]
         ttl: Duration,
         /// Description of the token's purpose
         #[arg(long, default_value = "", hide_default_value = true)]
@@ -44,7 +45,7 @@ pub(crate) async fn run(args: Token, global: &Global) -> anyhow::Result<()> {
             // Round up to whole seconds. Otherwise a TTL below one second would become 0, which never expires.
             let ttl_seconds = if ttl.subsec_nanos() > 0 { ttl.as_secs() + 1 } else { ttl.as_secs() };
             let response = client.token_create(TokenCreateRequest { ttl_seconds, description }).await?;
-            println!("{}", response.into_inner().token);
+            output::text(&format!("{}\n", response.into_inner().token))?;
         }
         Token::List { output } => {
             let tokens = client.token_list(TokenListRequest {}).await?.into_inner().tokens;

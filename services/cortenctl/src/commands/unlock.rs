@@ -14,7 +14,7 @@ pub(crate) struct Unlock {
     /// File whose first line is the recovery passphrase
     #[arg(long, value_name = "FILE")]
     passphrase_file: PathBuf,
-    /// Seal the disk's key again, to the machine's present TPM and state of Secure Boot
+    /// Seal the disk's key again, to the machine's current TPM and Secure Boot state
     #[arg(long)]
     reseal: bool,
 }

@@ -10,7 +10,7 @@ pub(crate) struct Validate {
     /// Path to the machine configuration file
     #[arg(short, long)]
     file: PathBuf,
-    /// Patch to apply first, inline or as @FILE; can be repeated
+    /// Patch to apply to the file first, inline or as @FILE; can be repeated
     #[arg(short = 'p', long, value_name = "PATCH")]
     config_patch: Vec<String>,
 }

@@ -19,7 +19,7 @@ async fn fetch(client: &mut Client, namespace: &str, claim: &str) -> anyhow::Res
     Ok(response)
 }
 
-/// Prints the backups of `NAMESPACE`, of `NAMESPACE/CLAIM`, or of all claims if `of` is empty.
+/// Prints the backups of `NAMESPACE`, of `NAMESPACE/PVC`, or of all claims if `of` is empty.
 pub(super) async fn list(client: &mut Client, of: &str, output: Output) -> anyhow::Result<()> {
     let (namespace, claim) = of.split_once('/').unwrap_or((of, ""));
     let VolumeBackupsResponse { backups, cluster } = fetch(client, namespace, claim).await?;
@@ -110,7 +110,7 @@ fn choose(listed: &VolumeBackupsResponse, claim: &str, from_cluster: Option<&str
     let backup: BackupId = newest.id.parse()?;
     let mut notes = Vec::new();
     if newest_of_all.cluster != cluster {
-        notes.push(format!("passing over a newer backup, whose cluster is {}", newest_of_all.cluster));
+        notes.push(format!("skipping a newer backup, whose cluster is {}", newest_of_all.cluster));
     }
     // A StatefulSet replaces a deleted claim with an empty one, and the empty volume gets backed up. The newest backup
     // may therefore be empty, so point out the last backup of the previous volume. The search includes backups whose
@@ -118,7 +118,10 @@ fn choose(listed: &VolumeBackupsResponse, claim: &str, from_cluster: Option<&str
     let may_be_of_cluster = |other: &&VolumeBackup| other.cluster == cluster || other.cluster == UNKNOWN_CLUSTER;
     for other in listed.backups.iter().rev().filter(may_be_of_cluster) {
         if other.id.parse::<BackupId>()?.volume != backup.volume {
-            notes.push(format!("the claim has had another volume; for its last data, add --backup {}", other.id));
+            notes.push(format!(
+                "the PVC had another volume before; for that volume's last backup, add --backup {}",
+                other.id
+            ));
             break;
         }
     }
@@ -137,13 +140,13 @@ mod tests {
         for (backups, from_cluster, expected) in [
             ("", None, "has no backup: see"),
             ("own:bound own:bound", None, "chose 1 []"),
-            ("own:bound drill:x", None, "chose 0 [\"passing over a newer backup, whose cluster is drill\"]"),
+            ("own:bound drill:x", None, "chose 0 [\"skipping a newer backup, whose cluster is drill\"]"),
             ("own:bound drill:x", Some("drill"), "chose 1 []"),
             ("drill:x unknown:y", None, "add --from-cluster drill or unknown"),
             ("drill:x unknown:y", Some("unknown"), "chose 1 []"),
             ("own:x", Some("typo"), "no backup from the cluster typo"),
-            ("own:x own:bound", None, "chose 1 [\"the claim has had another volume"),
-            ("unknown:x own:bound", None, "chose 1 [\"the claim has had another volume"),
+            ("own:x own:bound", None, "chose 1 [\"the PVC had another volume"),
+            ("unknown:x own:bound", None, "chose 1 [\"the PVC had another volume"),
             ("own:bound own:x", None, "may be from a copy of this cluster"),
         ] {
             let backup = |(index, text): (usize, &str)| {

@@ -52,7 +52,10 @@ pub(super) async fn bind(
         }
     }
     let which = if volume.is_empty() { "its deleted volume".to_owned() } else { format!("the volume {volume}") };
-    confirm::ask_in_cluster(global, &format!("give {} {which}, and set any other aside", format_claim(Some(&claim))))?;
+    confirm::ask_in_cluster(
+        global,
+        &format!("give {} {which}, in place of any volume that it has now", format_claim(Some(&claim))),
+    )?;
     let storage_class = storage_class.unwrap_or_default();
     let request = VolumeBindRequest { claim: Some(claim.clone()), volume, candidates, storage_class };
     let mut client = connect::control_plane(&global.without_nodes()).await?;

@@ -43,7 +43,7 @@ pub(super) async fn ask(
         effects.push("erase the disks that have `wipe`");
     }
     if request.force {
-        effects.push("overrule the checks");
+        effects.push("override the safety checks");
     }
     confirm::ask_in_cluster(global, &format!("{} on {}", effects.join(" and "), machines.join(", ")))
 }

@@ -152,7 +152,7 @@ impl Follower<'_> {
             ensure!(mode != ApplyMode::Reboot, "it has not come back from its reboot");
         } else if mode == ApplyMode::Try {
             // In try mode, any other revision means that the tried configuration is no longer running.
-            bail!(Reverted("its trial has ended".to_owned()));
+            bail!(Reverted("the change was not confirmed in time, or was reverted".to_owned()));
         } else if !status.fallback.is_empty() {
             // `fallback` says why the machine has undone the change. If `fallback` is empty, the revision differs only
             // because of a restart or a later change, which is not an error.

@@ -31,10 +31,10 @@ pub(crate) struct ApplyConfig {
     /// Path to the machine configuration file
     #[arg(short, long, required_unless_present = "end")]
     file: Option<PathBuf>,
-    /// Patch to apply to the file, inline or as @FILE; can be repeated
+    /// Patch to apply to the file before it is sent, inline or as @FILE; can be repeated
     #[arg(short = 'p', long, value_name = "PATCH")]
     config_patch: Vec<String>,
-    /// Bootstrap token to join with, overriding machine.token in the file
+    /// Bootstrap token with which the machine joins the cluster; overrides machine.token in the file
     #[arg(long)]
     token: Option<String>,
     #[command(flatten)]
@@ -42,7 +42,7 @@ pub(crate) struct ApplyConfig {
     /// Keep and store the configuration that was applied with --mode try
     #[arg(long, group = "end", conflicts_with_all = APPLYING)]
     confirm: bool,
-    /// End a trial early and return to the previous configuration
+    /// Revert the configuration that was applied with --mode try, without waiting for the timeout
     #[arg(long, group = "end", conflicts_with_all = APPLYING)]
     revert: bool,
 }
@@ -52,7 +52,7 @@ const APPLYING: [&str; 7] = ["file", "config_patch", "token", "mode", "timeout",
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Patch {
-    /// Merge patch or JSON patch, inline or as @FILE; can be repeated
+    /// Merge patch or JSON patch to apply, inline or as @FILE; can be repeated
     #[arg(short, long, required = true)]
     patch: Vec<String>,
     /// How long to wait for a machine to become healthy before the next machine is changed
@@ -67,10 +67,11 @@ struct Options {
     /// When the change takes effect
     #[arg(short, long, value_enum, default_value_t)]
     mode: Mode,
-    /// Time to confirm a trial or reach the machine before the change is reverted [default: 2m for a trial, else 5m]
+    /// How long the machine waits to be confirmed (with --mode try) or to be reached again before it reverts the change
+    /// [default: 2m with --mode try, else 5m]
     #[arg(long, value_parser = seconds, value_name = "DURATION")]
     timeout: Option<u32>,
-    /// Show what would change and restart, without changing anything
+    /// Show what would change and which services would restart, without changing anything
     #[arg(long)]
     dry_run: bool,
     /// Apply the configuration even if it may disconnect the machine, stop a service or leave stored data unreadable
@@ -80,16 +81,17 @@ struct Options {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
 enum Mode {
-    /// At once if possible, else at the next boot; never reboots. Reverts a network change that loses the connection
+    /// Immediately if possible, otherwise at the next boot. Never reboots, and reverts a network change that breaks the
+    /// connection
     #[default]
     Auto,
-    /// At once; fails if a reboot is needed
+    /// Immediately. Fails if the change needs a reboot
     NoReboot,
-    /// After a reboot, which starts now
+    /// After a reboot, which starts immediately
     Reboot,
     /// At the next boot
     Staged,
-    /// At once, but reverted after --timeout unless confirmed
+    /// Immediately, but reverted after --timeout unless you run `apply-config --confirm`
     Try,
 }
 
@@ -134,7 +136,7 @@ pub(crate) async fn run(args: ApplyConfig, global: &Global) -> anyhow::Result<()
     }
     let request = args.options.request(documents::load(file, &patches)?.text(), Vec::new());
     let targets = Machines::find(global).await?.require_explicit()?.targets();
-    anyhow::ensure!(targets.len() == 1, "this command takes one machine, which -n names; `patch` changes several");
+    anyhow::ensure!(targets.len() == 1, "this command takes one machine: name it with -n, or use `patch` for several");
     // The health timeout only applies between several machines, so it is unused here.
     Rollout { global, request, targets, health_timeout: Duration::ZERO }.run().await
 }

@@ -20,10 +20,10 @@ const READ_AHEAD_CHUNKS: usize = 4;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Import {
-    /// Tar archives, plain or compressed with gzip, zstd, bzip2, lz4 or xz; - is the standard input
+    /// Tar archives, uncompressed or compressed with gzip, zstd, bzip2, lz4 or xz; - reads standard input
     #[arg(required = true)]
     files: Vec<PathBuf>,
-    /// Name for an image that has none in its archive, or only a tag
+    /// Name for an image that has no name in its archive, or only a tag
     #[arg(long, alias = "base-name")]
     name: Option<String>,
     /// Do not pin the images or replicate them to other machines; the kubelet may garbage-collect them

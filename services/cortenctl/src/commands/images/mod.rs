@@ -22,14 +22,15 @@ pub(crate) struct Images {
 enum Action {
     /// List all images (the default)
     List,
-    /// Pull an image with the mirrors and credentials of the machine configuration
+    /// Pull an image, using the registry mirrors and credentials in the machine configuration
     Pull {
-        /// Name of the image, as in a pod
+        /// Name of the image, as in a pod's specification
         image: String,
     },
-    /// Import the images of archives (OCI layout or docker save), and keep them on all machines
+    /// Import images from archives (OCI layout or `docker save`), and keep them on all machines
+    #[command(after_help = crate::help::examples(&["images import app.tar"]))]
     Import(import::Import),
-    /// Remove an image with all its names
+    /// Remove an image with all of its names
     Remove {
         /// Name or ID of the image
         image: String,

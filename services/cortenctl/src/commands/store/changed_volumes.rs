@@ -58,13 +58,13 @@ fn describe(volume: &Volume, since: Timestamp) -> Option<String> {
         // The volume is newer than the snapshot, but it is already deleted or replaced, so it will not have to be
         // bound after the restore.
         successor if is_new && (is_deleted || (record.released && successor.is_some())) => return None,
-        _ if is_new && record.released => "was created and released since, and will stay without a claim".to_owned(),
-        _ if is_new => "was created since, and will have to be bound to its claim".to_owned(),
-        Some(successor) if has_new_generation => format!("was replaced since by {successor}, and no pod will get it"),
-        _ if is_later(&volume.deletion_time) => "was deleted since, and will stay in the trash".to_owned(),
+        _ if is_new && record.released => "was created and released later, and will stay without a PVC".to_owned(),
+        _ if is_new => "was created later, and will have to be bound to its PVC".to_owned(),
+        Some(successor) if has_new_generation => format!("was later replaced by {successor}, and no pod will get it"),
+        _ if is_later(&volume.deletion_time) => "was deleted later, and will stay in the trash".to_owned(),
         // The restored spec has a lower generation than the record on the disk, so the node will not follow it.
         _ if has_new_generation && !is_deleted => {
-            "was bound, retained or kept by an abort since, and will stay so".to_owned()
+            "was later bound, retained or kept by an aborted replacement, and will stay that way".to_owned()
         }
         _ => return None,
     };
@@ -76,7 +76,8 @@ fn describe_backup_label(volume: &Volume, since: Timestamp) -> Option<String> {
     let record: Record = serde_json::from_str(&volume.record).ok()?;
     let labelled: Timestamp = record.backup_label?.since.parse().ok()?;
     let claim = record.claim_ref;
-    (labelled >= since).then(|| format!("the claim {claim} may have got its backup label since, and would lose it"))
+    (labelled >= since)
+        .then(|| format!("the PVC {claim} may have been labeled for backups later, and would lose the label"))
 }
 
 #[cfg(test)]
@@ -107,15 +108,15 @@ mod tests {
             (json!({"created": before, "generationTime": before}), "", None),
             (json!({"created": before}), before, None),
             (json!({"created": after}), after, None),
-            (json!({"created": after}), "", Some("was created since")),
-            (json!({"created": after, "released": true}), "", Some("created and released since")),
-            (json!({"created": before}), after, Some("was deleted since")),
+            (json!({"created": after}), "", Some("was created later")),
+            (json!({"created": after, "released": true}), "", Some("created and released later")),
+            (json!({"created": before}), after, Some("was deleted later")),
             (
                 json!({"created": before, "generationTime": after, "replacedBy": "b"}),
                 after,
-                Some("replaced since by b"),
+                Some("later replaced by b"),
             ),
-            (json!({"created": before, "generationTime": after}), "", Some("and will stay so")),
+            (json!({"created": before, "generationTime": after}), "", Some("and will stay that way")),
         ] {
             let volume =
                 Volume { record: record.to_string(), deletion_time: deletion_time.into(), ..Volume::default() };

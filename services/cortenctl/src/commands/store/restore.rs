@@ -49,7 +49,7 @@ pub(super) async fn from_snapshot(file: &Path, force: bool, global: &Global) -> 
 
     let (machine, mut client) = Machines::of_control_plane(global)?.identify_single().await?;
     let config = Document::read("config", &client.get_config(GetConfigRequest {}).await?.into_inner().running)?;
-    ensure!(config.tree()["machine"]["type"] != "worker", "{machine} has no store: name a control-plane machine");
+    ensure!(config.tree()["machine"]["type"] != "worker", "{machine} has no store: name a control plane node");
     let cluster = config.cluster_identity().context("the machine's configuration names no cluster")?;
     if let Some(mismatch) = label.as_ref().and_then(|label| mismatch(&label.cluster, &cluster)) {
         ensure!(force, "{}: {mismatch} (--force restores it anyway)", name());
@@ -80,7 +80,7 @@ pub(super) async fn undo(name: Option<&str>, global: &Global) -> anyhow::Result<
 /// store is to start a new one with `machine` as its only member.
 fn action(machine: &str, objects: &str) -> String {
     format!(
-        "replace all objects by {objects}, stop the pods that are not among them, and found a new store on {machine}"
+        "replace all objects with {objects}, stop the pods that are not among them, and start a new store on {machine}"
     )
 }
 

@@ -7,7 +7,7 @@ harmless: [
   gen secrets, gen upgrade-key,
   get config, get devices, get layers, health, images list, kubeconfig, links, logs, memory, mounts, netstat, pcap,
   processes, services list, store backups, store fetch, store members, store snapshot, store status, support, time,
-  token list, ui, validate, version, volumes backups, volumes list
+  token list, top, validate, version, volumes backups, volumes list
   ]
 
 mutating:
@@ -67,7 +67,7 @@ mutating:
     call: StoreRemoveMember
     misspelt: [--yes $SECOND0, has no member]
     mistakes: [[--yes $WORKER, has no member], [$FIRST, running and healthy]]
-    asks: shut out $SECOND
+    asks: remove and block $SECOND
     again: has no member
 
   - command: reset
@@ -117,7 +117,7 @@ mutating:
       - [-n $FIRST -f $WORKER.yaml, machine.type]
       - [-n $WORKER -f $OTHER/worker.yaml, machine.ca]
       - [-n $WORKER -f $OTHER/worker.yaml, a machine configuration of cluster e2e (]
-      - [-n $WORKER -f $WORKER.yaml --force, overrule the checks on $WORKER]
+      - [-n $WORKER -f $WORKER.yaml --force, override the safety checks on $WORKER]
 
   - command: patch
     meant: -n $FIRST -p {"cluster":{"snapshots":{"retention":5}}}
@@ -149,7 +149,7 @@ mutating:
     meant: -n $FIRST default/data
     call: VolumeBackUp
     misspelt: [data, with its namespace]
-    mistakes: [[-n $WORKER default/data, control-plane], [default/Data, not the name of a claim]]
+    mistakes: [[-n $WORKER default/data, control-plane], [default/Data, not the name of a PVC]]
     again: needs cluster.storage.backups
 
   - command: volumes pin
@@ -169,7 +169,7 @@ mutating:
     call: VolumeRestore
     misspelt: [--yes default/data --backup 20260102T030405Z, is not of the form]
     mistakes: [[--yes default/data, needs cluster.storage.backups]]
-    asks: replace any content of default/data by the backup
+    asks: replace any content of default/data with the backup
     again: needs cluster.storage.backups
 
   - command: volumes move
@@ -189,7 +189,7 @@ mutating:
   - command: volumes undelete
     meant: -n $FIRST default/data
     call: VolumeBind
-    misspelt: [--yes data, name the claim with its namespace]
+    misspelt: [--yes data, name the PVC with its namespace]
     asks: give default/data its deleted volume
     again: has such a volume
 
@@ -222,7 +222,7 @@ mutating:
   - command: credentials revoke
     meant: -n $FIRST guest
     call: CredentialsRevoke
-    misspelt: [-n $FIRST geust, revoke the name geust]
+    misspelt: [-n $FIRST geust, revoke the user name geust]
     mistakes: [[--yes -n $FIRST admin, your own name]]
     asks: beginning with $FIRST
 
@@ -273,6 +273,12 @@ mutating:
     misspelt: [$FIRST, unexpected argument]
     mistakes: [[-n $WORKER, a worker has no store]]
 
+  - command: store backup
+    meant: -n $FIRST
+    call: StoreBackUp
+    misspelt: [$FIRST, unexpected argument]
+    mistakes: [[-n $WORKER, a worker has no store]]
+
   - command: store alarm
     meant: disarm
     call: StoreAlarms
@@ -283,7 +289,7 @@ mutating:
     meant: gone
     call: Leave
     misspelt: [--yes $WORKER0, no worker is named]
-    mistakes: [[$FIRST, is no worker], [--yes -n $WORKER $WORKER, ask a control-plane machine]]
+    mistakes: [[$FIRST, is not a worker], [--yes -n $WORKER $WORKER, ask a control-plane machine]]
     asks: revoke the certificates of gone
 
   # Scenario peers has CAs that have expired.
@@ -299,7 +305,7 @@ mutating:
     call: ApplyConfig
     misspelt: [--yes --until dorp, invalid value]
     mistakes: [[--yes -n $FIRST --until drop, would lock out $WORKER]]
-    asks: make $FIRST, $WORKER refuse all credentials from the old authorities (machine)
+    asks: make $FIRST, $WORKER reject all credentials from the old CAs (machine)
     again: nothing was changed
 
   - command: store restore
@@ -310,12 +316,12 @@ mutating:
       - [--yes -n $WORKER own.snapshot, has no store]
       - [--yes -n $FIRST other.snapshot, belongs to another cluster]
       - [-n $FIRST $ARCHIVE, not a snapshot]
-    asks: found a new store on $FIRST
+    asks: start a new store on $FIRST
 
   - command: store undo-restore
     meant: -n $FIRST
     call: StoreUndoRestore
     misspelt: [--yes -n $FIRST before-1, no data was set aside]
     mistakes: [[--yes -n $WORKER, a worker has no store]]
-    asks: found a new store on $FIRST
+    asks: start a new store on $FIRST
     again: undone already

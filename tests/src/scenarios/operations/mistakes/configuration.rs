@@ -40,7 +40,7 @@ pub(super) fn misspelt_values(context: &Context) -> Result<()> {
         (&format!("machine: {{network: {{hostname: {}}}}}", worker(context)?.name), "is the machine at"),
         ("machine: {kubelet: {nodeIP: 192.0.2.1}}", "would not have the address"),
         ("[{op: add, path: /machine/network/interfaces/0/routes/0/gateway, value: 192.0.2.1}]", "its link's subnets"),
-        ("cluster: {apiServer: {extraArgs: {bind-address: 192.0.2.1}}}", "no address of this machine"),
+        ("cluster: {apiServer: {extraArgs: {bind-address: 192.0.2.1}}}", "not an address of this machine"),
         ("cluster: {apiServer: {extraArgs: {audit-log-path: /usr/log/audit}}}", "cannot write /usr/log/audit"),
         ("cluster: {apiServer: {extraArgs: {etcd-prefix: /regsitry}}}", "would hide the stored objects"),
         ("cluster: {apiServer: {admissionControl: [{name: PodSecurty}]}}", "did you mean PodSecurity?"),

@@ -39,7 +39,7 @@ pub fn generated(lab: &Lab<'_>) -> Result<()> {
         let mut keyboard = File::from(pty.master);
         keyboard.write_all(answer.as_bytes())?;
         let output = lab.command(generate).stdin(pty.slave).output()?;
-        contains(&String::from_utf8_lossy(&output.stderr), "Go on?")?;
+        contains(&String::from_utf8_lossy(&output.stderr), "Continue?")?;
         ensure!(output.status.success() == agrees && (read()? != before) == agrees, "after {answer:?}: {output:?}");
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! The dashboard: printed, in a terminal, and on the machine's display.
+//! The status view: printed by `cortenctl top`, live in a terminal, and on the machine's display.
 
 use std::fs::File;
 use std::io::{Read as _, Write as _};
@@ -22,7 +22,7 @@ const ASKS_FOR_SIZE: &str = "\x1b[6n";
 const COLUMNS: usize = 80;
 
 pub fn run(context: &Context) -> Result<()> {
-    let frame = context.cortenctl(&["dashboard"])?;
+    let frame = context.cortenctl(&["top"])?;
     ensure!(!frame.contains('\x1b') && frame.contains(" INFO "), "a frame with escapes or without a log:\n{frame}");
     shows_machine(context, &frame)?;
     in_terminal(context)
@@ -32,9 +32,9 @@ fn shows_machine(context: &Context, picture: &str) -> Result<()> {
     let title = format!("{} | control plane | running | Corten v{}+", context.node().name, env!("CARGO_PKG_VERSION"));
     let address = format!("Addresses  {}/", context.node().address);
     for part in [&title, &address, "Gateway    10.", "is disabled", "load ", "GB", "Running    machined "] {
-        ensure!(picture.contains(part), "the dashboard lacks {part:?}:\n{picture}");
+        ensure!(picture.contains(part), "the status view lacks {part:?}:\n{picture}");
     }
-    ensure!(!picture.contains("not mounted"), "the dashboard lacks DATA:\n{picture}");
+    ensure!(!picture.contains("not mounted"), "the status view lacks DATA:\n{picture}");
     Ok(())
 }
 
@@ -44,7 +44,7 @@ fn in_terminal(context: &Context) -> Result<()> {
     let mut terminal = File::from(pty.master);
     let before = tcgetattr(&pty.slave)?;
     let mut command = qemu::kubectl::cortenctl(&context.cluster, &context.artifacts.cortenctl());
-    let mut child = command.arg("dashboard").stdin(pty.slave.try_clone()?).stdout(pty.slave.try_clone()?).spawn()?;
+    let mut child = command.arg("top").stdin(pty.slave.try_clone()?).stdout(pty.slave.try_clone()?).spawn()?;
     let pid = Pid::from_raw(child.id().try_into()?);
     let mut session = || {
         expect(&mut terminal, &[ASKS_FOR_SIZE, "\x1b[24;1H\x1b[2Kup/down", "Memory"])?;
@@ -61,7 +61,7 @@ fn in_terminal(context: &Context) -> Result<()> {
         child.wait()?;
         return Err(error);
     }
-    ensure!(child.wait()?.success(), "cortenctl dashboard failed");
+    ensure!(child.wait()?.success(), "cortenctl top failed");
     ensure!(tcgetattr(&pty.slave)? == before, "the terminal's settings were not restored");
     Ok(())
 }
@@ -89,14 +89,14 @@ pub fn on_display(context: &Context) -> Result<()> {
         up::boot(&machine.cluster, &artifacts, Instant::now())?;
         machine.prepare()?;
         inspector::with_inspector(machine, || survives_kernel_messages(machine))?;
-        ensure!(!machine.console().contains("Resolvers"), "the dashboard is on the serial console");
+        ensure!(!machine.console().contains("Resolvers"), "the status view is on the serial console");
         run(machine)?;
         crate::report::report_memory(machine, "machined", "with the dashboard", 12.0)
     })
 }
 
 fn survives_kernel_messages(machine: &Context) -> Result<()> {
-    machine.eventually("the dashboard on the display", || shows_machine(machine, &screen(machine)?))?;
+    machine.eventually("the status view on the display", || shows_machine(machine, &screen(machine)?))?;
     // More rows than the screen has.
     let flood = format!("<2>{}end of the flood\n", "flood\n".repeat(40));
     inspector::run(machine, &["write", "/proc/1/root/dev/kmsg", &flood])?;

@@ -1,4 +1,4 @@
-//! The interactive form of `cortenctl dashboard`. It polls all machines, and redraws their summary on the terminal's
+//! The interactive form of `cortenctl top`. It polls all machines, and redraws their summary on the terminal's
 //! alternate screen until the user quits.
 
 use std::io::{self, IsTerminal as _, Read as _, Write as _};

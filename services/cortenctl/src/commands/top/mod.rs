@@ -1,5 +1,5 @@
-//! `cortenctl dashboard` shows a text summary of all machines. In a terminal it keeps refreshing, and otherwise it
-//! prints once. The web dashboard is opened by `cortenctl ui`.
+//! `cortenctl top` shows a text summary of all machines. In a terminal it keeps refreshing, and otherwise it
+//! prints once. The web dashboard is opened by `cortenctl dashboard`.
 
 #[cfg(unix)]
 mod input;

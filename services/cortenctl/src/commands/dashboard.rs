@@ -1,4 +1,5 @@
-//! `cortenctl ui` gets a one-time sign-in link for the web dashboard from a control plane, and opens it in a browser.
+//! `cortenctl dashboard` gets a one-time sign-in link for the web dashboard from a control plane, and opens it in a
+//! browser.
 
 use std::io::IsTerminal as _;
 use std::process::{Command, Stdio};
@@ -6,30 +7,30 @@ use std::process::{Command, Stdio};
 use machine_api::v1::SignInLinkRequest;
 use machine_api::web;
 
-use crate::{Global, connect, context};
+use crate::{Global, connect, context, output};
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Ui {
+pub(crate) struct Dashboard {
     /// Print the link without opening a browser. This is the default if the output is not a terminal
     #[arg(long)]
     print: bool,
-    /// The URL at which your browser reaches the dashboard, for example through a tunnel [default: `dashboard` in the
-    /// context, else port 10443 of cluster.dashboard.name or of the machine]
+    /// URL at which your browser reaches the dashboard, for example through a tunnel [default: the context's
+    /// `dashboard` field, else port 10443 of cluster.dashboard.name or of the machine]
     #[arg(long, value_name = "https://HOST:PORT")]
     url: Option<String>,
 }
 
-pub(crate) async fn run(args: Ui, global: &Global) -> anyhow::Result<()> {
+pub(crate) async fn run(args: Dashboard, global: &Global) -> anyhow::Result<()> {
     let url = args.url.or(context::load(global)?.dashboard);
     anyhow::ensure!(url.as_ref().is_none_or(|url| url.starts_with("https://")), "the URL must begin with https://");
     let (address, mut client) = connect::control_plane_at(global).await?;
     let answer = client.sign_in_link(SignInLinkRequest {}).await?.into_inner();
     let host = if answer.host.is_empty() { machine_client::split(&address)?.0 } else { answer.host };
     let link = link(url, &host, &answer.code);
-    println!("{link}");
+    output::text(&format!("{link}\n"))?;
     eprintln!("The link signs you in once, within {} minutes.", web::LINK_SECONDS / 60);
     if !answer.fingerprint.is_empty() {
-        eprintln!("Your browser will not know the certificate. Its SHA-256 fingerprint is\n{}", answer.fingerprint);
+        eprintln!("Your browser will not trust the certificate. Its SHA-256 fingerprint is\n{}", answer.fingerprint);
     }
     if !args.print && std::io::stdout().is_terminal() && open(&link).is_err() {
         eprintln!("No browser could be started: open the link yourself.");
