@@ -115,64 +115,110 @@ const fn row(
 }
 
 const INTRODUCTION: &str = "\
-# Machine configuration
+# Machine configuration reference
 
-One YAML file describes a machine and the cluster it belongs to. `cortenctl gen config` writes
-`controlplane.yaml` and `worker.yaml` for a new cluster; edit them to suit your machines. Anyone with
-`controlplane.yaml` controls the cluster, so protect it like a password.
+A single YAML file, the machine configuration, describes a machine and the cluster that it belongs to. This page lists
+every field with its type, its default and an example.
 
-A machine that boots without a configuration waits for one (`cortenctl apply-config --insecure`). An invalid
-configuration is rejected with the line and path of each error; unknown fields are errors. See
-[Configuring machines](../cluster/machine-configuration.md) for patches and for changing a running machine.
+`cortenctl gen config` writes `controlplane.yaml` and `worker.yaml` for a new cluster. Edit these files to suit your
+machines. Anyone who has `controlplane.yaml` controls the cluster, so protect it like a password.
+
+A machine that boots without a configuration waits in maintenance mode until you send one with
+`cortenctl apply-config --insecure`. The machine rejects an invalid configuration, and reports the line and path of
+each error. Unknown fields are errors. To use patches or to change a running machine, see
+[Configuring machines](../cluster/machine-configuration.md).
 ";
 
 const SECTIONS: &[(&str, &str, &[Row])] = &[
-    ("The machine", "", MACHINE),
-    ("The machine's disk", install::ABOUT, install::ROWS),
+    (
+        "Machine role and certificates",
+        "These fields set the machine's role and the credentials with which it joins the cluster.",
+        MACHINE,
+    ),
+    ("Installation disk", install::ABOUT, install::ROWS),
     ("Disk encryption", encryption::ABOUT, encryption::ROWS),
     ("User volumes", volumes::ABOUT, volumes::ROWS),
-    ("TRIM", "See [disks](../storage/disks.md#trim).", volumes::TRIM),
-    ("The machine's network", network::ABOUT, network::ROWS),
-    ("Rings, channels and offloads", "See [tuning](../hardware/tuning.md#network-cards).", tuning::ETHTOOL),
-    ("The firewall", firewall::ABOUT, firewall::ROWS),
+    ("TRIM", "TRIM tells SSDs which blocks are unused. See [disks](../storage/disks.md).", volumes::TRIM),
+    ("Host network", network::ABOUT, network::ROWS),
+    (
+        "NIC ring buffers, channels and offloads",
+        "These fields change the driver settings of NICs. See [performance tuning](../hardware/tuning.md).",
+        tuning::ETHTOOL,
+    ),
+    ("Host firewall", firewall::ABOUT, firewall::ROWS),
     ("BGP", bgp::ABOUT, bgp::ROWS),
     (
-        "The kubelet",
-        "`extraArgs` and `extraConfig` accept upstream's kubelet settings, except those that Corten manages. See also\n\
-         [feature gates](../cluster/machine-configuration.md#feature-gates).",
+        "Kubelet",
+        "`extraArgs` and `extraConfig` accept the settings of the upstream kubelet, except those that Corten\n\
+         manages. See [component flags and feature gates](../cluster/component-flags.md).",
         KUBELET,
     ),
     (devices::TITLE, devices::ABOUT, devices::ROWS),
-    ("Time", "See [operations](../cluster/maintenance.md#time).", settings::TIME),
-    ("HTTP proxy and private CAs", "See [outgoing connections](../networking/http-proxy.md).", settings::PROXY),
-    ("Registries", "", settings::REGISTRIES),
-    ("Container runtime", "See [CRI-O](../containers/runtimes.md#cri-o).", settings::RUNTIME),
-    ("Runtime handlers", "See [container runtimes](../containers/runtimes.md).", settings::RUNTIMES),
-    ("NRI", "See [NRI plugins](../containers/runtimes.md#nri-plugins).", settings::NRI),
     (
-        "The kernel",
-        "A failure is shown on the console and in `cortenctl boot-report`, and stops nothing.",
+        "Time synchronization with NTP",
+        "These fields configure the NTP client. See [time synchronization](../networking/time.md).",
+        settings::TIME,
+    ),
+    (
+        "HTTP proxy and private CAs",
+        "These fields apply to the machine's outgoing connections. See [HTTP proxy](../networking/http-proxy.md).",
+        settings::PROXY,
+    ),
+    (
+        "Registry mirrors and credentials",
+        "These fields configure how the machine pulls container images, like `registries.yaml` in k3s. See\n\
+         [registries](../containers/registries.md).",
+        settings::REGISTRIES,
+    ),
+    (
+        "Container runtime",
+        "A machine runs pods with containerd or CRI-O. See [container runtimes](../containers/runtimes.md).",
+        settings::RUNTIME,
+    ),
+    (
+        "Runtime handlers",
+        "A pod selects a runtime handler with a RuntimeClass. See [container runtimes](../containers/runtimes.md).",
+        settings::RUNTIMES,
+    ),
+    ("NRI plugins", "See [container runtimes](../containers/runtimes.md) for how to use NRI plugins.", settings::NRI),
+    (
+        "Sysctls, kernel modules and kernel arguments",
+        "If a setting cannot be applied, the machine continues to run. The failure appears on the console and in\n\
+         `cortenctl boot-report`.",
         settings::KERNEL,
     ),
-    ("sysfs", "See [tuning](../hardware/tuning.md#sysfs).", tuning::SYSFS),
+    (
+        "sysfs",
+        "This field changes kernel settings under `/sys`. See [performance tuning](../hardware/tuning.md).",
+        tuning::SYSFS,
+    ),
     ("Swap", tuning::SWAP_ABOUT, tuning::SWAP),
     ("Driver layers", "See [driver layers](../hardware/layers.md).", settings::LAYERS),
-    ("Sizes of services", "See [sizing](../cluster/sizing.md).", settings::SIZING),
-    ("The watchdog", settings::ABOUT_WATCHDOG, settings::WATCHDOG),
-    ("Upgrades", "See [upgrading](../cluster/upgrades.md).", settings::UPGRADE),
-    ("Log destinations", "See [operations](../cluster/maintenance.md#sending-logs-to-a-server).", telemetry::LOGGING),
-    ("The cluster", "These fields are the same on all machines of a cluster.", CLUSTER),
-    ("The cluster's network", cluster_network::ABOUT, cluster_network::ROWS),
     (
-        "The control plane",
-        "Only control-plane machines have these fields. See also [feature gates](../cluster/machine-configuration.md#feature-gates).",
+        "Resources of system services",
+        "Corten sizes its system services automatically. See [sizing](../cluster/sizing.md).",
+        settings::SIZING,
+    ),
+    ("Hardware watchdog", settings::ABOUT_WATCHDOG, settings::WATCHDOG),
+    ("Upgrades", "A machine accepts only signed images. See [upgrades](../cluster/upgrades.md).", settings::UPGRADE),
+    (
+        "Log forwarding",
+        "These fields send the machine's logs to remote servers. See [logs](../observability/logs.md).",
+        telemetry::LOGGING,
+    ),
+    ("Cluster settings", "These fields must be the same on all machines of a cluster.", CLUSTER),
+    ("Cluster network", cluster_network::ABOUT, cluster_network::ROWS),
+    (
+        "Control plane components",
+        "Only control plane nodes have these fields. See\n\
+         [component flags and feature gates](../cluster/component-flags.md).",
         CONTROL_PLANE,
     ),
-    ("The virtual IP", virtual_ip::ABOUT, virtual_ip::ROWS),
-    ("Scheduled snapshots", snapshots::ABOUT, snapshots::ROWS),
-    ("Storage", storage::ABOUT, storage::ROWS),
+    ("Virtual IP", virtual_ip::ABOUT, virtual_ip::ROWS),
+    ("Scheduled etcd snapshots", snapshots::ABOUT, snapshots::ROWS),
+    ("Storage and volume backups", storage::ABOUT, storage::ROWS),
     ("Metrics, alerts and logs", telemetry::ABOUT, telemetry::ROWS),
-    ("The dashboard", dashboard::ABOUT, dashboard::ROWS),
+    ("Web dashboard", dashboard::ABOUT, dashboard::ROWS),
     ("Bootstrap manifests", manifests::ABOUT, manifests::ROWS),
     ("Restore drills", drill::ABOUT, drill::ROWS),
 ];
@@ -182,38 +228,52 @@ const KEY: &str = "LS0tLS1CRUdJTiBQUklWQVRFIEtFWS0tLS0tCg==";
 const ACCEPTED_CAS: &str = "[{crt: LS0tLS1CRUdJTiBDRVJUSUZJQ0FURS0tLS0tCg==}]";
 
 const MACHINE: &[Row] = &[
-    row("version", "`v1`", None, "Version of this format.", "v1"),
-    row("machine.type", "`controlplane` or `worker`", None, "The machine's role in the cluster.", "worker"),
+    row("version", "`v1`", None, "The version of the configuration format.", "v1"),
+    row(
+        "machine.type",
+        "`controlplane` or `worker`",
+        None,
+        "The machine's role in the cluster: a control plane node or a worker node.",
+        "worker",
+    ),
     row(
         "machine.token",
         "bootstrap token",
-        Some("none: the machine can't join a cluster"),
-        "Lets a new machine join. The token from `cortenctl gen config` is valid for a day after the cluster's first\n\
-         start; `cortenctl token create` creates new ones. It is not needed after joining.",
+        Some("none, so the machine cannot join a cluster"),
+        "The join token with which a new machine joins the cluster. The token from `cortenctl gen config` is valid\n\
+         for one day after the cluster first starts. Run `cortenctl token create` to create another one. A machine\n\
+         that has joined no longer needs it.",
         "abcdef.0123456789abcdef",
     ),
-    row("machine.ca.crt", "PEM in base64", None, "Certificate authority of the machine API.", PEM),
+    row(
+        "machine.ca.crt",
+        "PEM in base64",
+        None,
+        "The certificate of the certificate authority (CA) of the machine API.",
+        PEM,
+    ),
     row(
         "machine.ca.key",
         "PEM in base64",
-        Some("none on workers; required on control-plane machines"),
-        "Its private key.",
+        Some("none on worker nodes; required on control plane nodes"),
+        "The private key of the machine API's CA.",
         KEY,
     ),
     row(
         "machine.acceptedCAs",
         "list",
         Some("none"),
-        "Further authorities that the machine API trusts, in a [rotation](../security/certificates.md#rotating-the-authorities).",
+        "Additional CAs that the machine API trusts during a [CA rotation](../security/certificates.md).",
         ACCEPTED_CAS,
     ),
-    row("machine.acceptedCAs[].crt", "PEM in base64", None, "The authority's certificate.", PEM),
+    row("machine.acceptedCAs[].crt", "PEM in base64", None, "The certificate of the additional CA.", PEM),
     row(
         "machine.certSANs",
         "list of DNS names and addresses",
         Some("none"),
-        "Extra certificate names for the machine API and the API server, for example for a load balancer or a\n\
-         port-forwarding router. A name may begin with `*.`. Only control-plane machines look at it.",
+        "Additional subject alternative names (SANs) for the TLS certificates of the machine API and the API\n\
+         server, like `--tls-san` in k3s. Add the name or address of a load balancer or a port-forwarding router\n\
+         here. A name can begin with `*.`. Only control plane nodes use this field.",
         "[k8s.example.com, 203.0.113.7]",
     ),
 ];
@@ -221,218 +281,252 @@ const MACHINE: &[Row] = &[
 const KUBELET: &[Row] = &[
     row(
         "machine.kubelet.nodeIP",
-        "address, or one of each family with a comma between",
-        Some("the first address of each of the cluster's families, preferring static ones"),
-        "The Node's IP addresses, for a machine that has several.",
+        "IP address, or an IPv4 and an IPv6 address separated by a comma",
+        Some("the first address of each of the cluster's IP families, preferring static addresses"),
+        "The IP addresses of the Node. Set this field on a machine that has several addresses.",
         "192.0.2.10",
     ),
     row(
         "machine.kubelet.extraArgs",
-        "flags without leading dashes",
+        "mapping of flags, without leading dashes",
         Some("none"),
-        "Extra kubelet [flags](../cluster/machine-configuration.md#flags). They override `extraConfig`.",
+        "Additional [command-line flags](../cluster/component-flags.md) for the kubelet. They override\n\
+         `extraConfig`.",
         "{node-labels: 'example.com/rack=r7'}",
     ),
     row(
         "machine.kubelet.extraConfig",
         "mapping",
         Some("none"),
-        "Fields of its KubeletConfiguration (`kubelet.config.k8s.io/v1beta1`).",
+        "Fields of the KubeletConfiguration (`kubelet.config.k8s.io/v1beta1`), such as `maxPods`.",
         "{maxPods: 200, cpuManagerPolicy: static, systemReserved: {cpu: 500m}}",
     ),
 ];
 
 const CLUSTER: &[Row] = &[
-    row("cluster.name", "DNS name", None, "Cluster name in kubectl and cortenctl contexts.", "production"),
+    row(
+        "cluster.name",
+        "DNS name",
+        None,
+        "The name of the cluster in the contexts of kubectl and cortenctl.",
+        "production",
+    ),
     row(
         "cluster.endpoint",
         "`https://host:port`",
         None,
-        "Where clients and joining machines reach the API server. Use a name or an address that can move to another\n\
-         machine later.",
+        "The control plane endpoint: the URL at which clients and joining machines reach the API server. Use a DNS\n\
+         name or an address that you can move to another machine later.",
         "https://k8s.example.com:6443",
     ),
     row(
         "cluster.machines.enabled",
         "boolean",
         Some("`false`"),
-        "Gives each Node a Machine, for [power control and repair](../cluster/power-management.md).",
+        "Creates a Machine object for each Node, for\n\
+         [power management and automatic remediation](../cluster/power-management.md).",
         "true",
     ),
     row(
         "cluster.machines.netboot.enabled",
         "boolean",
         Some("`false`"),
-        "Makes the control plane [boot and install](../install/network-boot.md) new workers. Needs `cluster.machines.enabled`.",
+        "Lets the control plane [boot new worker nodes from the network](../install/network-boot.md) (PXE) and\n\
+         install them. This requires `cluster.machines.enabled`.",
         "true",
     ),
     row(
         "cluster.machines.netboot.discovery",
         "boolean",
         Some("`false`"),
-        "Also boots unknown servers, which then wait to be accepted. That is every one on the link that asks.",
+        "Also boots unknown servers, which then wait until you accept them. This applies to every server on the\n\
+         network segment that asks to boot from the network.",
         "true",
     ),
     row(
         "cluster.machines.netboot.link",
         "interface name",
-        Some("the link of the node IP"),
-        "The link on which to answer. It needs an IPv4 address.",
+        Some("the interface that has the node IP"),
+        "The network interface on which the control plane answers boot requests. It must have an IPv4 address.",
         "eth0",
     ),
     row(
         "cluster.machines.netboot.relays",
         "list of IPv4 addresses",
         Some("none"),
-        "The source addresses of the DHCP relays that forward the requests of other segments.",
+        "The source addresses of the DHCP relays that forward boot requests from other network segments.",
         "[192.0.2.1]",
     ),
-    row("cluster.ca.crt", "PEM in base64", None, "Certificate authority of the Kubernetes API.", PEM),
+    row(
+        "cluster.ca.crt",
+        "PEM in base64",
+        None,
+        "The certificate of the certificate authority (CA) of the Kubernetes API.",
+        PEM,
+    ),
     row(
         "cluster.ca.key",
         "PEM in base64",
-        Some("none on workers; required on control-plane machines"),
-        "Its private key.",
+        Some("none on worker nodes; required on control plane nodes"),
+        "The private key of the Kubernetes API's CA.",
         KEY,
     ),
     row(
         "cluster.acceptedCAs",
         "list",
         Some("none"),
-        "Further authorities that Kubernetes trusts, during a [rotation](../security/certificates.md#rotating-the-authorities).",
+        "Additional CAs that Kubernetes trusts during a [CA rotation](../security/certificates.md).",
         ACCEPTED_CAS,
     ),
-    row("cluster.acceptedCAs[].crt", "PEM in base64", None, "The authority's certificate.", PEM),
+    row("cluster.acceptedCAs[].crt", "PEM in base64", None, "The certificate of the additional CA.", PEM),
     row(
         "cluster.allowSchedulingOnControlPlanes",
         "boolean",
         Some("`false`"),
-        "Whether control-plane machines run ordinary pods. It counts only when their Node registers; later, use\n\
-         `kubectl taint`.",
+        "Lets control plane nodes run ordinary pods. The field takes effect only when a Node registers. To change a\n\
+         Node that already exists, use `kubectl taint`.",
         "true",
     ),
     row(
         "cluster.loadBalancerPools",
         "list",
-        Some("none: Services of type LoadBalancer wait for an address"),
-        "Address pools for Services of type LoadBalancer. Only control-plane machines look at it.",
+        Some("none, so Services of type LoadBalancer wait for an address"),
+        "The IP address pools of the built-in [load balancer](../networking/load-balancer.md), for Services of type\n\
+         LoadBalancer. Only control plane nodes use this field.",
         "[{name: lan, addresses: [192.0.2.240-192.0.2.250]}]",
     ),
-    row("cluster.loadBalancerPools[].name", "DNS name", None, "Name that a Service uses to select the pool.", "lan"),
+    row("cluster.loadBalancerPools[].name", "DNS name", None, "The name by which a Service selects the pool.", "lan"),
     row(
         "cluster.loadBalancerPools[].addresses",
         "list of networks, ranges and addresses",
         None,
-        "The addresses in the pool.",
+        "The IP addresses that the pool assigns to Services.",
         "[192.0.2.240-192.0.2.250, 192.0.2.64/28, 192.0.2.9]",
     ),
     row(
         "cluster.loadBalancerPools[].announce",
         "`l2` or `bgp`",
         Some("`l2`"),
-        "`l2` answers ARP and NDP on the machines' network. `bgp` needs machines with [peers](../networking/bgp.md).",
+        "How the addresses are announced. `l2` (layer 2 mode) answers ARP and NDP requests on the machines'\n\
+         network. `bgp` requires machines that have [BGP peers](../networking/bgp.md).",
         "bgp",
     ),
     row(
         "cluster.loadBalancerPools[].communities",
-        "list of up to 32: `A:B`, `A:B:C`, `no-export` or `no-advertise`",
+        "list of up to 32 communities: `A:B`, `A:B:C`, `no-export` or `no-advertise`",
         Some("none"),
-        "The BGP communities of the pool's routes.",
+        "The BGP communities that are attached to the pool's routes.",
         "['64512:100', no-export]",
     ),
 ];
 
 const CONTROL_PLANE: &[Row] = &[
-    row("cluster.etcd.ca.crt", "PEM in base64", None, "Certificate authority of the store.", PEM),
-    row("cluster.etcd.ca.key", "PEM in base64", None, "Its private key.", KEY),
+    row(
+        "cluster.etcd.ca.crt",
+        "PEM in base64",
+        None,
+        "The certificate of the CA of the store, Corten's etcd-compatible datastore.",
+        PEM,
+    ),
+    row("cluster.etcd.ca.key", "PEM in base64", None, "The private key of the store's CA.", KEY),
     row(
         "cluster.etcd.acceptedCAs",
         "list",
         Some("none"),
-        "Further authorities that the store trusts, during a [rotation](../security/certificates.md#rotating-the-authorities).",
+        "Additional CAs that the store trusts during a [CA rotation](../security/certificates.md).",
         ACCEPTED_CAS,
     ),
-    row("cluster.etcd.acceptedCAs[].crt", "PEM in base64", None, "The authority's certificate.", PEM),
+    row("cluster.etcd.acceptedCAs[].crt", "PEM in base64", None, "The certificate of the additional CA.", PEM),
     row(
         "cluster.etcd.extraArgs",
-        "flags without leading dashes",
+        "mapping of flags, without leading dashes",
         Some("none"),
-        "Extra flags of the store, by etcd's names, except those for its identity, addresses and credentials. Slow \
-         disks and networks need longer timeouts, the same on every member. A change restarts the store.",
+        "Additional command-line flags for the store, which uses etcd's flag names. You cannot set the flags for\n\
+         its identity, addresses and credentials. Slow disks and networks need longer timeouts, which must be the\n\
+         same on every member. A change restarts the store.",
         "{heartbeat-interval: '500', election-timeout: '5000'}",
     ),
-    row("cluster.serviceAccount.key", "PEM in base64", None, "Private key that signs service account tokens.", KEY),
+    row("cluster.serviceAccount.key", "PEM in base64", None, "The private key that signs service account tokens.", KEY),
     row(
         "cluster.serviceAccount.acceptedKeys",
         "list",
         Some("none"),
-        "Further keys whose tokens are accepted, during a [rotation](../security/certificates.md#rotating-the-authorities).",
+        "Additional keys whose service account tokens are accepted during a\n\
+         [key rotation](../security/certificates.md).",
         "[{key: LS0tLS1CRUdJTiBQUklWQVRFIEtFWS0tLS0tCg==}]",
     ),
-    row("cluster.serviceAccount.acceptedKeys[].key", "PEM in base64", None, "The private key.", KEY),
+    row("cluster.serviceAccount.acceptedKeys[].key", "PEM in base64", None, "The additional private key.", KEY),
     row(
         "cluster.apiServer.extraArgs",
-        "flags without leading dashes",
+        "mapping of flags, without leading dashes",
         Some("none"),
-        "Extra API server [flags](../cluster/machine-configuration.md#flags).",
+        "Additional [command-line flags](../cluster/component-flags.md) for the API server (kube-apiserver).",
         "{max-requests-inflight: '800'}",
     ),
     row(
         "cluster.apiServer.denyExternalIPs",
         "boolean",
         Some("`false`"),
-        "Whether Services are refused new `externalIPs`. New clusters set it. See [security](../security/hardening.md#defaults).",
+        "Rejects new `externalIPs` in Services. The configuration of a new cluster sets this field to `true`. See\n\
+         [hardening](../security/hardening.md).",
         "true",
     ),
     row(
         "cluster.apiServer.admissionControl",
         "list",
         Some("none"),
-        "Plugins of an AdmissionConfiguration (`apiserver.config.k8s.io/v1`). See [security](../security/hardening.md#defaults).",
-        "[{name: PodSecurity, configuration: {apiVersion: pod-security.admission.config.k8s.io/v1, kind: PodSecurityConfiguration, defaults: {enforce: restricted}}}]",
+        "The plugins of an AdmissionConfiguration (`apiserver.config.k8s.io/v1`), such as the settings of Pod\n\
+         Security admission. See [hardening](../security/hardening.md).",
+        "[{name: PodSecurity, configuration: {apiVersion: pod-security.admission.config.k8s.io/v1, \
+         kind: PodSecurityConfiguration, defaults: {enforce: restricted}}}]",
     ),
     row(
         "cluster.apiServer.auditPolicy",
         "mapping",
         Some("log writes, Secret reads and access to pods"),
-        "Fields of a Policy (`audit.k8s.io/v1`). See [security](../security/hardening.md#audit-log).",
+        "Fields of the audit Policy (`audit.k8s.io/v1`), which selects the requests to log. See\n\
+         [audit logging](../security/audit-logging.md).",
         "{rules: [{level: Metadata}]}",
     ),
     row(
         "cluster.apiServer.encryptionConfiguration",
         "mapping",
-        Some("none: everything is stored as plain text"),
-        "Fields of an EncryptionConfiguration (`apiserver.config.k8s.io/v1`). `cortenctl gen config` writes one for\n\
-         Secrets. See [security](../security/hardening.md#encryption-at-rest).",
-        "{resources: [{resources: [secrets], providers: [{secretbox: {keys: [{name: key1, secret: 'MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY='}]}}, {identity: {}}]}]}",
+        Some("none, so everything is stored as plain text"),
+        "Fields of an EncryptionConfiguration (`apiserver.config.k8s.io/v1`), for\n\
+         [encryption at rest](../security/secrets-encryption.md). `cortenctl gen config` writes one that encrypts\n\
+         Secrets.",
+        "{resources: [{resources: [secrets], providers: [{secretbox: \
+         {keys: [{name: key1, secret: 'MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY='}]}}, {identity: {}}]}]}",
     ),
     row(
         "cluster.apiServer.authenticationConfig",
         "mapping",
         Some("none"),
-        "Fields of an AuthenticationConfiguration (`apiserver.config.k8s.io/v1`), for OpenID Connect providers. It\n\
-         excludes the `oidc-*` flags.",
-        "{jwt: [{issuer: {url: 'https://login.example.com', audiences: [kubernetes]}, claimMappings: {username: {claim: sub, prefix: 'oidc:'}}}]}",
+        "Fields of an AuthenticationConfiguration (`apiserver.config.k8s.io/v1`), for OpenID Connect (OIDC)\n\
+         providers. You cannot combine it with the `oidc-*` flags.",
+        "{jwt: [{issuer: {url: 'https://login.example.com', audiences: [kubernetes]}, \
+         claimMappings: {username: {claim: sub, prefix: 'oidc:'}}}]}",
     ),
     row(
         "cluster.controllerManager.extraArgs",
-        "flags without leading dashes",
+        "mapping of flags, without leading dashes",
         Some("none"),
-        "Extra controller manager flags, except those for its credentials and the cluster's subnets.",
+        "Additional command-line flags for kube-controller-manager. You cannot set the flags for its credentials\n\
+         and for the cluster's subnets.",
         "{node-monitor-grace-period: 30s}",
     ),
     row(
         "cluster.scheduler.extraArgs",
-        "flags without leading dashes",
+        "mapping of flags, without leading dashes",
         Some("none"),
-        "Extra scheduler flags, except `config` and `kubeconfig`.",
+        "Additional command-line flags for kube-scheduler. You cannot set `config` or `kubeconfig`.",
         "{bind-address: 0.0.0.0}",
     ),
     row(
         "cluster.scheduler.config",
         "mapping",
         Some("none"),
-        "Fields of a KubeSchedulerConfiguration (`kubescheduler.config.k8s.io/v1`).",
+        "Fields of the KubeSchedulerConfiguration (`kubescheduler.config.k8s.io/v1`).",
         "{percentageOfNodesToScore: 100}",
     ),
 ];

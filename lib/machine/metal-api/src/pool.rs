@@ -10,13 +10,14 @@ use crate::{MACHINE_POOLS, RawObject, decode_part};
 /// Matches a positive duration such as `90s` or `1h30m`.
 const DURATION_PATTERN: &str = "^[1-9][0-9]{0,3}[hms]([0-9]{1,2}[ms]){0,2}$";
 
-/// A MachinePool is a group of Machines that share policies for installation, repair and autoscaling.
+/// A MachinePool is a group of Machines that share policies for installation, automatic remediation (repair) and
+/// autoscaling.
 #[derive(Clone, Debug, Default, PartialEq, JsonSchema)]
 pub struct MachinePool {
     pub metadata: ObjectMeta,
     /// Selects the Machines of the pool, and sets their policies.
     pub spec: MachinePoolSpec,
-    /// The numbers of Machines in the pool, and whether they may be repaired.
+    /// The number of Machines in the pool, how many are unhealthy, and whether they can be repaired.
     #[serde(default)]
     pub status: MachinePoolStatus,
     /// Set if the spec has a value that this release does not understand. The spec then has nothing but its selector,
@@ -69,29 +70,30 @@ impl<'de> Deserialize<'de> for MachinePool {
 pub struct MachinePoolSpec {
     /// Selects Machines by their own labels, not by the labels of their Nodes. An empty selector selects all Machines.
     pub selector: LabelSelector,
-    /// A patch for the first machine configuration of each Machine in the pool. It can be a mapping, a list or a
+    /// A patch for the initial machine configuration of each Machine in the pool. It can be a mapping, a list or a
     /// string.
     #[serde(default)]
     pub patch: Value,
     /// Configures how the pool's servers are installed after they have booted from the network.
     pub install: Option<InstallSpec>,
-    /// Enables autoscaling. A worker that has not been needed for this long, such as 10m, is drained and powered off
-    /// until pods need it again.
+    /// Enables autoscaling. A worker node that has not been needed for this duration, such as 10m, is drained and
+    /// powered off (scaled down) until pods need it again.
     #[schemars(regex(pattern = DURATION_PATTERN))]
     pub sleep_after: Option<String>,
-    /// The number of workers that stay on even if they have no pods.
+    /// The minimum number of worker nodes that stay powered on, even if they have no pods. It requires sleepAfter.
     pub min_on: Option<usize>,
-    /// The most workers that may be on before the autoscaler stops powering on more for pending pods.
+    /// The maximum number of powered-on worker nodes. At this number, the autoscaler stops powering on more for pending
+    /// pods. It requires sleepAfter.
     pub max_on: Option<usize>,
-    /// Enables automatic repair. A server whose Node stays unready is powered off, and is started again once its pods
-    /// have moved to other nodes.
+    /// Enables automatic remediation and fencing. A server whose Node stays unready is powered off, and is powered on
+    /// again after its pods have moved to other nodes.
     pub repair: Option<RepairSpec>,
 }
 
 #[derive(Clone, Debug, PartialEq, Deserialize, JsonSchema)]
 pub struct InstallSpec {
-    /// Conditions that select the disk to install on. Exactly one blank disk must meet them. In strings, * matches
-    /// anything.
+    /// Conditions that select the installation disk. Exactly one blank disk must meet them. In strings, * matches any
+    /// text.
     pub disk: Option<InstallDisk>,
 }
 
@@ -129,16 +131,16 @@ pub enum DiskType {
 #[derive(Clone, Debug, PartialEq, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct RepairSpec {
-    /// The time for which a Node must be unready before it is repaired, such as 90s or 5m. It must be longer than a
-    /// reboot takes.
+    /// How long a Node must be unready before it is repaired, such as 90s or 5m. It must be longer than a reboot takes.
+    /// The default is 5m.
     #[schemars(regex(pattern = DURATION_PATTERN), extend("x-default" = (Self::default().after)))]
     pub after: String,
     /// No Machine is repaired while more than this many are unhealthy. The value is a number, or a percentage of the
-    /// Machines that should be running. A percentage is rounded up.
+    /// Machines that should be running, which is rounded up. The default is 25%.
     #[schemars(extend("pattern" = "^(100|[1-9]?[0-9])%$", "minimum" = 0))]
     #[schemars(extend("x-default" = (Self::default().max_unhealthy)))]
     pub max_unhealthy: IntOrString,
-    /// The number of times that an unsuccessful repair is repeated before the server is left off.
+    /// How many times a failed repair is retried before the server is left powered off. The default is 2.
     #[schemars(range(max = 100), extend("x-default" = (Self::default().retries)))]
     pub retries: u32,
 }
@@ -156,6 +158,6 @@ pub struct MachinePoolStatus {
     pub machines: i64,
     /// The number of selected Machines whose Node is not Ready, not counting planned outages.
     pub unhealthy: i64,
-    /// The condition RepairAllowed, which tells whether the pool's Machines may be repaired at present.
+    /// The condition RepairAllowed, which shows whether the pool's Machines can currently be repaired.
     pub conditions: Vec<Condition>,
 }

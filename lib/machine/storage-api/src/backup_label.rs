@@ -45,7 +45,7 @@ impl Record {
         }
         let ClaimRef { namespace, name, .. } = &self.claim_ref;
         let command = format!("kubectl label pvc {name} -n {namespace} {BACKUP_LABEL}=true --overwrite");
-        Some(format!("a restore of the store has removed the claim's backup label; run `{command}`"))
+        Some(format!("a restore of the store has removed the PVC's backup label; run `{command}`"))
     }
 }
 

@@ -17,19 +17,19 @@ const TRANSIENT_ANNOTATIONS: [&str; 5] = [
     "volume.kubernetes.io/",
 ];
 
-/// The parts of a PersistentVolumeClaim that its owner has written.
+/// The user-specified parts of a PersistentVolumeClaim (PVC).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ClaimTemplate {
-    /// The labels of the claim.
+    /// The labels of the PVC.
     pub labels: BTreeMap<String, String>,
-    /// The annotations of the claim, without those that Kubernetes maintains.
+    /// The annotations of the PVC, except those that Kubernetes maintains.
     pub annotations: BTreeMap<String, String>,
-    /// The name of the claim's StorageClass.
+    /// The name of the PVC's StorageClass.
     pub storage_class_name: String,
-    /// The access modes of the claim.
+    /// The access modes of the PVC.
     pub access_modes: Vec<String>,
-    /// The size that the claim requests, as a quantity such as 10Gi.
+    /// The size that the PVC requests, as a quantity such as 10Gi.
     pub storage: String,
 }
 

@@ -74,11 +74,12 @@ pub struct InvalidParameter {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Layout {
-    /// The disk that holds the data: DATA, or the name of an entry of machine.volumes.
+    /// The disk that holds the data: DATA (the machine's data partition), or the name of an entry in machine.volumes.
     pub disk: String,
-    /// The requested format. A copy of a file system keeps the format of its source, whatever this field says.
+    /// The requested format. A copy of a filesystem keeps the format of its source, regardless of this field.
     pub format: Format,
-    /// If true, the image allocates its blocks only when they are written, so the disk can be overcommitted.
+    /// If true, the volume is thin provisioned. Its image file allocates blocks only when they are written, so the disk
+    /// can be overcommitted.
     pub sparse: bool,
 }
 
@@ -126,7 +127,7 @@ impl Layout {
                 return Err(invalid("type", "a directory cannot have volumeMode: Block"));
             }
             if let Some(name) = image_parameter {
-                return Err(invalid(name, "does not go with type: directory"));
+                return Err(invalid(name, "cannot be combined with type: directory"));
             }
             layout.format = Format::Directory;
         } else if is_block {
@@ -169,7 +170,7 @@ mod tests {
             ("csi.storage.k8s.io/fstype=xfs", true, "DATA block false"),
             ("type=directory", false, "DATA directory false"),
             ("type=directory", true, "parameters[type]: a directory cannot"),
-            ("sparse=false type=directory", false, "parameters[sparse]: does not go with"),
+            ("sparse=false type=directory", false, "parameters[sparse]: cannot be combined with"),
             ("disk=../x", false, "parameters[disk]: must be DATA"),
             ("fsType=btrfs", false, "parameters[fsType]: must be ext4 or xfs"),
             ("replicas=3", false, "parameters[replicas]: is unknown"),

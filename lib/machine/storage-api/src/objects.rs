@@ -67,7 +67,8 @@ pub trait LocalData: Object + Serialize {
     fn status(&self) -> &Status;
 }
 
-/// A volume on a disk of one node. Deleting this object erases the data, as soon as no claim is bound to it.
+/// A LocalVolume is a volume on a disk of one node. Deleting this object erases the data as soon as no
+/// PersistentVolumeClaim is bound to the volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LocalVolume {
     pub metadata: ObjectMeta,
@@ -120,7 +121,8 @@ impl LocalData for LocalVolume {
     }
 }
 
-/// A snapshot of a LocalVolume, on the same disk as that volume. Deleting this object erases the snapshot.
+/// A LocalSnapshot is a snapshot of a LocalVolume, on the same disk as that volume. Deleting this object erases the
+/// snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LocalSnapshot {
     pub metadata: ObjectMeta,
@@ -150,7 +152,7 @@ impl LocalData for LocalSnapshot {
     }
 }
 
-/// The disks on which a node offers volumes. A StorageNode has the same name as its Node.
+/// A StorageNode lists the disks on which a node offers volumes. It has the same name as its Node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct StorageNode {
     pub metadata: ObjectMeta,

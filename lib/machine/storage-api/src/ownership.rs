@@ -14,16 +14,16 @@ use serde_json::{Value, json};
 use crate::status::saturating_u64;
 use crate::{ClaimRef, Format, Kind, Layout, LocalVolume, Record, Spec};
 
-/// Says whose a volume is.
+/// Identifies the owner of a volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Ownership {
-    /// The highest spec.generation that the node has followed.
+    /// The highest spec.generation that the node has applied.
     #[serde(deserialize_with = "saturating_u64")]
     pub generation: u64,
-    /// The claim that the volume serves, or last served.
+    /// The PersistentVolumeClaim that the volume belongs to, or last belonged to.
     pub claim_ref: ClaimRef,
-    /// The LocalVolume that has taken this volume's place, if there is one.
+    /// The LocalVolume that has replaced this volume, if there is one.
     #[schemars(length(max = 253))]
     pub replaced_by: Option<String>,
     /// True if the volume's reclaim policy was last known to be Retain.
@@ -52,21 +52,21 @@ pub struct Orphan {
     pub name: String,
     /// Whether this is a volume or a snapshot.
     pub kind: Kind,
-    /// The owner that the record on the disk names.
+    /// The owner according to the record on the disk.
     pub ownership: Ownership,
     /// The disk that holds the data.
     #[schemars(length(max = 64))]
     pub disk: String,
     /// The format of the data.
     pub format: Format,
-    /// True if the image reserves no space.
+    /// True if the volume is thin provisioned, so that its image file reserves no space.
     pub sparse: bool,
     /// The size in bytes.
     #[serde(deserialize_with = "saturating_u64")]
     pub bytes: u64,
-    /// True if the volume was last known to have no claim.
+    /// True if the volume was last known to have no PersistentVolumeClaim.
     pub released: bool,
-    /// True if the volume was last known to be backed up on the schedule.
+    /// True if the volume was last known to have scheduled backups.
     pub scheduled_backups: bool,
 }
 
@@ -194,7 +194,7 @@ impl LocalVolume {
         let newer = self.newer_ownership();
         // The claim may have the right volume already. The warning then ends only if this volume is given up.
         let give_up = if self.awaits_claim() && newer.is_none() {
-            format!("; if the claim is in order, run {}", if self.is_lost() { &delete } else { &set_aside })
+            format!("; if the PVC has the right volume, run {}", if self.is_lost() { &delete } else { &set_aside })
         } else {
             String::new()
         };
@@ -221,18 +221,18 @@ impl LocalVolume {
         } else if let Some(problem) = &self.status.problem
             && self.is_lost()
         {
-            let remedy = format!("`cortenctl volumes restore {claim}`, or delete the claim and LocalVolume {name}");
+            let remedy = format!("`cortenctl volumes restore {claim}`, or delete the PVC and LocalVolume {name}");
             Some(format!("the volume of {claim} is lost: {}; otherwise run {remedy}{give_up}", problem.message))
         } else if let Some(Ownership { claim_ref: owner, .. }) = newer
             && owner.uid != claim.uid
         {
             let remedy =
                 format!("delete {claim} with its pods and run {}, or run {}", bind(owner, name), bind(claim, name));
-            Some(format!("{claim} has the volume {name}, which has since been given to the claim {owner}; {remedy}"))
+            Some(format!("{claim} has the volume {name}, which has since been given to the PVC {owner}; {remedy}"))
         } else if self.awaits_claim() {
             let remedy = format!("to use it, run {}; to set it aside, run {set_aside}", bind(claim, name));
             Some(format!(
-                "the volume {name} on {} holds data of {claim}, but no claim uses it; {remedy}",
+                "the volume {name} on {} holds data of {claim}, but no PVC uses it; {remedy}",
                 self.spec.node_name
             ))
         } else {
@@ -285,8 +285,8 @@ mod tests {
             (json!({"recovered": true}), json!({}), Some("volumes bind shop/data --volume old")),
             (json!({"recovered": true, "released": true}), json!({}), None),
             (json!({"released": true}), lost.clone(), Some("kubectl delete localvolume old")),
-            (json!({"recovered": true}), lost.clone(), Some("in order, run `kubectl delete localvolume old")),
-            (moved_spec, moved, Some("in order, run `kubectl delete localvolume old")),
+            (json!({"recovered": true}), lost.clone(), Some("the right volume, run `kubectl delete localvolume old")),
+            (moved_spec, moved, Some("the right volume, run `kubectl delete localvolume old")),
             (json!({"replaces": "first"}), lost.clone(), Some("volume first, run `kubectl delete localvolume old")),
             (json!({}), lost, Some("volumes restore shop/data")),
             (json!({}), damaged, Some("repair /old/record.json")),

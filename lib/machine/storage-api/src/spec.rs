@@ -15,17 +15,18 @@ use crate::{BackupId, ClaimTemplate, Layout};
 pub struct Spec {
     /// The name of the Node that holds the data.
     pub node_name: String,
-    /// The PersistentVolumeClaim that a volume serves, or the VolumeSnapshot that a snapshot serves.
+    /// The PersistentVolumeClaim (PVC) that a volume belongs to, or the VolumeSnapshot that a snapshot belongs to.
     pub claim_ref: ClaimRef,
-    /// What is needed to create the claim again. It follows the claim while that is bound, and backups include it.
+    /// The information needed to recreate the PVC. It is kept up to date while the PVC is bound, and backups include
+    /// it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub claim_template: Option<ClaimTemplate>,
-    /// The UID of the namespace kube-system, by which backups name the cluster that they are from.
+    /// The UID of the namespace kube-system, which identifies the cluster that a backup comes from.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster_uid: Option<String>,
     #[serde(flatten)]
     pub layout: Layout,
-    /// The minimum size in bytes. Raising it expands a volume.
+    /// The minimum size in bytes. Increasing it expands a volume.
     pub bytes: u64,
     /// The origin of the initial content. A volume without a source starts empty.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -43,26 +44,26 @@ pub struct Spec {
     /// aborted if that volume has reached a later generation.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replaces_generation: Option<u64>,
-    /// The LocalVolume that has taken this volume's place. No pod can use this volume until it is bound again.
+    /// The LocalVolume that has replaced this volume. No pod can use this volume until it is bound again.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replaced_by: Option<String>,
-    /// A counter that is raised when the volume is given to a claim, is replaced, becomes retained, or stays after an
-    /// aborted replacement. The node does not follow a spec with a lower generation than one that it has seen, such as
-    /// a spec that a restore of the store has brought back.
+    /// A counter that increases when the volume is assigned to a PVC, is replaced, becomes retained, or is kept after
+    /// an aborted replacement. The node ignores a spec with a lower generation than one that it has already seen, such
+    /// as an old spec that a restore of the store (Corten's etcd-compatible datastore) has brought back.
     pub generation: u64,
-    /// If true, this object was made for data that was already on the node's disk, and no claim has been bound to it
-    /// since. The node never creates such data, and no reclaim policy deletes it.
+    /// If true, this object was created for data that was already on the node's disk, and no PVC has been bound to it
+    /// since. The node never creates the data of such an object, and no reclaim policy deletes it.
     pub recovered: bool,
-    /// If true, an administrator has asked to bind this recovered volume to the claim in spec.claimRef.
+    /// If true, an administrator has asked to bind this recovered volume to the PVC in spec.claimRef.
     pub bind_requested: bool,
-    /// If true, no claim uses the volume. Set this on a recovered volume to keep it without binding it.
+    /// If true, no PVC uses the volume. Set this on a recovered volume to keep it without binding it.
     pub released: bool,
     /// If true, the reclaim policy of the PersistentVolume is Retain. The node records this, so that a restore of the
     /// store does not bring the policy Delete back.
     pub retained: bool,
-    /// If true, no further pod may start to use the volume, and a requested backup waits until no pod uses it.
+    /// If true, no new pod can start to use the volume, and a requested backup waits until no pod uses it.
     pub sealed: bool,
-    /// If true, the node backs the volume up on the cluster's schedule. This mirrors the claim's label
+    /// If true, the node backs up the volume on the cluster's backup schedule. This field mirrors the PVC's label
     /// storage.corten.dev/backup.
     pub scheduled_backups: bool,
     /// Setting this to any new value requests one backup.
@@ -73,8 +74,9 @@ pub struct Spec {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(with = "Vec<String>")]
     pub backups_in_use: Vec<BackupId>,
-    /// If true, the node erases the data, which it keeps in its trash for a while if it is a volume. Nothing else makes
-    /// a node erase data. The control plane sets this once the object has been deleted and nothing refers to it.
+    /// If true, the node erases the data. A volume first stays in the node's trash for the time that
+    /// cluster.storage.deletedVolumeRetention sets, space permitting. Nothing else causes a node to erase data. The
+    /// control plane sets this field once the object has been deleted and nothing refers to it.
     pub erase: bool,
 }
 

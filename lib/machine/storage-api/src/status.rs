@@ -28,15 +28,16 @@ pub struct Status {
     /// The actual size in bytes.
     #[serde(deserialize_with = "saturating_u64")]
     pub bytes: u64,
-    /// The reason that the node cannot fulfil the spec, if there is one.
+    /// The problem that prevents the node from applying the spec, if there is one.
     pub problem: Option<Problem>,
     /// The state of the volume's backups.
     pub backup: BackupStatus,
     /// True once the node has erased the data, as spec.erase requests.
     pub erased: bool,
-    /// True if the volume is sealed, but a pod still has it mounted.
+    /// True if spec.sealed is set, but a pod still has the volume mounted.
     pub still_mounted: bool,
-    /// The owner that the record on the node's disk names. It outranks a spec with a lower generation.
+    /// The volume's owner according to the record on the node's disk. It takes precedence over a spec with a lower
+    /// generation.
     pub ownership: Option<Ownership>,
 }
 
@@ -48,8 +49,8 @@ impl Status {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Problem {
-    /// NoRoom if the node lacks the free space or the disk, Lost if it no longer has the data, and Failed for any other
-    /// error, which the node retries.
+    /// The type of problem. NoRoom means that the node lacks the free space or the disk. Lost means that it no longer
+    /// has the data. Failed is any other error, after which the node retries.
     pub reason: Reason,
     /// A description of the problem and its remedy.
     #[schemars(length(max = 1000))]
@@ -95,7 +96,7 @@ pub struct BackupStatus {
     /// The last value of spec.backupRequest that a backup has fulfilled.
     #[schemars(length(max = 253))]
     pub request: Option<String>,
-    /// The error of the latest attempt, if that failed. The node retries.
+    /// The error of the latest backup attempt, if it failed. The node retries the backup.
     #[schemars(length(max = 1000))]
     pub failure: Option<String>,
 }
@@ -117,14 +118,14 @@ pub struct NodeStatus {
     /// The disks that can hold volumes. The first is the machine's data partition, which is named DATA.
     #[schemars(length(max = 256))]
     pub disks: Vec<Disk>,
-    /// Some of the volumes and snapshots on the disks that have no object. The control plane creates their objects, and
-    /// the node then lists the next ones.
+    /// Up to 50 of the volumes and snapshots on the disks that have no API object. The control plane creates their
+    /// objects, and the node then lists the next ones.
     #[schemars(length(max = 50))]
     pub orphans: Vec<Orphan>,
-    /// True if the node reports orphans and follows spec.recovered, which earlier releases do not.
+    /// True if the node reports orphans and honors spec.recovered. Earlier releases do neither.
     pub supports_recovery: bool,
-    /// A revision of the store at which every volume on the disks had an object. The node renews it after a restore of
-    /// the store, and new claims wait for that.
+    /// A revision of the store (Corten's etcd-compatible datastore) at which every volume on the disks had an API
+    /// object. The node updates it after the store is restored, and new PersistentVolumeClaims wait for that update.
     #[serde(deserialize_with = "saturating_u64")]
     pub compared_revision: u64,
 }
@@ -162,16 +163,16 @@ pub const fn is_restore_between(earlier: u64, later: u64) -> bool {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Disk {
-    /// DATA, or the name of an entry of machine.volumes.
+    /// The name of the disk: DATA (the machine's data partition), or the name of an entry in machine.volumes.
     #[schemars(length(max = 64))]
     pub name: String,
-    /// The size of the disk's file system, in bytes.
+    /// The size of the disk's filesystem, in bytes.
     #[serde(deserialize_with = "saturating_u64")]
     pub total_bytes: u64,
     /// The number of bytes that new volumes and snapshots can reserve.
     #[serde(deserialize_with = "saturating_u64")]
     pub available_bytes: u64,
-    /// The reason that the disk cannot be used, for example that it is not mounted.
+    /// Why the disk cannot be used, for example because it is not mounted.
     #[schemars(length(max = 1000))]
     pub failure: Option<String>,
 }

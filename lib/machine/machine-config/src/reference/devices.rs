@@ -6,8 +6,8 @@ use super::{Row, row};
 
 pub(super) const TITLE: &str = "Devices";
 pub(super) const ABOUT: &str = "\
-Without this section, GPUs, virtual functions and accelerators are offered to pods under default classes. See\n\
-[devices](../hardware/devices.md), [GPUs](../hardware/gpus.md) and [network cards](../hardware/sr-iov.md).";
+Without this section, Corten offers GPUs, SR-IOV virtual functions and accelerators to pods under default device
+classes. See [devices](../hardware/devices.md), [GPUs](../hardware/gpus.md) and [SR-IOV](../hardware/sr-iov.md).";
 
 /// Renders the variables of selectors as a section of Markdown.
 pub(super) fn attributes() -> String {
@@ -25,10 +25,11 @@ pub(super) fn attributes() -> String {
 const SELECTORS: &str = "
 ### Device selectors
 
-A selector is a CEL expression that is true or false for each device. Every device has all of these variables: a
-missing string is empty, and a missing number is -1. `cortenctl describe device` shows their values.
+A selector is a Common Expression Language (CEL) expression that is true or false for each device. Every device has all
+of the following variables. A missing string is empty, and a missing number is -1. Run `cortenctl describe device` to
+see the values for a device.
 
-| variable | type | meaning |
+| Variable | Type | Description |
 |---|---|---|
 ";
 
@@ -52,173 +53,248 @@ const CLASSES: &str = "\
 const NONE: Option<&str> = Some("none");
 const ON: Option<&str> = Some("`true`");
 const OFF: Option<&str> = Some("`false`");
-const OF_CARD: Option<&str> = Some("that of the card");
+const OF_CARD: Option<&str> = Some("the value in the `sriov` entry");
 const SELECTOR: &str = "[selector](#device-selectors)";
 const VLAN: &str = "number from 0 to 4094";
-const OVERRIDE: &str = "As above, for this function.";
 
 pub(super) const ROWS: &[Row] = &[
     row(
         "machine.devices.disabled",
         "boolean",
         OFF,
-        "Stops device-manager, for [device plugins of your own](../hardware/devices.md#bringing-your-own). `sriov` still applies.",
+        "Disables device-manager, so that you can run [your own device plugins](../hardware/devices.md). The\n\
+         `sriov` field still applies.",
         "false",
     ),
     row(
         "machine.devices.defaultClasses",
         "boolean",
         ON,
-        "Offers the devices that none of `classes` selects under the [default classes](../hardware/devices.md#default-classes).",
+        "Offers devices that no entry of `classes` selects under the\n\
+         [default device classes](../hardware/devices.md).",
         "true",
     ),
-    row("machine.devices.nodeLabels", "boolean", ON, "Describes the hardware in [labels](../hardware/node-labels.md).", "true"),
+    row(
+        "machine.devices.nodeLabels",
+        "boolean",
+        ON,
+        "Adds [labels that describe the hardware](../hardware/node-labels.md) to the Node.",
+        "true",
+    ),
     row(
         "machine.devices.extraArgs",
-        "flags without leading dashes",
+        "mapping of flags, without leading dashes",
         NONE,
-        "Extra device-manager flags, except `cluster-cidr`, `config`, `kubeconfig`, `node-name` and `run-dir`.",
+        "Additional command-line flags for device-manager. You cannot set `cluster-cidr`, `config`, `kubeconfig`,\n\
+         `node-name` or `run-dir`.",
         "{metrics-bind-address: '0.0.0.0:9400'}",
     ),
     row(
         "machine.devices.classes",
         "list",
         NONE,
-        "Each is an extended resource and a DeviceClass. One with the name or the resource name of a default class\n\
-         replaces it. A device that two classes select is offered by neither.",
+        "Device classes. Each one is both an extended resource and a DeviceClass. An entry that has the name or the\n\
+         resource name of a default device class replaces it. If two entries select the same device, neither offers\n\
+         it.",
         CLASSES,
     ),
     row(
         "machine.devices.classes[].name",
-        "up to 40 lower-case letters, digits and dashes",
+        "up to 40 lowercase letters, digits and dashes",
         None,
-        "Claims ask for the DeviceClass `NAME.corten.dev`.",
+        "The name of the device class. ResourceClaims request it as the DeviceClass `NAME.corten.dev`.",
         "shared-gpu",
     ),
-    row("machine.devices.classes[].selector", SELECTOR, None, "Chooses the devices.", "kind == \"gpu\""),
+    row(
+        "machine.devices.classes[].selector",
+        SELECTOR,
+        None,
+        "A CEL expression that selects the devices of this device class.",
+        "kind == \"gpu\"",
+    ),
     row(
         "machine.devices.classes[].resourceName",
         "name of an extended resource",
         Some("`corten.dev/NAME`"),
-        "The name under which containers ask for the devices. Not together with `network`.",
+        "The extended resource name under which containers request the devices. You cannot combine it with\n\
+         `network`.",
         "nvidia.com/gpu",
     ),
     row(
         "machine.devices.classes[].replicas",
         "number from 1 to 64",
         Some("`1`"),
-        "How often each device can be allocated at once. Its users are not isolated from each other. Not together\n\
-         with `network`.",
+        "How many times each device can be allocated at once, for example to share a GPU. The users of a shared\n\
+         device are not isolated from each other. You cannot combine this field with `network`.",
         "4",
     ),
     row(
         "machine.devices.classes[].network.mtu",
-        "number from 576, or 1280 with IPv6",
-        Some("that of the card"),
-        "The MTU of a network card while it is in a pod.",
+        "number, at least 576 (1280 with IPv6)",
+        Some("the NIC's current MTU"),
+        "The MTU of the NIC while it is in a pod, in bytes.",
         "9000",
     ),
     row(
         "machine.devices.classes[].network.routes",
         "list of networks",
         NONE,
-        "Further networks that the pod reaches through the gateway of the same family. No default route.",
+        "Additional networks that the pod reaches through the gateway of the same IP family. A default route is not\n\
+         allowed.",
         "[10.9.0.0/16]",
     ),
     row(
         "machine.devices.classes[].network.pools",
         "list",
-        Some("none: the interface has no address"),
-        "The interface gets one address from each. Pools of two classes that overlap must have the same `range` and\n\
-         `addressesPerNode`.",
+        Some("none, so the interface has no address"),
+        "IP address pools (IPAM). The pod's interface gets one address from each pool. If the pools of two device\n\
+         classes overlap, they must have the same `range` and `addressesPerNode`.",
         "[{subnet: 192.168.50.0/24}]",
     ),
     row(
         "machine.devices.classes[].network.pools[].subnet",
         "network",
         None,
-        "The network that the cards are connected to, outside the subnets of `cluster.network`.",
+        "The network that the NICs are connected to. It must be outside the subnets of `cluster.network`.",
         "192.168.50.0/24",
     ),
     row(
         "machine.devices.classes[].network.pools[].range",
         "`first-last`",
-        Some("all hosts of the subnet"),
-        "The addresses for pods. The gateway is left out.",
+        Some("all host addresses of the subnet"),
+        "The range of addresses that pods can get. The gateway's address is never assigned.",
         "192.168.50.16-192.168.50.254",
     ),
     row(
         "machine.devices.classes[].network.pools[].addressesPerNode",
         "number or `all`",
         Some("`16`"),
-        "The node with the cluster's n-th pod CIDR has the n-th block of this size, so all machines can have the same\n\
-         pool. With `all`, give each machine a range of its own.",
+        "The size of each node's block of addresses. The node with the cluster's nth pod CIDR gets the nth block,\n\
+         so all machines can have the same pool. With `all`, the node uses the whole range, so you must give each\n\
+         machine its own range.",
         "16",
     ),
     row(
         "machine.devices.classes[].network.pools[].gateway",
         "address in the subnet",
         NONE,
-        "The router for `routes`.",
+        "The router through which the pod reaches the networks in `routes`.",
         "192.168.50.1",
     ),
     row(
         "machine.devices.mig",
         "list",
         NONE,
-        "Divides NVIDIA GPUs into MIG instances, each of which is a device.",
+        "Partitions NVIDIA GPUs into Multi-Instance GPU (MIG) instances. Each instance is a separate device.",
         "[{selector: render, profiles: [3g.40gb]}]",
     ),
-    row("machine.devices.mig[].selector", SELECTOR, None, "Chooses the GPUs.", "productName.contains(\"H100\")"),
+    row(
+        "machine.devices.mig[].selector",
+        SELECTOR,
+        None,
+        "A CEL expression that selects the GPUs to partition.",
+        "productName.contains(\"H100\")",
+    ),
     row(
         "machine.devices.mig[].profiles",
         "list of MIG profiles",
         None,
-        "One for each instance, with at most 7 compute slices in all.",
+        "The MIG profile of each instance. The profiles can have at most 7 compute slices in total.",
         "[3g.40gb, 3g.40gb]",
     ),
     row(
         "machine.devices.sriov",
         "list",
         NONE,
-        "Virtual functions to create on network cards.",
+        "The SR-IOV virtual functions (VFs) to create on NICs.",
         "[{selector: sriov, count: 4}]",
     ),
-    row("machine.devices.sriov[].selector", SELECTOR, None, "Chooses the cards.", "address == \"0000:01:00.0\""),
+    row(
+        "machine.devices.sriov[].selector",
+        SELECTOR,
+        None,
+        "A CEL expression that selects the NICs (physical functions).",
+        "address == \"0000:01:00.0\"",
+    ),
     row(
         "machine.devices.sriov[].count",
         "number",
         None,
-        "The functions of each card. A change replaces all of them, and takes the card's link down for a moment.",
+        "The number of virtual functions on each NIC. A change replaces all of them and briefly takes the NIC's\n\
+         link down.",
         "4",
     ),
-    row("machine.devices.sriov[].vlan", VLAN, NONE, "The tag that the card adds to their frames; 0 is none.", "100"),
+    row(
+        "machine.devices.sriov[].vlan",
+        VLAN,
+        NONE,
+        "The VLAN tag that the NIC adds to the frames of the virtual functions. `0` means no tag.",
+        "100",
+    ),
     row(
         "machine.devices.sriov[].trust",
         "boolean",
         OFF,
-        "Lets a function change its MAC address and receive the frames of others.",
+        "Lets a virtual function change its MAC address and receive frames that are addressed to others.",
         "false",
     ),
-    row("machine.devices.sriov[].spoofCheck", "boolean", ON, "Drops frames with a foreign source address.", "true"),
+    row(
+        "machine.devices.sriov[].spoofCheck",
+        "boolean",
+        ON,
+        "Drops frames that a virtual function sends with a source address other than its own.",
+        "true",
+    ),
     row(
         "machine.devices.sriov[].driver",
         "name",
-        Some("the kernel's choice"),
-        "The driver of the functions. `vfio-pci`, for DPDK and virtual machines, needs an IOMMU.",
+        Some("chosen by the kernel"),
+        "The kernel driver of the virtual functions. `vfio-pci`, which DPDK and virtual machines use, requires an\n\
+         IOMMU.",
         "vfio-pci",
     ),
-    row("machine.devices.sriov[].functions", "list", NONE, "Settings of single functions.", "[{number: 0}]"),
-    row("machine.devices.sriov[].functions[].number", "number below `count`", None, "The first function is 0.", "0"),
+    row(
+        "machine.devices.sriov[].functions",
+        "list",
+        NONE,
+        "Settings for individual virtual functions.",
+        "[{number: 0}]",
+    ),
+    row(
+        "machine.devices.sriov[].functions[].number",
+        "number below `count`",
+        None,
+        "The index of the virtual function. The first one is 0.",
+        "0",
+    ),
     row(
         "machine.devices.sriov[].functions[].mac",
         "MAC address",
-        Some("the driver's choice"),
-        "A fixed address. The selector should then match only one card, of one machine.",
+        Some("chosen by the driver"),
+        "A fixed MAC address for the virtual function. If you set it, the selector should match only one NIC of one\n\
+         machine.",
         "'02:00:00:00:00:01'",
     ),
-    row("machine.devices.sriov[].functions[].vlan", VLAN, OF_CARD, OVERRIDE, "0"),
-    row("machine.devices.sriov[].functions[].trust", "boolean", OF_CARD, OVERRIDE, "true"),
-    row("machine.devices.sriov[].functions[].spoofCheck", "boolean", OF_CARD, OVERRIDE, "false"),
-    row("machine.devices.sriov[].functions[].driver", "name", OF_CARD, OVERRIDE, "igbvf"),
+    row("machine.devices.sriov[].functions[].vlan", VLAN, OF_CARD, "Overrides `vlan` for this virtual function.", "0"),
+    row(
+        "machine.devices.sriov[].functions[].trust",
+        "boolean",
+        OF_CARD,
+        "Overrides `trust` for this virtual function.",
+        "true",
+    ),
+    row(
+        "machine.devices.sriov[].functions[].spoofCheck",
+        "boolean",
+        OF_CARD,
+        "Overrides `spoofCheck` for this virtual function.",
+        "false",
+    ),
+    row(
+        "machine.devices.sriov[].functions[].driver",
+        "name",
+        OF_CARD,
+        "Overrides `driver` for this virtual function.",
+        "igbvf",
+    ),
 ];

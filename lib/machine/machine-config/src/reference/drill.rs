@@ -3,18 +3,21 @@
 use super::{Row, row};
 
 pub(super) const ABOUT: &str = "\
-With this section, even an empty one, the cluster is a [restore drill](../backup/disaster-recovery.md): a copy that runs beside
-production. Every machine needs it. `cortenctl cluster restore --drill` writes it.
+If this section is present, even if it is empty, the cluster is a [restore drill](../backup/disaster-recovery.md): a
+copy that runs alongside production to test disaster recovery. Every machine of the drill needs the section.
+`cortenctl cluster restore --drill` writes it for you.
 
-A drill starts pods only in the listed namespaces. It never mounts an `nfs` or `iscsi` volume, provisions nothing on NFS
-servers, and has no load balancer. It excludes `machine.network.bgp`, `cluster.loadBalancerPools`,
-`cluster.machines.enabled`, `cluster.snapshots.s3`, and `cluster.storage.backups` without `readOnly`.";
+A drill starts pods only in the listed namespaces. It never mounts an `nfs` or `iscsi` volume, provisions nothing on
+NFS servers, and has no load balancer. You cannot combine this section with `machine.network.bgp`,
+`cluster.loadBalancerPools`, `cluster.machines.enabled` or `cluster.snapshots.s3`. You can use
+`cluster.storage.backups` only with `readOnly`.";
 
 pub(super) const ROWS: &[Row] = &[row(
     "cluster.drill.namespaces",
     "list of namespaces, or `['*']` for all",
     Some("none"),
-    "The namespaces whose pods start. All other pods, also those of `kube-system`, stay Pending with the reason\n\
-     `HeldForDrill`. Removing a namespace does not stop the pods that have started: delete them.",
+    "The namespaces whose pods can start. All other pods, including those in `kube-system`, stay Pending with\n\
+     the reason `HeldForDrill`. Removing a namespace from the list does not stop pods that have already\n\
+     started, so delete them yourself.",
     "[shop]",
 )];

@@ -3,63 +3,64 @@
 use super::{Row, row};
 
 pub(super) const ABOUT: &str = "\
-The control plane applies each version of these [manifests](../cluster/bootstrap-manifests.md) once. Workers refuse the fields.";
+The control plane applies each version of these [bootstrap manifests](../cluster/bootstrap-manifests.md) once. Worker
+nodes reject these fields.";
 
 pub(super) const ROWS: &[Row] = &[
     row(
         "cluster.inlineManifests",
         "list",
         Some("none"),
-        "Manifests whose text is part of the configuration. Together they can have 640 KiB.",
+        "Manifests whose text is part of the configuration. Their total size is limited to 640 KiB.",
         "- name: apps\n  contents: |\n    apiVersion: v1\n    kind: Namespace\n    metadata: {name: apps}",
     ),
     row(
         "cluster.inlineManifests[].name",
         "DNS label",
         None,
-        "A name that no other manifest in either list has.",
+        "The name of the manifest. It must be unique across `inlineManifests` and `extraManifests`.",
         "apps",
     ),
     row(
         "cluster.inlineManifests[].namespace",
         "DNS label",
         Some("`default`"),
-        "The namespace of the objects that name none. It is not created.",
+        "The namespace for objects that do not specify one. Corten does not create this namespace.",
         "apps",
     ),
     row(
         "cluster.inlineManifests[].contents",
         "string",
         None,
-        "Kubernetes objects, as one or more YAML documents.",
+        "The Kubernetes objects to apply, as one or more YAML documents.",
         "'{apiVersion: v1, kind: Namespace, metadata: {name: apps}}'",
     ),
     row(
         "cluster.extraManifests",
         "list",
         Some("none"),
-        "Manifests that the control plane downloads. Each can have 16 MiB.",
+        "Manifests that the control plane downloads from a URL. Each one is limited to 16 MiB.",
         "[{name: flux}]",
     ),
     row(
         "cluster.extraManifests[].name",
         "DNS label",
         None,
-        "A name that no other manifest in either list has.",
+        "The name of the manifest. It must be unique across `inlineManifests` and `extraManifests`.",
         "flux",
     ),
     row(
         "cluster.extraManifests[].namespace",
         "DNS label",
         Some("`default`"),
-        "The namespace of the objects that name none. It is not created.",
+        "The namespace for objects that do not specify one. Corten does not create this namespace.",
         "flux-system",
     ),
     row(
         "cluster.extraManifests[].url",
         "`https://` or `http://` URL",
         None,
-        "The address of the file. Redirects are followed.",
+        "The URL of the file. The control plane follows redirects.",
         "https://files.example.com/flux/install.yaml",
     ),
     row(
@@ -73,7 +74,7 @@ pub(super) const ROWS: &[Row] = &[
         "cluster.extraManifests[].headers",
         "mapping",
         Some("none"),
-        "HTTP headers for the download, such as credentials.",
+        "HTTP headers to send with the download request, such as credentials.",
         "{Authorization: Bearer 0123abcd}",
     ),
 ];

@@ -3,9 +3,9 @@
 use super::{Row, row};
 
 pub(super) const ABOUT: &str = "\
-Without this section, the machine uses its [initial network](../install/without-dhcp.md), or else DHCP and SLAAC on every network
-card. [Networking](../networking/host-network.md#the-machines-links)
-explains how cards are chosen and what happens when the section changes.";
+Without this section, the machine uses its [initial network configuration](../install/without-dhcp.md) if it has one.
+Otherwise, it uses DHCP and SLAAC on every NIC. The [host network guide](../networking/host-network.md) explains how
+NICs are selected and what happens when you change this section.";
 
 /// Several items, because a selector, a bond and a bridge exclude each other.
 const INTERFACES: &str = "\
@@ -53,51 +53,56 @@ const INTERFACES: &str = "\
 const NONE: Option<&str> = Some("none");
 const ANY: Option<&str> = Some("any");
 const OFF: Option<&str> = Some("`false`");
-const AS_ABOVE: &str = "As for an interface.";
 
 pub(super) const ROWS: &[Row] = &[
     row(
         "machine.network.hostname",
         "letters, digits and dashes, at most 63, optionally with a domain",
-        Some("from DHCP, else derived from the machine ID"),
-        "Name of the machine and of its Node, up to the first dot and in lower case. The whole name is added to\n\
-         `/etc/hosts` and, on the control plane, to `machine.certSANs`.",
+        Some("from DHCP, otherwise derived from the machine ID"),
+        "The hostname. The part before the first dot, in lowercase, is the name of the machine and of its Node. The\n\
+         full name is added to `/etc/hosts` and, on control plane nodes, to `machine.certSANs`.",
         "worker-1",
     ),
-    row("machine.network.nameservers", "list of addresses", Some("from DHCP"), "DNS servers.", "[192.0.2.53]"),
+    row(
+        "machine.network.nameservers",
+        "list of addresses",
+        Some("from DHCP"),
+        "The DNS servers (resolvers) that the machine uses.",
+        "[192.0.2.53]",
+    ),
     row(
         "machine.network.searchDomains",
         "list of DNS names",
         Some("from DHCP"),
-        "Domains in which the machine and its pods look up short names.",
+        "The DNS search domains, in which the machine and its pods look up short names.",
         "[example.com]",
     ),
     row(
         "machine.network.extraHostEntries",
         "list",
         NONE,
-        "Additional lines of the machine's `/etc/hosts`.",
+        "Additional entries for the machine's `/etc/hosts` file.",
         "[{ip: 192.0.2.7, aliases: [registry]}]",
     ),
     row(
         "machine.network.extraHostEntries[].ip",
         "address",
         None,
-        "The address that the names resolve to.",
+        "The IP address that the hostnames resolve to.",
         "192.0.2.7",
     ),
     row(
         "machine.network.extraHostEntries[].aliases",
         "list of DNS names",
         None,
-        "The names.",
+        "The hostnames that resolve to the address.",
         "[registry, registry.example.com]",
     ),
     row(
         "machine.network.interfaces",
         "list",
-        Some("DHCP and SLAAC on every network card"),
-        "Interfaces to configure. Unlisted ones are left alone.",
+        Some("DHCP and SLAAC on every NIC"),
+        "The network interfaces to configure. Corten does not change interfaces that are not listed.",
         INTERFACES,
     ),
     row(
@@ -111,196 +116,232 @@ pub(super) const ROWS: &[Row] = &[
         "machine.network.interfaces[].deviceSelector.hardwareAddr",
         "MAC address",
         ANY,
-        "The card's permanent MAC address. In all three conditions, `*` matches any text.",
+        "Selects the NIC by its permanent MAC address. `*` matches any text.",
         "'3c:ec:ef:*'",
     ),
-    row("machine.network.interfaces[].deviceSelector.driver", "string", ANY, "The card's kernel driver.", "igb"),
+    row(
+        "machine.network.interfaces[].deviceSelector.driver",
+        "string",
+        ANY,
+        "Selects the NIC by its kernel driver. `*` matches any text.",
+        "igb",
+    ),
     row(
         "machine.network.interfaces[].deviceSelector.busPath",
         "string",
         ANY,
-        "The card's PCI address, as `cortenctl links` shows it.",
+        "Selects the NIC by its PCI address, as `cortenctl links` shows it. `*` matches any text.",
         "'0000:03:00.1'",
     ),
     row(
         "machine.network.interfaces[].dhcp",
         "boolean",
         OFF,
-        "Use DHCP for the address, routes and DNS servers.",
+        "Gets the interface's address, routes and DNS servers from DHCP.",
         "true",
     ),
-    row("machine.network.interfaces[].dhcpOptions.ipv4", "boolean", Some("`true`"), "Use DHCPv4.", "true"),
+    row("machine.network.interfaces[].dhcpOptions.ipv4", "boolean", Some("`true`"), "Enables DHCPv4.", "true"),
     row(
         "machine.network.interfaces[].dhcpOptions.ipv6",
         "boolean",
         OFF,
-        "Use DHCPv6 for an address and DNS servers. The DUID is the MAC address (DUID-LL).",
+        "Enables DHCPv6, which provides an address and DNS servers. The DUID is based on the MAC address (DUID-LL).",
         "true",
     ),
     row(
         "machine.network.interfaces[].dhcpOptions.routeMetric",
         "number",
         Some("`1024`"),
-        "Metric of the routes from DHCPv4.",
+        "The metric of the routes that DHCPv4 provides.",
         "100",
     ),
     row(
         "machine.network.interfaces[].slaac",
         "boolean",
         Some("the value of `dhcp`"),
-        "Take IPv6 addresses and routes from router advertisements.",
+        "Gets IPv6 addresses and routes from router advertisements (stateless address autoconfiguration).",
         "true",
     ),
     row(
         "machine.network.interfaces[].addresses",
         "list of addresses with prefix",
         NONE,
-        "Static IPv4 and IPv6 addresses.",
+        "The static IPv4 and IPv6 addresses of the interface, in CIDR notation.",
         "[192.0.2.10/24]",
     ),
     row(
         "machine.network.interfaces[].mtu",
-        "576 to 65535",
-        Some("that of its bond or bridge, else from DHCP, else the driver's"),
-        "MTU in bytes.",
+        "number from 576 to 65535",
+        Some("the MTU of its bond or bridge, otherwise from DHCP, otherwise the driver's default"),
+        "The MTU of the interface, in bytes. Raise it to use jumbo frames.",
         "9000",
     ),
     row(
         "machine.network.interfaces[].routes",
         "list",
         NONE,
-        "Static routes.",
+        "The static routes through this interface. To set the default gateway, add a route to `0.0.0.0/0`.",
         "[{network: 0.0.0.0/0, gateway: 192.0.2.1}]",
     ),
     row(
         "machine.network.interfaces[].routes[].network",
         "network with prefix",
         None,
-        "Destination.",
+        "The destination of the route, in CIDR notation.",
         "198.51.100.0/24",
     ),
     row(
         "machine.network.interfaces[].routes[].gateway",
         "address",
-        Some("none: the destination is directly connected"),
-        "Next hop.",
+        Some("none, for a destination that is directly connected"),
+        "The IP address of the next hop.",
         "192.0.2.1",
     ),
     row(
         "machine.network.interfaces[].routes[].source",
         "address",
-        Some("the kernel's choice"),
-        "The machine's address for connections that take this route.",
+        Some("chosen by the kernel"),
+        "The source address that the machine uses for connections over this route.",
         "192.0.2.10",
     ),
     row(
         "machine.network.interfaces[].routes[].metric",
         "number",
         Some("`0` for IPv4, `1024` for IPv6"),
-        "Of several routes to one destination, the one with the lowest metric is used.",
+        "The metric of the route. If several routes have the same destination, the one with the lowest metric is\n\
+         used.",
         "10",
     ),
     row(
         "machine.network.interfaces[].vlans",
         "list",
         NONE,
-        "VLANs on this interface. Their links have names like `bond0.100`.",
+        "The VLANs on this interface. Each VLAN gets its own interface, with a name such as `bond0.100`.",
         "[{vlanId: 100}]",
     ),
-    row("machine.network.interfaces[].vlans[].vlanId", "1 to 4094", None, "The 802.1Q tag.", "100"),
-    row("machine.network.interfaces[].vlans[].dhcp", "boolean", OFF, AS_ABOVE, "true"),
+    row(
+        "machine.network.interfaces[].vlans[].vlanId",
+        "number from 1 to 4094",
+        None,
+        "The VLAN ID (802.1Q tag).",
+        "100",
+    ),
+    row(
+        "machine.network.interfaces[].vlans[].dhcp",
+        "boolean",
+        OFF,
+        "Gets the VLAN's address, routes and DNS servers from DHCP.",
+        "true",
+    ),
     row(
         "machine.network.interfaces[].vlans[].dhcpOptions",
         "mapping",
         Some("DHCPv4 only"),
-        AS_ABOVE,
+        "The DHCP options of the VLAN, with the same fields as the `dhcpOptions` of an interface.",
         "{routeMetric: 2048}",
     ),
-    row("machine.network.interfaces[].vlans[].slaac", "boolean", Some("the value of `dhcp`"), AS_ABOVE, "true"),
+    row(
+        "machine.network.interfaces[].vlans[].slaac",
+        "boolean",
+        Some("the value of `dhcp`"),
+        "Gets the VLAN's IPv6 addresses and routes from router advertisements.",
+        "true",
+    ),
     row(
         "machine.network.interfaces[].vlans[].addresses",
         "list of addresses with prefix",
         NONE,
-        AS_ABOVE,
+        "The static IPv4 and IPv6 addresses of the VLAN, in CIDR notation.",
         "[203.0.113.10/24]",
     ),
     row(
         "machine.network.interfaces[].vlans[].routes",
         "list",
         NONE,
-        AS_ABOVE,
+        "The static routes through the VLAN, with the same fields as the `routes` of an interface.",
         "[{network: 0.0.0.0/0, gateway: 203.0.113.1}]",
     ),
     row(
         "machine.network.interfaces[].vlans[].mtu",
-        "576 to 65535",
-        Some("from DHCP, else that of its interface"),
-        "MTU in bytes, at most that of its interface.",
+        "number from 576 to 65535",
+        Some("from DHCP, otherwise the MTU of the parent interface"),
+        "The MTU of the VLAN, in bytes. It cannot exceed the MTU of the parent interface.",
         "1500",
     ),
-    row("machine.network.interfaces[].bond.interfaces", "list of names", NONE, "Members by name.", "[eth4, eth5]"),
+    row(
+        "machine.network.interfaces[].bond.interfaces",
+        "list of names",
+        NONE,
+        "The names of the bond's member interfaces.",
+        "[eth4, eth5]",
+    ),
     row(
         "machine.network.interfaces[].bond.deviceSelectors",
         "list of selectors",
         NONE,
-        "Members by the conditions of `deviceSelector`. Every matching card joins.",
+        "Selects the bond's members with the same fields as `deviceSelector`. Every matching NIC joins the bond.",
         "[{driver: mlx5_core}]",
     ),
     row(
         "machine.network.interfaces[].bond.mode",
         "string",
         None,
-        "`802.3ad` (LACP), `active-backup`, `balance-rr`, `balance-xor`, `balance-tlb`, `balance-alb` or `broadcast`.",
+        "The bonding (link aggregation) mode: `802.3ad` (LACP), `active-backup`, `balance-rr`, `balance-xor`,\n\
+         `balance-tlb`, `balance-alb` or `broadcast`.",
         "802.3ad",
     ),
     row(
         "machine.network.interfaces[].bond.miimon",
-        "1 to 60000",
+        "number from 1 to 60000",
         Some("`100`"),
-        "Milliseconds between checks of the members' carriers.",
+        "The interval between checks of each member's link state (carrier), in milliseconds.",
         "100",
     ),
     row(
         "machine.network.interfaces[].bond.lacpRate",
         "`slow` or `fast`",
         Some("`slow`"),
-        "Asks the switch for LACP packets every 30 seconds or every second. Only for `802.3ad`.",
+        "How often the switch is asked to send LACP packets: every 30 seconds (`slow`) or every second (`fast`).\n\
+         This field applies only to the mode `802.3ad`.",
         "fast",
     ),
     row(
         "machine.network.interfaces[].bond.xmitHashPolicy",
         "string",
         Some("`layer2`"),
-        "The headers that choose the member for a packet: `layer2`, `layer2+3`, `layer3+4`, `encap2+3`, `encap3+4`\n\
-         or `vlan+srcmac`. Only for `802.3ad`, `balance-xor`, `balance-tlb` and `balance-alb`.",
+        "The packet headers that determine which member sends a packet: `layer2`, `layer2+3`, `layer3+4`,\n\
+         `encap2+3`, `encap3+4` or `vlan+srcmac`. This field applies only to the modes `802.3ad`, `balance-xor`,\n\
+         `balance-tlb` and `balance-alb`.",
         "layer3+4",
     ),
     row(
         "machine.network.interfaces[].bond.primary",
         "name",
         NONE,
-        "The member to use whenever it works. Only for `active-backup`, `balance-tlb` and `balance-alb`.",
+        "The member that the bond uses whenever that member works. This field applies only to the modes\n\
+         `active-backup`, `balance-tlb` and `balance-alb`.",
         "eth4",
     ),
     row(
         "machine.network.interfaces[].bridge.interfaces",
         "list of names",
         NONE,
-        "Members by name: cards, bonds or VLANs.",
+        "The names of the bridge's members, which can be NICs, bonds or VLANs.",
         "[bond1]",
     ),
     row(
         "machine.network.interfaces[].bridge.deviceSelectors",
         "list of selectors",
         NONE,
-        "Members by the conditions of `deviceSelector`. Every matching card joins.",
+        "Selects the bridge's members with the same fields as `deviceSelector`. Every matching NIC joins the\n\
+         bridge.",
         "[{driver: igb}]",
     ),
     row(
         "machine.network.interfaces[].bridge.stp.enabled",
         "boolean",
         OFF,
-        "Run the Spanning Tree Protocol. A member then forwards only after 30 seconds.",
+        "Enables the Spanning Tree Protocol (STP). A member then starts to forward traffic only after 30 seconds.",
         "true",
     ),
 ];

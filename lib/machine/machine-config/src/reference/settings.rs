@@ -3,27 +3,29 @@
 use super::{Row, row};
 
 pub(super) const TIME: &[Row] = &[
-    row("machine.time.disabled", "boolean", Some("`false`"), "Turns the NTP client off.", "false"),
+    row("machine.time.disabled", "boolean", Some("`false`"), "Disables the NTP client.", "false"),
     row(
         "machine.time.servers",
         "list of `host` or `host:port`",
-        Some("from DHCP, else `time.cloudflare.com`"),
-        "NTP servers. A majority of those that answer must agree, so list one, or at least three.",
+        Some("from DHCP, otherwise `time.cloudflare.com`"),
+        "The NTP servers. A majority of the servers that answer must agree, so list either one server or at least\n\
+         three.",
         "[ntp1.example.com, ntp2.example.com, 192.0.2.123]",
     ),
     row(
         "machine.time.bootTimeout",
         "duration up to `1h`",
         Some("`1m`"),
-        "The longest wait for a server when the machine boots with a clock that is known to be wrong. With a\n\
-         plausible clock it does not wait.",
+        "How long the machine waits for an NTP server when it boots with a clock that is known to be wrong. If the\n\
+         clock is plausible, the machine does not wait.",
         "5m",
     ),
     row(
         "machine.time.allowLargeSteps",
         "boolean",
         Some("`false`"),
-        "Lifts the [limits](../cluster/maintenance.md#time) on how far one server may move a clock that was synchronized before.",
+        "Removes the [limits](../networking/time.md) on how far a single server can move a clock that was\n\
+         synchronized before.",
         "false",
     ),
 ];
@@ -33,30 +35,32 @@ pub(super) const PROXY: &[Row] = &[
         "machine.proxy.httpProxy",
         "URL of the form `http://[user:password@]host[:port]`",
         Some("none"),
-        "The proxy for `http://` URLs. Percent-encode special characters in the user and the password.",
+        "The proxy for `http://` URLs, like `HTTP_PROXY`. Percent-encode special characters in the username and the\n\
+         password.",
         "'http://proxy.example.com:3128'",
     ),
     row(
         "machine.proxy.httpsProxy",
-        "URL of the same form",
+        "URL of the form `http://[user:password@]host[:port]`",
         Some("none"),
-        "The proxy for `https://` URLs, which must allow `CONNECT` to their ports.",
+        "The proxy for `https://` URLs, like `HTTPS_PROXY`. It must allow `CONNECT` requests to the ports of those\n\
+         URLs.",
         "'http://proxy.example.com:3128'",
     ),
     row(
         "machine.proxy.noProxy",
         "list of names, addresses and ranges",
         Some("none"),
-        "Servers that are contacted directly, in the syntax of `NO_PROXY`. Loopback addresses and the cluster's\n\
-         ranges, Services and machines are added automatically.",
+        "The servers that the machine contacts without the proxy, in the syntax of `NO_PROXY`. Loopback addresses\n\
+         and the cluster's address ranges, Services and machines are added automatically.",
         "[.corp.example.com, 192.0.2.0/24]",
     ),
     row(
         "machine.trustedRoots",
         "list of PEM certificates in base64",
         Some("none"),
-        "CAs that are trusted for servers outside the cluster, in addition to the public ones. They never\n\
-         authenticate the cluster's machines or clients.",
+        "Private root CAs that the machine trusts for servers outside the cluster, in addition to the public CAs.\n\
+         They never authenticate the cluster's machines or clients.",
         "[LS0tLS1CRUdJTiBDRVJUSUZJQ0FURS0tLS0tCg==]",
     ),
 ];
@@ -66,31 +70,35 @@ pub(super) const REGISTRIES: &[Row] = &[
         "machine.registries.mirrors",
         "mapping",
         Some("none"),
-        "Mirrors by the registry in an image's name. `*` stands for every registry without an entry.\n\
-         - `endpoints`: `https://` or `http://` URLs, tried in order; required.\n\
-         - `overridePath`: use each URL's path as it is, without appending `/v2`.\n\
-         - `skipFallback`: do not try the registry itself after the endpoints.\n\
-         - `dialTimeout`: how long to wait for a connection to an endpoint before trying the next host, from `1s`\n  \
-           (the default) to `30s`.",
+        "Registry mirrors, keyed by the registry in an image's name. The key `*` applies to every registry that has\n\
+         no entry of its own. Each entry has these fields:\n\
+         - `endpoints` (required) lists the `https://` or `http://` URLs of the mirrors, which are tried in order.\n\
+         - `overridePath` uses the path of each URL as it is, without appending `/v2`.\n\
+         - `skipFallback` prevents the fallback to the original registry after the endpoints.\n\
+         - `dialTimeout` is how long to wait for a connection to an endpoint before trying the next host, from `1s`\n  \
+         (the default) to `30s`.",
         "{docker.io: {endpoints: ['https://mirror.example.com'], skipFallback: true}}",
     ),
     row(
         "machine.registries.config",
         "mapping",
         Some("none"),
-        "Settings by the `host` or `host:port` that is contacted, written as in the endpoint or the image's name.\n\
-         - `auth.username` and `auth.password`, or `auth.identityToken`: credentials for this host and the token\n  \
-           service that it names. A pod's `imagePullSecrets` take precedence.\n\
-         - `tls.ca`: additional certificate authorities, as PEM in base64.\n\
-         - `tls.clientIdentity.crt` and `tls.clientIdentity.key`: a client certificate, as PEM in base64.\n\
-         - `tls.insecureSkipVerify`: accept any server certificate.",
+        "Authentication and TLS settings for private registries and mirrors. Each key is the `host` or `host:port`\n\
+         that is contacted, written as in the endpoint or the image's name. Each entry has these fields:\n\
+         - `auth.username` and `auth.password`, or `auth.identityToken`, are the credentials for this host and for\n  \
+         the token service that it names. A pod's `imagePullSecrets` take precedence.\n\
+         - `tls.ca` holds additional CA certificates, as PEM in base64.\n\
+         - `tls.clientIdentity.crt` and `tls.clientIdentity.key` hold a client certificate and its key, as PEM in\n  \
+         base64.\n\
+         - `tls.insecureSkipVerify` accepts any server certificate.",
         "{mirror.example.com: {auth: {username: nodes, password: secret}}}",
     ),
     row(
         "machine.registries.peers.enabled",
         "boolean",
         Some("`false`"),
-        "[Pull images from other nodes](../containers/peer-to-peer-images.md) that have this setting, and serve this node's images to them.",
+        "Enables [peer-to-peer image distribution](../containers/peer-to-peer-images.md). The node pulls images\n\
+         from other nodes that have this setting, and serves its own images to them.",
         "true",
     ),
 ];
@@ -99,7 +107,8 @@ pub(super) const RUNTIME: &[Row] = &[row(
     "machine.runtime",
     "`containerd` or `cri-o`",
     Some("`containerd`"),
-    "The program that runs pods. `cri-o` needs the layer of that name. A change needs a reboot.",
+    "The container runtime that runs pods. `cri-o` requires the layer named `cri-o`. A change requires a\n\
+     reboot.",
     "containerd",
 )];
 
@@ -108,18 +117,18 @@ pub(super) const RUNTIMES: &[Row] = &[
         "machine.defaultRuntimeHandler",
         "string",
         Some("`crun`"),
-        "The handler of pods without a RuntimeClass: `crun`, `runc` or one of `machine.runtimes`. A change restarts \
-         the container runtime. Pods that exist keep their handler.",
+        "The runtime handler for pods without a RuntimeClass: `crun`, `runc` or a key of `machine.runtimes`. A\n\
+         change restarts the container runtime. Existing pods keep their handler.",
         "runc",
     ),
     row(
         "machine.runtimes",
         "mapping",
         Some("none"),
-        "Further handlers, by the name of their RuntimeClass. One that is named `crun` or `runc` replaces the \
-         image's. Each has the absolute path of one of these:\n\
-         - `program`: an OCI runtime with the command line of runc.\n\
-         - `shim`: a shim of containerd.",
+        "Additional runtime handlers, keyed by the name of their RuntimeClass. A handler named `crun` or `runc`\n\
+         replaces the one in the operating system image. Each entry sets one of these fields to an absolute path:\n\
+         - `program` is an OCI runtime that has the same command line as runc.\n\
+         - `shim` is a containerd shim.",
         "{youki: {program: /var/lib/runtimes/youki}}",
     ),
 ];
@@ -128,7 +137,8 @@ pub(super) const NRI: &[Row] = &[row(
     "machine.nri.enabled",
     "boolean",
     Some("`false`"),
-    "Lets plugins of the Node Resource Interface connect to the container runtime. A change restarts the runtime.",
+    "Lets Node Resource Interface (NRI) plugins connect to the container runtime. A change restarts the\n\
+     runtime.",
     "true",
 )];
 
@@ -137,30 +147,39 @@ pub(super) const KERNEL: &[Row] = &[
         "machine.sysctls",
         "mapping of strings and numbers",
         Some("none"),
-        "Kernel parameters. A removed one gets its earlier value back. Write a dot in an interface's name as a slash.",
+        "Kernel parameters (sysctls). If you remove one, its previous value is restored. If the name of a network\n\
+         interface contains a dot, write that dot as a slash.",
         "{vm.swappiness: '10', net.ipv4.conf.eth0/7.proxy_arp: '1'}",
     ),
     row(
         "machine.kernel.modules",
         "list",
         Some("none"),
-        "Modules to load, in order. A removed one stays loaded until the next boot.",
+        "The kernel modules to load, in order. If you remove a module from the list, it stays loaded until the next\n\
+         boot.",
         "[{name: nf_conntrack}]",
     ),
-    row("machine.kernel.modules[].name", "name", None, "A module of the image or of a layer.", "nbd"),
+    row(
+        "machine.kernel.modules[].name",
+        "name",
+        None,
+        "The name of a kernel module in the operating system image or in a layer.",
+        "nbd",
+    ),
     row(
         "machine.kernel.modules[].parameters",
         "list of `key=value`",
         Some("none"),
-        "Its parameters. A module that is already loaded accepts only those that can change at run time.",
+        "The parameters of the module. A module that is already loaded accepts only parameters that can change at\n\
+         run time.",
         "[nbds_max=32]",
     ),
     row(
         "machine.kernel.args",
         "list of `key` or `key=value`",
         Some("none"),
-        "Arguments to append to the kernel's command line, from the next boot on. See\n\
-         [kernel arguments](../cluster/machine-configuration.md#kernel-arguments).",
+        "[Kernel arguments](../cluster/machine-configuration.md) to append to the kernel command line. They take\n\
+         effect at the next boot.",
         "[intel_iommu=on, hugepages=512]",
     ),
     row(
@@ -175,54 +194,59 @@ pub(super) const KERNEL: &[Row] = &[
 pub(super) const LAYERS: &[Row] = &[
     row(
         "machine.layers",
-        "list of up to 16",
+        "list of up to 16 layers",
         Some("none"),
-        "Images with drivers, firmware and libraries, signed with a key in `machine.upgrade.trustedKeys`. A new one\n\
-         is mounted at once. A changed or removed one stays mounted as it is until the next boot.",
+        "Layers are images that add drivers, firmware and libraries. Each one must be signed with a key in\n\
+         `machine.upgrade.trustedKeys`. A new layer is mounted immediately. If you change or remove a layer, the\n\
+         old one stays mounted until the next boot.",
         "[{name: nvidia, source: 'https://example.com/nvidia-{kernel}.layer'}]",
     ),
     row(
         "machine.layers[].name",
-        "lower-case letters, digits and dashes",
+        "lowercase letters, digits and dashes",
         None,
-        "The name of the layer's recipe. It is mounted at `/run/corten/layers/NAME`.",
+        "The name of the layer's recipe. The layer is mounted at `/run/corten/layers/NAME`.",
         "nvidia",
     ),
     row(
         "machine.layers[].source",
         "`https://`, `http://` or `oci://` address",
         None,
-        "The image, which is fetched once. `{kernel}` stands for the kernel's release, with `_` for `+`.",
+        "The location of the layer's image, which the machine downloads once. `{kernel}` is replaced with the\n\
+         kernel release, in which `+` is written as `_`.",
         "'oci://example.com/nvidia:{kernel}'",
     ),
 ];
 
 pub(super) const SIZING: &[Row] = &[row(
     "machine.sizing",
-    "mapping from the names of services",
-    Some("derived from the machine's cores and memory"),
-    "A service's `threads`, `arenas`, `cache`, `connections` and `memoryLimit`.",
+    "mapping keyed by service name",
+    Some("derived from the machine's CPU cores and memory"),
+    "Overrides the resources of individual system services. Each entry can set `threads` (worker threads),\n\
+     `arenas` (malloc arenas), `cache` (cache size), `connections` (maximum number of connections) and\n\
+     `memoryLimit`.",
     "{gateway: {threads: 8, memoryLimit: 4Gi}}",
 )];
 
 pub(super) const ABOUT_WATCHDOG: &str = "\
-Without this section, the chipset's [watchdog](../hardware/watchdogs.md#watchdogs), if there is one, resets the machine when
-its kernel or machined has hung for five minutes.";
+Without this section, the machine uses the chipset's [hardware watchdog](../hardware/watchdogs.md) if it has one. The
+watchdog resets the machine when the kernel or machined has hung for five minutes.";
 
 pub(super) const WATCHDOG: &[Row] = &[
-    row("machine.watchdog.disabled", "boolean", Some("`false`"), "Whether to arm no watchdog.", "false"),
+    row("machine.watchdog.disabled", "boolean", Some("`false`"), "Disables the hardware watchdog.", "false"),
     row(
         "machine.watchdog.device",
         "path or `ipmi`",
         Some("`/dev/watchdog0`"),
-        "The timer's device, or `ipmi` for the timer of the BMC.",
+        "The device path of the watchdog timer, or `ipmi` for the watchdog timer of the BMC.",
         "/dev/watchdog0",
     ),
     row(
         "machine.watchdog.timeout",
         "duration from `10s` to `1h`",
         Some("`1m`, or `15m` for `ipmi`"),
-        "The time without a sign of life after which the machine is reset. Some hardware takes up to twice as long.",
+        "How long the watchdog waits for a heartbeat before it resets the machine. Some hardware takes up to twice\n\
+         as long.",
         "2m",
     ),
 ];
@@ -230,7 +254,8 @@ pub(super) const WATCHDOG: &[Row] = &[
 pub(super) const UPGRADE: &[Row] = &[row(
     "machine.upgrade.trustedKeys",
     "list of Ed25519 public keys in base64",
-    Some("none: upgrades are refused"),
-    "The keys whose signature allows an image or a layer. `cortenctl gen upgrade-key` makes one.",
+    Some("none, so upgrades are rejected"),
+    "The public keys that the machine trusts to sign operating system images and layers. Run\n\
+     `cortenctl gen upgrade-key` to create a key.",
     "['MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=']",
 )];

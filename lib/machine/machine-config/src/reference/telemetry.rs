@@ -10,17 +10,35 @@ macro_rules! with_credentials {
                 concat!($list, "[].headers"),
                 "mapping",
                 Some("none"),
-                "Headers of every HTTP request. Their values are treated as secrets.",
+                "HTTP headers to send with every request. Corten treats their values as secrets.",
                 "{X-Scope-OrgID: production}",
             ),
-            row(concat!($list, "[].bearerToken"), "string", Some("none"), "A token; excludes `basicAuth`.", "secret"),
-            row(concat!($list, "[].basicAuth.username"), "string", None, "The user of basic authentication.", "corten"),
-            row(concat!($list, "[].basicAuth.password"), "string", None, "That user's password.", "secret"),
+            row(
+                concat!($list, "[].bearerToken"),
+                "string",
+                Some("none"),
+                "A bearer token to send with every request. You cannot combine it with `basicAuth`.",
+                "secret",
+            ),
+            row(
+                concat!($list, "[].basicAuth.username"),
+                "string",
+                None,
+                "The username for HTTP basic authentication.",
+                "corten",
+            ),
+            row(
+                concat!($list, "[].basicAuth.password"),
+                "string",
+                None,
+                "The password for HTTP basic authentication.",
+                "secret",
+            ),
             row(
                 concat!($list, "[].ca"),
                 "PEM in base64",
                 Some("the public CAs and `machine.trustedRoots`"),
-                "Certificate authorities of the server.",
+                "The CA certificates that verify the server's certificate.",
                 PEM,
             ),
         )*]
@@ -35,38 +53,51 @@ const URL: &str = "`https://host[:port][/path]` or `http://host[:port][/path]`";
 const TIME: &str = "duration from `1m` to `8760h`";
 const SIZE: &str = "size from `16Mi` to `1Ti`";
 
-pub(super) const ABOUT: &str = "Every machine uses this section. See [observability](../observability/metrics.md).";
+pub(super) const ABOUT: &str = "\
+This section configures the built-in monitoring. Every machine uses it. See [metrics](../observability/metrics.md),
+[alerts](../observability/alerts.md), [logs](../observability/logs.md) and
+[Prometheus](../observability/prometheus.md).";
 
 pub(super) const ROWS: &[Row] = with_credentials![
     ["cluster.telemetry.remoteWrite", "cluster.telemetry.alerts.alertmanagers", "cluster.telemetry.alerts.webhooks"],
     switch(
         "cluster.telemetry.disabled",
-        "Whether to switch off all of the below and erase what it has kept. It excludes VictoriaMetrics and every\n\
-         server to send to, also those of `machine.logging`.",
+        "Disables all features of this section and erases the data that they have stored. You cannot combine it\n\
+         with VictoriaMetrics or with any server to send to, including those in `machine.logging`.",
     ),
     row(
         "cluster.telemetry.externalLabels",
         "mapping of at most 8 labels",
         Some("none"),
-        "Added to the series, alerts and log lines that leave the cluster.",
+        "Labels that are added to the time series, alerts and log lines that leave the cluster.",
         "{cluster: production}",
     ),
     switch(
         "cluster.telemetry.metricsAPIs.disabled",
-        "Whether to stop serving `metrics.k8s.io` and `custom.metrics.k8s.io`. A change restarts the API server.",
+        "Stops serving `metrics.k8s.io` and `custom.metrics.k8s.io`, for example so that you can install\n\
+         metrics-server. A change restarts the API server.",
     ),
-    switch("cluster.telemetry.scrapePods.disabled", "Whether to ignore the annotation `prometheus.io/scrape` of pods."),
+    switch(
+        "cluster.telemetry.scrapePods.disabled",
+        "Disables the scraping of pods that have the annotation `prometheus.io/scrape`.",
+    ),
     switch(
         "cluster.telemetry.history.disabled",
-        "Whether to erase the history of series, and keep in memory only what alerts and autoscalers need.",
+        "Erases the metrics history, and keeps in memory only the data that alerts and autoscalers need.",
     ),
-    row("cluster.telemetry.history.retention", TIME, Some("`24h`"), "How long series are kept.", "48h"),
-    row("cluster.telemetry.history.size", SIZE, Some("`256Mi`"), "The most that they take on each machine.", "512Mi"),
+    row("cluster.telemetry.history.retention", TIME, Some("`24h`"), "How long the metrics history is kept.", "48h",),
+    row(
+        "cluster.telemetry.history.size",
+        SIZE,
+        Some("`256Mi`"),
+        "The maximum size of the metrics history on each machine.",
+        "512Mi",
+    ),
     row(
         "cluster.telemetry.remoteWrite",
         "list",
         Some("none"),
-        "Servers that receive all series by Prometheus's remote write 1.0.",
+        "The servers that receive all time series through the Prometheus remote write protocol, version 1.0.",
         "- url: https://prometheus.example.com/api/v1/write\n  \
            basicAuth:\n    username: corten\n    password: secret\n\
          - url: https://mimir.example.com/api/v1/push\n  \
@@ -74,31 +105,59 @@ pub(super) const ROWS: &[Row] = with_credentials![
            headers: {X-Scope-OrgID: production}\n  \
            ca: LS0tLS1CRUdJTiBDRVJUSUZJQ0FURS0tLS0tCg==",
     ),
-    row("cluster.telemetry.remoteWrite[].url", URL, None, "The whole address.", "https://example.com/api/v1/write"),
+    row(
+        "cluster.telemetry.remoteWrite[].url",
+        URL,
+        None,
+        "The full URL of the remote write endpoint, including its path.",
+        "https://example.com/api/v1/write",
+    ),
     switch(
         "cluster.telemetry.victoriaMetrics.enabled",
-        "Whether the control planes run VictoriaMetrics, for Grafana. They need its layer.",
+        "Runs VictoriaMetrics on the control plane nodes, as a data source for Grafana. Those nodes need the\n\
+         VictoriaMetrics layer.",
     ),
-    switch("cluster.telemetry.alerts.disabled", "Whether to switch off the built-in alerts."),
+    switch("cluster.telemetry.alerts.disabled", "Disables the built-in [alerts](../observability/alerts.md).",),
     row(
         "cluster.telemetry.alerts.alertmanagers",
         "list",
         Some("none"),
-        "Alertmanagers, each of which gets every alert.",
+        "The Alertmanager instances to notify. Each one receives every alert.",
         "- url: https://alertmanager.example.com\n  basicAuth:\n    username: corten\n    password: secret",
     ),
-    row("cluster.telemetry.alerts.alertmanagers[].url", URL, None, "Without `/api/v2/alerts`.", "https://example.com"),
+    row(
+        "cluster.telemetry.alerts.alertmanagers[].url",
+        URL,
+        None,
+        "The base URL of the Alertmanager, without `/api/v2/alerts`.",
+        "https://example.com",
+    ),
     row(
         "cluster.telemetry.alerts.webhooks",
         "list",
         Some("none"),
-        "Servers that get alerts in the form of Alertmanager's webhooks.",
+        "The servers that receive alerts in Alertmanager's webhook format.",
         "- url: https://pager.example.com/hook\n  basicAuth:\n    username: corten\n    password: secret",
     ),
-    row("cluster.telemetry.alerts.webhooks[].url", URL, None, "Treated as a secret.", "https://example.com/hook"),
-    switch("cluster.telemetry.logs.disabled", "Whether to erase the logs of deleted pods, and keep no more of them."),
+    row(
+        "cluster.telemetry.alerts.webhooks[].url",
+        URL,
+        None,
+        "The URL of the webhook. Corten treats it as a secret.",
+        "https://example.com/hook",
+    ),
+    switch(
+        "cluster.telemetry.logs.disabled",
+        "Stops keeping the logs of deleted pods, and erases those that were kept.",
+    ),
     row("cluster.telemetry.logs.retention", TIME, Some("`24h`"), "How long the logs of deleted pods are kept.", "72h"),
-    row("cluster.telemetry.logs.size", SIZE, Some("`512Mi`"), "The most that they take on each machine.", "2Gi"),
+    row(
+        "cluster.telemetry.logs.size",
+        SIZE,
+        Some("`512Mi`"),
+        "The maximum size of the logs of deleted pods on each machine.",
+        "2Gi",
+    ),
 ];
 
 pub(super) const LOGGING: &[Row] = with_credentials![
@@ -107,7 +166,7 @@ pub(super) const LOGGING: &[Row] = with_credentials![
         "machine.logging.destinations",
         "list",
         Some("none"),
-        "Servers that receive the machine's logs.",
+        "The remote servers to which the machine forwards its logs.",
         "- endpoint: tcp://logs.example.com:5170\n\
          - endpoint: tls://syslog.example.com:6514\n  \
            format: syslog\n  \
@@ -121,30 +180,31 @@ pub(super) const LOGGING: &[Row] = with_credentials![
         "machine.logging.destinations[].endpoint",
         "URL",
         None,
-        "For `json_lines` and `syslog`: `tcp://host:port`, `tls://host:port` or `udp://host:port`. For `loki` and\n\
-         `otlp`: an `https://` or `http://` address. One without a path gets `/loki/api/v1/push` or `/v1/logs`.",
+        "The URL of the log server. For `json_lines` and `syslog`, use `tcp://host:port`, `tls://host:port` or\n\
+         `udp://host:port`. For `loki` and `otlp`, use an `https://` or `http://` URL. If that URL has no path,\n\
+         `/loki/api/v1/push` or `/v1/logs` is appended.",
         "tcp://logs.example.com:5170",
     ),
     row(
         "machine.logging.destinations[].format",
         "`json_lines`, `syslog`, `loki` or `otlp`",
         Some("`json_lines`"),
-        "The protocol.",
+        "The protocol in which logs are sent: JSON lines, syslog, Loki's push API or OpenTelemetry (OTLP).",
         "json_lines",
     ),
     row(
         "machine.logging.destinations[].sources",
         "list of `services`, `kernel`, `pods` and `audit`",
-        Some("the first two for `json_lines`, else all"),
-        "The logs to send. Depending on its policy, the audit log contains Secrets.",
+        Some("`services` and `kernel` for `json_lines`, otherwise all four"),
+        "The logs to send. Depending on the audit policy, the audit log can contain Secrets.",
         "[services, kernel]",
     ),
     row(
         "machine.logging.destinations[].framing",
         "`newline` or `octet_counting`",
         Some("`newline`"),
-        "What separates `syslog` messages over TCP or TLS. rsyslog takes both; syslog-ng's `network()` wants the\n\
-         first, and its `syslog()` the second.",
+        "How `syslog` messages are separated over TCP or TLS. rsyslog accepts both values. In syslog-ng, the\n\
+         `network()` source expects `newline`, and the `syslog()` source expects `octet_counting`.",
         "newline",
     ),
 ];

@@ -2,15 +2,17 @@
 
 use super::{Row, row};
 
-pub(super) const SWAP_ABOUT: &str =
-    "Without this section, the machine has no swap. A change needs a reboot. See [swap](../hardware/tuning.md#swap).";
+pub(super) const SWAP_ABOUT: &str = "\
+Without this section, the machine has no swap. A change requires a reboot. See
+[performance tuning](../hardware/tuning.md).";
 
 pub(super) const SWAP: &[Row] = &[
     row(
         "machine.swap.type",
         "`file` or `zram`",
         None,
-        "A file on DATA, which is encrypted if DATA is, or a device that keeps pages compressed in memory.",
+        "The type of swap. `file` is a swap file on the DATA partition, and is encrypted if that partition is.\n\
+         `zram` is a device that keeps pages compressed in memory.",
         "file",
     ),
     row(
@@ -26,8 +28,8 @@ pub(super) const SYSFS: &[Row] = &[row(
     "machine.sysfs",
     "mapping of strings and numbers",
     Some("none"),
-    "Values for files, by their paths relative to `/sys`. `*` matches any text within one part of a path. A removed\n\
-     setting gets its earlier value back.",
+    "Values to write to sysfs files, keyed by their paths relative to `/sys`. `*` matches any text within one\n\
+     component of a path. If you remove a setting, its previous value is restored.",
     "{'devices/system/cpu/cpufreq/policy*/scaling_governor': performance, kernel/mm/ksm/run: 1}",
 )];
 
@@ -50,7 +52,8 @@ pub(super) const ETHTOOL: &[Row] = &[
         "machine.network.ethtool",
         "list",
         Some("none"),
-        "Settings of the drivers of network cards. A removed setting gets its earlier value back.",
+        "Driver settings for NICs, like those that `ethtool` changes. If you remove a setting, its previous value\n\
+         is restored.",
         ETHTOOL_EXAMPLE,
     ),
     row(
@@ -64,56 +67,57 @@ pub(super) const ETHTOOL: &[Row] = &[
         "machine.network.ethtool[].deviceSelector",
         "mapping",
         Some("none"),
-        "As for an interface. The entry applies to every card that matches.",
+        "Selects NICs with the same fields as `machine.network.interfaces[].deviceSelector`. The entry applies to\n\
+         every NIC that matches.",
         "{driver: ice}",
     ),
     row(
         "machine.network.ethtool[].rings.rx",
         "number",
-        Some("the driver's"),
-        "The number of entries in each receive ring.",
+        Some("the driver's setting"),
+        "The number of entries in each receive (RX) ring buffer.",
         "4096",
     ),
     row(
         "machine.network.ethtool[].rings.tx",
         "number",
-        Some("the driver's"),
-        "The number of entries in each transmit ring.",
+        Some("the driver's setting"),
+        "The number of entries in each transmit (TX) ring buffer.",
         "4096",
     ),
     row(
         "machine.network.ethtool[].channels.rx",
         "number",
-        Some("the driver's"),
-        "The number of channels that only receive.",
+        Some("the driver's setting"),
+        "The number of channels (queues) that only receive.",
         "0",
     ),
     row(
         "machine.network.ethtool[].channels.tx",
         "number",
-        Some("the driver's"),
-        "The number of channels that only transmit.",
+        Some("the driver's setting"),
+        "The number of channels (queues) that only transmit.",
         "0",
     ),
     row(
         "machine.network.ethtool[].channels.other",
         "number",
-        Some("the driver's"),
+        Some("the driver's setting"),
         "The number of channels for other purposes, such as link interrupts.",
         "1",
     ),
     row(
         "machine.network.ethtool[].channels.combined",
         "number",
-        Some("the driver's"),
-        "The number of channels that both receive and transmit.",
+        Some("the driver's setting"),
+        "The number of channels (queues) that both receive and transmit.",
         "16",
     ),
     row(
         "machine.network.ethtool[].features",
         "mapping of booleans",
-        Some("the driver's"),
-        "Offloads and other features to turn on or off, by the kernel's names.",
+        Some("the driver's setting"),
+        "The offloads and other features to enable or disable, by the kernel's names for them.",
         "{rx-gro: false}",
     ),
 ];

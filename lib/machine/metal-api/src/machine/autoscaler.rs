@@ -15,14 +15,15 @@ use serde::Deserialize;
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct AutoscalerStatus {
-    /// True if the Node has been drained and the server should be off.
+    /// True if the autoscaler has drained the Node and the server should be powered off.
     pub sleep: bool,
     /// The time at which the reason last changed.
     #[schemars(extend("format" = "date-time"))]
     pub since: String,
-    /// Unneeded, Draining, Asleep or Waking, or one word that tells why the autoscaler leaves the server as it is.
+    /// The autoscaling state: Unneeded, Draining, Asleep (powered off), Waking (powering on), or one word that explains
+    /// why the autoscaler takes no action on the server.
     pub reason: String,
-    /// The reason as a text for people.
+    /// A human-readable explanation of the reason.
     pub message: String,
 }
 
@@ -31,11 +32,12 @@ pub struct AutoscalerStatus {
 pub struct LastNode {
     /// The UID of the recorded Node.
     pub uid: Option<String>,
-    /// True once the labels and taints have been copied to the Node that the server registered after it woke up.
+    /// True once the labels and taints have been copied to the Node that the server registered after it was powered on
+    /// again.
     pub restored: bool,
     /// The labels of the Node.
     pub labels: BTreeMap<String, String>,
-    /// The resources that the Node offered to pods.
+    /// The allocatable resources of the Node.
     pub allocatable: BTreeMap<String, String>,
     /// The features that the Node's kubelet declared.
     pub declared_features: Vec<String>,

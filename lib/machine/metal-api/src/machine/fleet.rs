@@ -10,13 +10,14 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct FleetStatus {
-    /// A summary of the state: Discovered, Available (without a Node), Installing, Running, Asleep, Fenced or Failed.
+    /// A summary of the state: Discovered, Available (without a Node), Installing, Running, Asleep (powered off by the
+    /// autoscaler), Fenced or Failed.
     pub phase: String,
     /// The name of the Machine's Node, if that Node exists and runs on this hardware.
     pub node_name: Option<String>,
     /// The name of the MachinePool that selects the Machine.
     pub pool: Option<String>,
-    /// True if the server counts towards the quorum of the control plane, even while it has no Node.
+    /// True if the server counts toward the quorum of the control plane, even while it has no Node.
     pub control_plane: bool,
     /// The hardware that the Node last reported.
     pub hardware: Hardware,
@@ -35,14 +36,14 @@ pub struct Hardware {
     pub architecture: String,
     /// The number of logical CPUs.
     pub cpu: String,
-    /// The amount of memory, as a quantity.
+    /// The amount of memory, as a Kubernetes quantity.
     pub memory: String,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize, JsonSchema)]
 #[serde(default, rename_all = "camelCase")]
 pub struct PowerStatus {
-    /// On, Off, Changing or Unknown.
+    /// The power state: On, Off, Changing or Unknown.
     pub state: String,
     /// The time at which the state was read. This field is updated when the state changes, and every ten minutes.
     #[schemars(extend("format" = "date-time"))]
@@ -63,8 +64,8 @@ pub struct Operation {
     /// The number of consecutive repairs.
     #[schemars(extend("format" = "int32"))]
     pub attempts: u32,
-    /// For the cause Install, the request to erase a disk (spec.erase) as it was when the power cycle began. It is
-    /// recorded so that each request cuts the power only once.
+    /// For the cause Install, the value of spec.erase when the power cycle began. It is recorded so that each erase
+    /// request powers the server off only once.
     pub erase: Option<String>,
 }
 

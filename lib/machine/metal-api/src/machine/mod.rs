@@ -52,14 +52,15 @@ pub struct Machine {
 pub struct MachineStatus {
     #[serde(flatten)]
     pub fleet: FleetStatus,
-    /// The progress from the first network boot to a Node. Each step is recorded here before it is carried out.
+    /// The progress of provisioning, from the first network boot until the Node registers. Each step is recorded here
+    /// before it is carried out.
     pub provisioning: Option<ProvisioningStatus>,
     /// The hardware that the server last reported while it was in maintenance mode.
     pub inventory: Option<Inventory>,
-    /// The decision of the autoscaler, and its reason. It is only set in a pool that has sleepAfter.
+    /// The autoscaler's decision and its reason. This field is set only if the Machine's MachinePool has sleepAfter.
     pub autoscaler: Option<AutoscalerStatus>,
-    /// A record of the Node from before the server went to sleep. The autoscaler uses it to decide which pods would fit
-    /// on the server, until the next Node offers the same resources.
+    /// A record of the Node from before the autoscaler powered the server off. The autoscaler uses it to decide which
+    /// pods would fit on the server, until the next Node offers the same resources.
     pub last_node: Option<LastNode>,
 }
 

@@ -16,9 +16,9 @@ pub struct ProvisioningStatus {
     /// The time at which the step began.
     #[schemars(extend("format" = "date-time"))]
     pub since: String,
-    /// One word that tells what provisioning is waiting for, or what has failed.
+    /// One word that explains what provisioning is waiting for, or what has failed.
     pub reason: String,
-    /// The reason as a text for people.
+    /// A human-readable explanation of the reason.
     pub message: String,
     /// The IPv4 address at which the server was last found.
     pub address: Option<String>,
@@ -28,17 +28,17 @@ pub struct ProvisioningStatus {
     pub awaits_node: bool,
     /// True if the server has had a Node. Only spec.erase can then cause another installation.
     pub had_node: bool,
-    /// The last value of spec.erase that was seen before it was used.
+    /// The most recent value of spec.erase that the controller saw while that value was still unused.
     pub erase_seen: Option<String>,
-    /// The cluster ID that the store had when that value was first seen. A restore of the store changes the ID, and the
-    /// value is then refused.
+    /// The cluster ID of the store (Corten's etcd-compatible datastore) when the value in eraseSeen was first seen.
+    /// Restoring the store changes the ID, and the erase request is then rejected.
     pub erase_seen_in: Option<String>,
     /// The value of spec.erase that is being carried out.
     pub erasing: Option<String>,
     /// The fingerprint of the server's certificate when the erasure began. The certificate changes with each boot, and
     /// the erasure may only continue during the same boot.
     pub erasing_on: Option<String>,
-    /// The values of spec.erase that have been used up. Each value is valid only once.
+    /// The values of spec.erase that have already been used. Each value is valid only once.
     #[serde(rename = "spentOrders")]
     pub used_erase_requests: Vec<String>,
 }
