@@ -90,7 +90,7 @@ impl RuleState {
             let alert = Alert {
                 name: rule.name.to_owned(),
                 severity: rule.severity,
-                remedy: expand_template(rule.remedy, &labels),
+                remedy: format!("{} See the runbook {}.", expand_template(rule.remedy, &labels), rule.runbook()),
                 labels: labels.clone(),
                 description,
                 since: first_seen,
@@ -197,6 +197,12 @@ mod tests {
         let (_, fired) = play(&mut Tracker::new(NODE_RULES, labels.clone(), &[]), "udddddd");
         assert_eq!(fired[0].labels, labels);
         assert_eq!(play(&mut Tracker::new(NODE_RULES, labels, &fired), "??d"), ("xxx".to_owned(), fired));
+    }
+
+    #[test]
+    fn the_remedy_names_the_runbook() {
+        let (_, fired) = play(&mut Tracker::new(NODE_RULES, Labels::new(), &[]), "dddddd");
+        assert!(fired[0].remedy.ends_with(". See the runbook docs/runbooks/KubeAPIDown.md."), "{fired:?}");
     }
 
     #[test]

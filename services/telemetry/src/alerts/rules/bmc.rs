@@ -28,7 +28,8 @@ fn latest(facts: &Facts, collector: &str, name: &str) -> Option<Vec<Sample>> {
 /// Finds the sensors with a problem that `is_wanted` selects by their type and state.
 fn problems(facts: &Facts, is_wanted: impl Fn(&str, f64) -> bool) -> Findings {
     findings_for(latest(facts, "ipmi", "corten_bmc_sensor_problem"), &["id", "sensor"], |problem| {
-        let text = || format!("The BMC reports for {}: {}.", problem.label("sensor"), problem.label("condition"));
+        let text =
+            || format!("The BMC reports a problem with {}: {}.", problem.label("sensor"), problem.label("condition"));
         is_wanted(problem.label("type"), problem.value).then(text)
     })
 }
@@ -53,7 +54,8 @@ pub fn other_sensors(facts: &Facts) -> Findings {
 pub fn events(facts: &Facts) -> Findings {
     findings_for(latest(facts, "sel", "corten_bmc_recent_events"), &["sensor", "event"], |events| {
         let (sensor, event) = (events.label("sensor"), events.label("event"));
-        let text = || format!("The BMC has logged for {sensor}: {event}. Times in the last day: {}.", events.value);
+        let text =
+            || format!("The BMC has logged an event for {sensor}: {event}. Count in 24 hours: {}.", events.value);
         (events.label("severity") == "critical").then(text)
     })
 }
@@ -70,5 +72,5 @@ pub fn unreachable(facts: &Facts) -> Findings {
     if collectors.is_empty() || collectors.iter().any(|up| up.value > 0.0) {
         return Some(Vec::new());
     }
-    Some(vec![Finding::new(&[], "The BMC does not answer, so its sensors and its event log are not watched.")])
+    Some(vec![Finding::new(&[], "The BMC does not answer, so its sensors and its event log are not monitored.")])
 }

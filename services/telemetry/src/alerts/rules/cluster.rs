@@ -50,7 +50,7 @@ pub fn silent(facts: &Facts) -> Findings {
     let unresponsive = facts.observed.unresponsive_nodes.as_ref()?;
     each_node(facts, |node| {
         let is_silent = node.has_condition("Ready") && unresponsive.contains(&node.metadata.name);
-        is_silent.then(|| "is ready, but its telemetry does not answer, so its alerts are not known".to_owned())
+        is_silent.then(|| "is Ready, but its telemetry service does not answer, so its alerts are unknown".to_owned())
     })
 }
 
@@ -64,19 +64,18 @@ pub fn authorities(facts: &Facts) -> Findings {
 pub fn namespace_budgets(facts: &Facts) -> Findings {
     findings_for(facts.latest(API_SERVER, "corten_namespace_budget_usage_ratio"), &["namespace", "budget"], |used| {
         let (namespace, things, part) = (used.label("namespace"), used.label("budget"), percent(used.value));
-        let text =
-            || format!("The {things} of namespace {namespace} use {part} of their budget, which limits new ones.");
+        let text = || format!("Namespace {namespace} uses {part} of its budget for {things}.");
         (used.value > 0.8).then(text)
     })
 }
 
-/// Finds a store that is about to refuse Events, which happens long before it reaches its quota.
+/// Finds a store that is about to reject Events, which happens long before it reaches its quota.
 pub fn space_for_events(facts: &Facts) -> Findings {
     let threshold = (STORE_PERCENT_FOR_EVENTS - 10) as f64 / 100.0;
     findings_for(facts.ratio(MACHINED, "corten_store_size_bytes", "corten_store_quota_bytes"), &[], |used| {
         let part = percent(used.value);
         let text =
-            || format!("The store has used {part} of its quota, and refuses Events at {STORE_PERCENT_FOR_EVENTS} %.");
+            || format!("The store has used {part} of its quota, and rejects Events at {STORE_PERCENT_FOR_EVENTS} %.");
         (used.value > threshold).then(text)
     })
 }
@@ -88,7 +87,7 @@ fn each_volume(facts: &Facts, describe: impl Fn(&Volume) -> Option<String>) -> F
     for volume in volumes.iter() {
         let Some(problem) = describe(volume) else { continue };
         let Volume { namespace, claim, node, .. } = volume;
-        let description = format!("The volume of {namespace}/{claim} on node {node} {problem}.");
+        let description = format!("The volume of PVC {namespace}/{claim} on node {node} {problem}.");
         findings.push(Finding::new(&[("namespace", namespace), ("persistentvolumeclaim", claim)], description));
     }
     Some(findings)
@@ -98,7 +97,7 @@ pub fn lost_volumes(facts: &Facts) -> Findings {
     let nodes = facts.observed.nodes.as_ref()?;
     each_volume(facts, |volume| {
         if volume.is_lost {
-            return Some("is not there: it was moved or deleted, or its disk was reset".to_owned());
+            return Some("is missing: it was moved or deleted, or its disk was reset".to_owned());
         }
         let node_exists = nodes.iter().any(|node| node.metadata.name == volume.node);
         (!node_exists).then(|| "is lost: that node has left the cluster".to_owned())
@@ -121,7 +120,7 @@ pub fn overdue_backups(facts: &Facts) -> Findings {
         let since = volume.last_backup_or_creation?;
         let cutoff = due.first()?.value;
         let is_overdue = (since.as_second() as f64) < cutoff;
-        is_overdue.then(|| format!("has had no backup since {}", rfc3339(since)))
+        is_overdue.then(|| format!("has not been backed up since {}", rfc3339(since)))
     })
 }
 
@@ -140,17 +139,17 @@ pub fn unscheduled_backups(facts: &Facts) -> Findings {
     for LabeledClaim { namespace, name, value } in facts.observed.labeled_claims.as_ref()?.iter() {
         let reason = match (value.as_str(), scheduled.get(&(namespace, name))) {
             ("false", _) => continue,
-            ("true", None) => "it has no volume of local-storage for which backups are scheduled",
+            ("true", None) => "it has no local volume with scheduled backups",
             // `failing_backups` or `lost_volumes` already reports this volume.
             ("true", Some(volume)) if volume.backup_failure.is_some() || volume.is_lost => continue,
-            ("true", Some(_)) if !has_schedule => "cluster.storage.backups is not set, or its schedule never comes",
+            ("true", Some(_)) if !has_schedule => "cluster.storage.backups is not set, or its schedule never runs",
             ("true", Some(volume)) if volume.last_backup_or_creation.is_some_and(is_in_future) => {
-                "its last backup is dated in the future, so its node sees no need for another"
+                "its last backup is dated in the future, so no new backup is due"
             }
             ("true", Some(_)) => continue,
             _ => "its label storage.corten.dev/backup is neither true nor false",
         };
-        let description = format!("The claim {namespace}/{name} is not backed up: {reason}.");
+        let description = format!("PVC {namespace}/{name} is not backed up: {reason}.");
         findings.push(Finding::new(&[("namespace", namespace), ("persistentvolumeclaim", name)], description));
     }
     Some(findings)

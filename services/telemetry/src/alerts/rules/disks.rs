@@ -9,7 +9,7 @@ use crate::alerts::facts::{Facts, Finding, Findings, Sample, findings_for, perce
 
 const MOUNT: &[&str] = &["mountpoint"];
 const AVAILABLE: &str = "node_filesystem_avail_bytes";
-/// The fraction of free space or inodes below which an alert fires. It equals the kubelet's eviction threshold.
+/// The fraction of free space or inodes below which an alert fires.
 const LOW: f64 = 0.1;
 /// The fraction of a disk's rated endurance at which an alert fires.
 const WORN: f64 = 0.9;
@@ -37,7 +37,7 @@ pub fn filling_up(facts: &Facts) -> Findings {
         let mebibytes = bytes_per_hour / f64::from(1 << 20);
         let mount = free.label("mountpoint");
         if hours < 24.0 {
-            Some(format!("{mount} loses {mebibytes:.0} MiB an hour, and will be full in {hours:.1} hours."))
+            Some(format!("{mount} grows by {mebibytes:.0} MiB per hour, and will be full in {hours:.1} hours."))
         } else {
             None
         }
@@ -82,13 +82,13 @@ fn low(ratios: Option<Vec<Sample>>, what: &str) -> Findings {
 pub fn read_only(facts: &Facts) -> Findings {
     let both = [facts.latest(NODE, "node_filesystem_readonly")?, facts.latest(NODE, "node_filesystem_device_error")?];
     findings_for(on_data_mounts(Some(both.concat())), MOUNT, |state| {
-        (state.value > 0.0).then(|| format!("{} can no longer be written.", state.label("mountpoint")))
+        (state.value > 0.0).then(|| format!("{} is read-only or has failed.", state.label("mountpoint")))
     })
 }
 
 pub fn failing(facts: &Facts) -> Findings {
     findings_for(facts.latest(MACHINED, "corten_disk_failing"), &["device"], |disk| {
-        (disk.value > 0.0).then(|| format!("The SMART status of {} says that it is failing.", disk.label("device")))
+        (disk.value > 0.0).then(|| format!("The disk {} reports a failing SMART status.", disk.label("device")))
     })
 }
 
@@ -103,6 +103,7 @@ pub fn failed_in_mirror(facts: &Facts) -> Findings {
 pub fn worn(facts: &Facts) -> Findings {
     findings_for(facts.latest(MACHINED, "corten_disk_wear_ratio"), &["device"], |disk| {
         let used = percent(disk.value);
-        (disk.value >= WORN).then(|| format!("{} has used {used} of its rated endurance.", disk.label("device")))
+        (disk.value >= WORN)
+            .then(|| format!("The disk {} has used {used} of its rated endurance.", disk.label("device")))
     })
 }

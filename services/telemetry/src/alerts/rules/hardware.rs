@@ -36,7 +36,7 @@ pub fn temperatures(facts: &Facts) -> Findings {
         if limit >= LOWEST_LIMIT && reading.value >= limit - MARGIN {
             let sensor = matching(&labels, reading, SENSOR).map_or(reading.label("sensor"), |it| it.label("label"));
             let (chip, degrees) = (reading.label("chip"), reading.value);
-            let text = format!("{sensor} of {chip} is at {degrees:.0} °C, and {limit:.0} °C is critical.");
+            let text = format!("{sensor} of {chip} is at {degrees:.0} °C. Its critical temperature is {limit:.0} °C.");
             by_chip.insert(chip, reading.finding(&["chip"], text));
         }
     }
@@ -51,7 +51,8 @@ pub fn fans(facts: &Facts) -> Findings {
         // Some fans stop on purpose when their device is cool, and still report a minimum.
         let is_slow = matching(&minimums, fan, SENSOR).is_some_and(|low| fan.value > 0.0 && fan.value < low.value);
         let has_fault = matching(&faults, fan, SENSOR).is_some_and(|fault| fault.value > 0.0);
-        let text = || format!("{} of {} turns at {} rpm.", fan.label("sensor"), fan.label("chip"), fan.value);
+        let (sensor, chip) = (fan.label("sensor"), fan.label("chip"));
+        let text = || format!("The fan {sensor} of {chip} is faulty or too slow, at {} rpm.", fan.value);
         (is_slow || has_fault).then(text)
     })
 }
@@ -59,7 +60,8 @@ pub fn fans(facts: &Facts) -> Findings {
 pub fn corrected_memory_errors(facts: &Facts) -> Findings {
     let modules = facts.increase(NODE, "corten_memory_module_correctable_errors_total", WINDOW)?;
     findings_for(facts.increase(NODE, "node_edac_correctable_errors_total", WINDOW), &["controller"], |errors| {
-        let text = || format!("{} errors were corrected in an hour in {}.", errors.value, place(errors, &modules));
+        let text =
+            || format!("{} errors were corrected in {} in the last hour.", errors.value, place(errors, &modules));
         (errors.value >= MANY_ERRORS).then(text)
     })
 }
@@ -92,14 +94,14 @@ pub fn retired_pages(facts: &Facts) -> Findings {
 
 pub fn machine_checks(facts: &Facts) -> Findings {
     findings_for(facts.increase(MACHINED, "corten_machine_checks_total", WINDOW), &[], |checks| {
-        let text = "A processor has reported a hardware error (machine check) in the last hour.";
+        let text = "A CPU has reported a hardware error (machine check) in the last hour.";
         (checks.value > 0.0).then(|| text.to_owned())
     })
 }
 
 pub fn corrected_pcie_errors(facts: &Facts) -> Findings {
     findings_for(facts.increase(NODE, "corten_pcie_correctable_errors_total", WINDOW), &["device"], |errors| {
-        let text = || format!("{} has had {} correctable errors in an hour.", pcie_device(errors), errors.value);
+        let text = || format!("{} has had {} correctable errors in the last hour.", pcie_device(errors), errors.value);
         (errors.value >= MANY_ERRORS).then(text)
     })
 }

@@ -23,7 +23,8 @@ pub fn memory(facts: &Facts) -> Findings {
 
 pub fn conntrack(facts: &Facts) -> Findings {
     findings_for(facts.ratio(NODE, "node_nf_conntrack_entries", "node_nf_conntrack_entries_limit"), &[], |used| {
-        let text = || format!("The conntrack table is {} full. A full one drops new connections.", percent(used.value));
+        let text =
+            || format!("The conntrack table is {} full. At 100 %, new connections are dropped.", percent(used.value));
         (used.value > 0.75).then(text)
     })
 }
@@ -36,7 +37,7 @@ pub fn unsynchronized(facts: &Facts) -> Findings {
 pub fn skew(facts: &Facts) -> Findings {
     findings_for(facts.latest(MACHINED, "corten_time_offset_seconds"), &[], |offset| {
         let seconds = offset.value.abs();
-        (seconds > 0.05).then(|| format!("The clock is {seconds:.3} seconds off its NTP server."))
+        (seconds > 0.05).then(|| format!("The clock is {seconds:.3} seconds away from its NTP server."))
     })
 }
 
@@ -57,19 +58,19 @@ pub fn certificates(facts: &Facts) -> Findings {
 pub(super) fn expires_within(facts: &Facts, certificate: &Sample, label: &str, days: i64) -> Option<String> {
     let end = Timestamp::from_second(certificate.value as i64).ok()?;
     let is_near = end.as_second() - facts.now.as_second() < days * 24 * 3600;
-    is_near.then(|| format!("{} is valid until {}.", certificate.label(label), rfc3339(end)))
+    is_near.then(|| format!("The certificate {} expires at {}.", certificate.label(label), rfc3339(end)))
 }
 
 pub fn crash_loops(facts: &Facts) -> Findings {
     findings_for(facts.increase(MACHINED, "corten_service_restarts_total", WINDOW), &["service"], |restarts| {
         let (name, count) = (restarts.label("service"), restarts.value);
-        (count >= 5.0).then(|| format!("{name} has ended {count} times in {WINDOW} minutes."))
+        (count >= 5.0).then(|| format!("The service {name} has exited {count} times in the last {WINDOW} minutes."))
     })
 }
 
 pub fn services_down(facts: &Facts) -> Findings {
     findings_for(facts.latest(MACHINED, "corten_service_running"), &["service"], |state| {
-        (state.value == 0.0).then(|| format!("{} is not running.", state.label("service")))
+        (state.value == 0.0).then(|| format!("The service {} is not running.", state.label("service")))
     })
 }
 
@@ -102,7 +103,7 @@ pub fn members_down(facts: &Facts) -> Findings {
     }
     findings_for(Some(members), &["member"], |member| {
         let name = member.label("member");
-        (member.value == 0.0).then(|| format!("The store's member {name} is down or cut off; {count}."))
+        (member.value == 0.0).then(|| format!("The store member {name} is down or unreachable; {count}."))
     })
 }
 
@@ -112,14 +113,14 @@ pub fn no_leader(facts: &Facts) -> Findings {
 
 pub fn store_quota(facts: &Facts) -> Findings {
     findings_for(facts.ratio(MACHINED, "corten_store_size_bytes", "corten_store_quota_bytes"), &[], |used| {
-        let text = || format!("The store has used {} of its quota, at which it refuses writes.", percent(used.value));
+        let text = || format!("The store has used {} of its quota. At 100 %, it rejects writes.", percent(used.value));
         (used.value > 0.8).then(text)
     })
 }
 
 pub fn store_alarms(facts: &Facts) -> Findings {
     findings_for(facts.latest(MACHINED, "corten_store_alarms"), &[], |alarms| {
-        (alarms.value > 0.0).then(|| "The store has an alarm, and refuses new data.".to_owned())
+        (alarms.value > 0.0).then(|| "The store has raised an alarm, and rejects new data.".to_owned())
     })
 }
 
@@ -135,18 +136,18 @@ pub fn api_down(facts: &Facts) -> Findings {
     if !is_api_down {
         return Some(Vec::new());
     }
-    Some(vec![Finding::new(&[], "This control plane gets no answer from any API server.")])
+    Some(vec![Finding::new(&[], "This control plane node cannot read from any API server.")])
 }
 
 pub fn samples_dropped(facts: &Facts) -> Findings {
-    let refused = ("prometheus_remote_storage_samples_failed_total", "samples that the receiver refused");
-    let dropped = ("prometheus_remote_storage_samples_dropped_total", "samples for which the backlog had no room");
+    let refused = ("prometheus_remote_storage_samples_failed_total", "samples that the receiver rejected");
+    let dropped = ("prometheus_remote_storage_samples_dropped_total", "samples that did not fit into the backlog");
     losses(facts, "Remote write", [refused, dropped])
 }
 
 pub fn lines_dropped(facts: &Facts) -> Findings {
-    let refused = ("telemetry_log_refused_lines_total", "lines that the receiver refused");
-    let dropped = ("telemetry_log_dropped_bytes_total", "bytes that were evicted before they were sent");
+    let refused = ("telemetry_log_refused_lines_total", "lines that the receiver rejected");
+    let dropped = ("telemetry_log_dropped_bytes_total", "bytes that were deleted before they were sent");
     losses(facts, "Log shipping", [refused, dropped])
 }
 
@@ -163,13 +164,13 @@ fn losses(facts: &Facts, sender: &str, counters: [(&str, &str); 2]) -> Findings 
     if lost.is_empty() {
         return Some(Vec::new());
     }
-    Some(vec![Finding::new(&[], format!("{sender} has lost {} in {WINDOW} minutes.", lost.join(" and ")))])
+    Some(vec![Finding::new(&[], format!("{sender} has lost {} in the last {WINDOW} minutes.", lost.join(" and ")))])
 }
 
 /// Finds alert receivers to which the last delivery has failed.
 pub fn undeliverable(facts: &Facts) -> Findings {
     findings_for(facts.latest(TELEMETRY, "telemetry_alert_receiver_failing"), &["receiver"], |state| {
         let receiver = state.label("receiver");
-        (state.value > 0.0).then(|| format!("cluster.telemetry.alerts.{receiver} does not accept the alerts."))
+        (state.value > 0.0).then(|| format!("Alerts cannot be delivered to cluster.telemetry.alerts.{receiver}."))
     })
 }

@@ -2,6 +2,8 @@
 //!
 //! The condition of each rule is a pure function of [`Facts`]. A rule has the same name as in kube-prometheus if
 //! kube-prometheus has an equivalent rule. The number in each call of [`rule`] is the rule's `hold` in minutes.
+//!
+//! Every rule needs a runbook, `docs/runbooks/NAME.md`, which states its thresholds and its `hold`.
 
 mod bmc;
 mod cluster;
@@ -26,8 +28,16 @@ pub struct Rule {
     /// The least time between two evaluations.
     pub interval: Duration,
     pub check: fn(&Facts) -> Findings,
-    /// The advice for administrators. `{label}` is replaced with the value of that label of the alert.
+    /// Short advice for administrators. `{label}` is replaced with the value of that label of the alert. The tracker
+    /// appends a sentence that names the runbook.
     pub remedy: &'static str,
+}
+
+impl Rule {
+    /// Returns the path of the alert's runbook, relative to the root of the repository.
+    pub fn runbook(&self) -> String {
+        format!("docs/runbooks/{}.md", self.name)
+    }
 }
 
 /// The default interval. Evaluations are triggered every 30 seconds, and this interval is a little shorter, so that a
@@ -47,33 +57,33 @@ const fn rule(
 pub const API_DOWN: &str = "KubeAPIDown";
 const NO_LEADER: &str = "etcdNoLeader";
 
-const FREE_SPACE: &str = "Look at `cortenctl mounts` and `cortenctl images`, and delete the volumes, images and pods \
-                          that node {node} does not need. See \"A full disk\" in docs/storage/disks.md.";
-const REPLACE_DISK: &str = "Move the data away with `kubectl drain {node}` and `cortenctl volumes move`, and replace \
-                            the disk. `cortenctl disks` shows which it is.";
-const GROW_VOLUME: &str = "Delete files, or raise the request with `kubectl -n {namespace} edit pvc \
-                           {persistentvolumeclaim}`. See \"Grow a volume\" in docs/storage/persistent-volumes.md.";
-const CHECK_RECEIVER: &str = "`cortenctl logs telemetry` on node {node} shows the receiver's answers. Repair the \
-                              receiver, or correct its address and credentials with `cortenctl patch`.";
-const CHECK_TIME: &str = "`cortenctl time` shows the reason. Set machine.time.servers to servers that the machine \
-                          can reach. See \"Time\" in docs/cluster/maintenance.md.";
-const FREE_STORE: &str =
-    "Delete objects and run `cortenctl store defrag`, or raise quota-backend-bytes in cluster.etcd.extraArgs.";
-const CHECK_SERVICE: &str = "`cortenctl services` and `cortenctl logs {service}` on node {node} show why.";
-const BACK_UP_VOLUME: &str = "Look at `cortenctl volumes list` and the bucket, and then run `cortenctl volumes backup \
-                              {namespace}/{persistentvolumeclaim}`. See docs/backup/volume-backups.md.";
+const FREE_SPACE: &str = "Run `cortenctl -n {node} mounts` and `cortenctl -n {node} images`, and delete the pods, \
+                          images and volumes that the node does not need.";
+const REPLACE_DISK: &str =
+    "Back up the data on {device}, and replace the disk. `cortenctl -n {node} disks` shows its serial number.";
+const GROW_VOLUME: &str = "Delete files from the volume, or request more storage with `kubectl -n {namespace} edit pvc \
+                           {persistentvolumeclaim}`.";
+const CHECK_RECEIVER: &str = "Run `cortenctl -n {node} logs telemetry` to see the receiver's errors. Fix the receiver, \
+                              or correct its address and credentials with `cortenctl patch`.";
+const CHECK_TIME: &str = "Run `cortenctl -n {node} time` to see the NTP status. Set machine.time.servers to reliable \
+                          servers that the machine can reach.";
+const FREE_STORE: &str = "Delete unneeded objects and run `cortenctl store defrag`, or raise quota-backend-bytes in \
+                          cluster.etcd.extraArgs on every control plane node.";
+const CHECK_SERVICE: &str =
+    "Run `cortenctl -n {node} services` and `cortenctl -n {node} logs {service}` to find the cause.";
+const BACK_UP_VOLUME: &str = "Find the cause with `cortenctl volumes list`, fix it, and run `cortenctl volumes backup \
+                              {namespace}/{persistentvolumeclaim}`.";
 
-const CHECK_COOLING: &str = "Check the fans, the air flow and the room's temperature at node {node}. Until then, move \
-                             its load away with `kubectl drain {node}`.";
-const REPLACE_FAN: &str = "Check that the fan {sensor} of node {node} is connected and can turn, or replace it.";
-const REPLACE_MEMORY: &str = "Drain node {node} and replace the faulty memory module. See \"Memory and processor \
-                              errors\" in docs/hardware/health.md.";
-const RESEAT_CARD: &str = "Drain node {node}, and reseat or replace the card, riser or cable at {device}. See \"PCIe \
-                           errors\" in docs/hardware/health.md.";
-const ASK_BMC: &str = "Look up {sensor} in the web interface of the BMC of node {node}, and repair or replace that \
-                       part. See \"The BMC\" in docs/hardware/health.md.";
-const REPAIR_ARRAY: &str = "Replace the failed disk, and add the new one to {device}. `cortenctl disks` on node {node} \
-                            shows the serial numbers. See \"RAID and disks\" in docs/hardware/health.md.";
+const CHECK_COOLING: &str = "Check the fans, the airflow and the room temperature of node {node}. Drain the node to \
+                             reduce its load until the cooling is fixed.";
+const REPLACE_FAN: &str = "Check that the fan {sensor} of node {node} is connected and not blocked, or replace it.";
+const REPLACE_MEMORY: &str = "Drain node {node}, and replace the faulty memory module.";
+const RESEAT_DEVICE: &str =
+    "Drain node {node}, and reseat or replace the device, riser or cable at PCI address {device}.";
+const CHECK_BMC: &str = "Look up the sensor {sensor} in the BMC's web interface on node {node}, and repair or replace \
+                         the part that it monitors.";
+const REPAIR_ARRAY: &str = "Replace the failed disk, and add the new one to {device} with mdadm. `cortenctl -n {node} \
+                            disks` shows the serial numbers.";
 
 /// The rules that every node evaluates about itself. Their alerts get the label `node`.
 pub static NODE_RULES: &[Rule] = &[
@@ -89,8 +99,8 @@ pub static NODE_RULES: &[Rule] = &[
         Critical,
         1,
         disks::read_only,
-        "`cortenctl dmesg` shows the disk's errors. Drain node {node} and run `cortenctl reboot`. See \"A damaged \
-         file system\" in docs/storage/disks.md.",
+        "Run `cortenctl -n {node} dmesg` to see the disk's errors. Then drain the node, and run `cortenctl -n {node} \
+         reboot`.",
     ),
     rule("NodeDiskFailing", Critical, 0, disks::failing, REPLACE_DISK),
     Rule {
@@ -101,8 +111,8 @@ pub static NODE_RULES: &[Rule] = &[
             Critical,
             0,
             disks::failed_in_mirror,
-            "Exchange the disk with the serial number {serial} in node {node}, and run `cortenctl disks replace`, \
-             with `--volume` if `cortenctl health` names a volume. See docs/storage/mirrored-system-disk.md.",
+            "Swap the disk with the serial number {serial}, and run `cortenctl -n {node} disks replace --serial \
+             NEW-SERIAL`. Add `--volume NAME` if `cortenctl health` names a user volume.",
         )
     },
     rule("NodeDiskWearingOut", Warning, 0, disks::worn, REPLACE_DISK),
@@ -116,11 +126,10 @@ pub static NODE_RULES: &[Rule] = &[
         Warning,
         0,
         hardware::machine_checks,
-        "If this recurs, drain node {node} and test its memory and processors. See \"Memory and processor errors\" \
-         in docs/hardware/health.md.",
+        "If this happens again, drain node {node}, and test its memory and CPUs.",
     ),
-    rule("NodePCIeErrorsCorrectable", Warning, 0, hardware::corrected_pcie_errors, RESEAT_CARD),
-    rule("NodePCIeErrorsUncorrectable", Critical, 0, hardware::uncorrected_pcie_errors, RESEAT_CARD),
+    rule("NodePCIeErrorsCorrectable", Warning, 0, hardware::corrected_pcie_errors, RESEAT_DEVICE),
+    rule("NodePCIeErrorsUncorrectable", Critical, 0, hardware::uncorrected_pcie_errors, RESEAT_DEVICE),
     rule("NodeRAIDDegraded", Critical, 1, hardware::degraded_arrays, REPAIR_ARRAY),
     rule("NodeRAIDDiskFailure", Warning, 0, hardware::failed_array_members, REPAIR_ARRAY),
     rule(
@@ -128,16 +137,15 @@ pub static NODE_RULES: &[Rule] = &[
         Warning,
         2,
         hardware::degraded_bonds,
-        "Check the cable, the transceiver and the switch port. `cortenctl links` on node {node} shows the links of \
-         {master}.",
+        "Check the cable, the transceiver and the switch port. `cortenctl -n {node} links` shows the network \
+         interfaces of {master}.",
     ),
     rule(
         "NodeBondingNoLACPPartner",
         Warning,
         2,
         hardware::bonds_without_partner,
-        "Put the switch ports of {master} into one LACP group, or change the bond's mode to active-backup. See \
-         \"Bonds\" in docs/hardware/health.md.",
+        "Configure the switch ports of {master} as one LACP group, or change the bond's mode to active-backup.",
     ),
     rule("BMCTemperatureHigh", Warning, 5, bmc::temperatures, CHECK_COOLING),
     rule("BMCFanFailed", Critical, 2, bmc::fans, REPLACE_FAN),
@@ -146,24 +154,24 @@ pub static NODE_RULES: &[Rule] = &[
         Critical,
         1,
         bmc::power_supplies,
-        "Check the cables and the outlets of the power supplies of node {node}. If they have power, replace the \
-         supply that {sensor} watches.",
+        "Check the power cables and outlets of node {node}. If they work, replace the power supply that the sensor \
+         {sensor} monitors.",
     ),
-    rule("BMCSensorCritical", Critical, 2, bmc::other_sensors, ASK_BMC),
-    rule("BMCEventLogged", Warning, 0, bmc::events, ASK_BMC),
+    rule("BMCSensorCritical", Critical, 2, bmc::other_sensors, CHECK_BMC),
+    rule("BMCEventLogged", Warning, 0, bmc::events, CHECK_BMC),
     rule(
         "BMCEventLogFull",
         Warning,
         5,
         bmc::full_log,
-        "Save the event log in the web interface of the BMC of node {node}, and then clear it there.",
+        "Export the event log in the BMC's web interface on node {node}, and then clear it.",
     ),
     rule(
         "BMCUnreachable",
         Warning,
         15,
         bmc::unreachable,
-        "`cortenctl logs machined` on node {node} shows the error. Restart the BMC from its web interface, which does \
+        "Run `cortenctl -n {node} logs machined` to see the error. Restart the BMC from its web interface, which does \
          not restart the server.",
     ),
     rule(
@@ -171,16 +179,15 @@ pub static NODE_RULES: &[Rule] = &[
         Warning,
         15,
         machine::memory,
-        "`kubectl top pods -A --sort-by=memory` and `cortenctl processes` show what uses the memory. Set requests \
-         and limits, move pods or add memory.",
+        "Run `kubectl top pods -A --sort-by=memory` and `cortenctl -n {node} processes` to see what uses the memory. \
+         Set requests and limits, move pods, or add memory.",
     ),
     rule(
         "NodeHighNumberConntrackEntriesUsed",
         Warning,
         5,
         machine::conntrack,
-        "Find the client that opens so many connections, or raise conntrack.min in cluster.proxy.config. See \
-         docs/networking/services.md.",
+        "Find the client that opens the most connections, or raise conntrack.min in cluster.proxy.config.",
     ),
     rule("NodeClockNotSynchronising", Warning, 30, machine::unsynchronized, CHECK_TIME),
     rule("NodeClockSkewDetected", Warning, 30, machine::skew, CHECK_TIME),
@@ -189,7 +196,7 @@ pub static NODE_RULES: &[Rule] = &[
         Critical,
         15,
         machine::certificates,
-        "Renewal is failing: `cortenctl logs machined` on node {node} shows why. See docs/security/certificates.md.",
+        "Automatic renewal is failing. Run `cortenctl -n {node} logs machined` to find the cause.",
     ),
     rule("NodeServiceCrashLooping", Critical, 0, machine::crash_loops, CHECK_SERVICE),
     rule("NodeServiceDown", Critical, 10, machine::services_down, CHECK_SERVICE),
@@ -199,16 +206,16 @@ pub static NODE_RULES: &[Rule] = &[
         Critical,
         10,
         machine::members_down,
-        "Start machine {member} or, if it is gone, run `cortenctl store remove-member {member}` and replace it. See \
-         docs/cluster/high-availability.md.",
+        "Start or reconnect the machine {member}. If it is gone for good, run `cortenctl store remove-member \
+         {member}`, and add a replacement.",
     ),
     rule(
         NO_LEADER,
         Critical,
         3,
         machine::no_leader,
-        "`cortenctl health` shows which members are down. Start them, or see \"Recover from a lost quorum\" in \
-         docs/cluster/high-availability.md.",
+        "Run `cortenctl health` to see which control plane nodes are down, and start them. If a majority is gone for \
+         good, restore the store from a snapshot.",
     ),
     rule("etcdDatabaseQuotaLowSpace", Critical, 10, machine::store_quota, FREE_STORE),
     rule(
@@ -216,22 +223,22 @@ pub static NODE_RULES: &[Rule] = &[
         Critical,
         1,
         machine::store_alarms,
-        "`cortenctl store status` shows the alarm. Remove its cause, and run `cortenctl store alarm disarm`.",
+        "Run `cortenctl store alarm` to see the alarm. Fix its cause, and then run `cortenctl store alarm disarm`.",
     ),
     rule(
         "StoreSnapshotFailing",
         Warning,
         15,
         machine::snapshots,
-        "The check `snapshots` of `cortenctl health` gives the reason. See docs/backup/etcd-snapshots.md.",
+        "Run `cortenctl -n {node} health`, and fix the error that the check `snapshots` reports.",
     ),
     rule(
         API_DOWN,
         Critical,
         5,
         machine::api_down,
-        "`cortenctl health`, `cortenctl logs kube-apiserver` and `cortenctl logs store` show why. They work \
-         without the API server.",
+        "Run `cortenctl health`, `cortenctl logs kube-apiserver` and `cortenctl logs store` to find the cause. These \
+         commands work without the API server.",
     ),
     Rule {
         // This rule reads no history, so it can run on every change of a pod.
@@ -241,7 +248,7 @@ pub static NODE_RULES: &[Rule] = &[
             Warning,
             0,
             workloads::crash_loops,
-            "`kubectl -n {namespace} logs {pod} -c {container} --previous` shows how it ended.",
+            "Run `kubectl -n {namespace} logs {pod} -c {container} --previous` to see why the container exited.",
         )
     },
     rule("KubePersistentVolumeFillingUp", Critical, 2, workloads::volume_space, GROW_VOLUME),
@@ -258,38 +265,40 @@ pub static CLUSTER_RULES: &[Rule] = &[
         Critical,
         5,
         cluster::not_ready,
-        "`cortenctl health` shows why, if the machine runs. If it is gone, run `cortenctl remove-worker {node}`, or \
-         for a control plane `cortenctl store remove-member {node}`.",
+        "If the machine is running, find the cause with `cortenctl -n {node} health`. If it is gone for good, run \
+         `cortenctl remove-worker {node}` for a worker node, or `cortenctl store remove-member {node}` for a control \
+         plane node.",
     ),
     rule(
         "KubeNodePressure",
         Warning,
         10,
         cluster::pressure,
-        "The node evicts pods. `kubectl describe node {node}` shows which resource is low. Free some of it, or \
-         add more.",
+        "The kubelet evicts pods under pressure. Run `kubectl describe node {node}` to see which resource is low, and \
+         free some of it or add capacity.",
     ),
     rule(
         "NodeTelemetrySilent",
         Warning,
         10,
         cluster::silent,
-        "Look at `cortenctl logs telemetry` on node {node}, and let the control planes reach its port 10261.",
+        "Check `cortenctl -n {node} logs telemetry`, and make sure that the control plane nodes can reach the node's \
+         port 10261.",
     ),
     rule(
         "CertificateAuthorityExpiring",
         Warning,
         15,
         cluster::authorities,
-        "Replace it with `cortenctl rotate-ca`, or extend it with `cortenctl renew-ca`. See docs/security/certificates.md.",
+        "Replace the CA with `cortenctl rotate-ca`. If it has already expired, run `cortenctl renew-ca` first.",
     ),
     rule(
         "NamespaceBudgetAlmostExhausted",
         Warning,
         0,
         cluster::namespace_budgets,
-        "Delete the {budget} that it does not need, or multiply its budgets with `kubectl label --overwrite namespace \
-         {namespace} corten.dev/budget-factor=FACTOR`. See docs/cluster/namespace-budgets.md.",
+        "Delete the {budget} that the namespace does not need, or raise its budgets with `kubectl label --overwrite \
+         namespace {namespace} corten.dev/budget-factor=FACTOR`.",
     ),
     rule("StoreSpaceForEventsLow", Warning, 10, cluster::space_for_events, FREE_STORE),
     rule(
@@ -297,8 +306,8 @@ pub static CLUSTER_RULES: &[Rule] = &[
         Critical,
         0,
         cluster::lost_volumes,
-        "Run `cortenctl health`, whose line `volumes` names the remedy for {namespace}/{persistentvolumeclaim}. The \
-         data may be newer than its backup, so look there before you restore. See docs/backup/volume-recovery.md.",
+        "Run `cortenctl health`, and follow the advice of the check `volumes` for {namespace}/{persistentvolumeclaim}. \
+         Do this before you restore a backup, because newer data may still exist.",
     ),
     rule("VolumeBackupFailing", Warning, 30, cluster::failing_backups, BACK_UP_VOLUME),
     rule("VolumeBackupOverdue", Warning, 60, cluster::overdue_backups, BACK_UP_VOLUME),
@@ -307,8 +316,8 @@ pub static CLUSTER_RULES: &[Rule] = &[
         Warning,
         30,
         cluster::unscheduled_backups,
-        "Look at `cortenctl volumes list`. Only image volumes of local-storage have backups, so remove the label from \
-         any other claim. See docs/backup/volume-backups.md.",
+        "Check the PVC's label and cluster.storage.backups. Corten backs up only local volumes of the type image, so \
+         remove the label from any other PVC.",
     ),
 ];
 

@@ -1,5 +1,5 @@
-//! Tests the alert rules against made-up metrics in a real time series database, and checks the texts of their
-//! remedies. A *finding* is one subject for which a rule's condition holds, and a *remedy* is the alert's advice.
+//! Tests the alert rules against made-up metrics in a real time series database, and checks their remedies and
+//! runbooks. A *finding* is one subject for which a rule's condition holds, and a *remedy* is the alert's advice.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -121,17 +121,17 @@ node_filesystem_readonly@ 1; corten_store_has_quorum 0 =>
 
 machined {device="/dev/sda"}
 corten_disk_failing@ 0; corten_disk_wear_ratio@ 0.89 =>
-corten_disk_failing@ 1 => NodeDiskFailing: The SMART status of /dev/sda
+corten_disk_failing@ 1 => NodeDiskFailing: The disk /dev/sda
 corten_disk_wear_ratio@ 0.9 => NodeDiskWearingOut
 corten_time_synchronized 1; corten_time_offset_seconds 0.01 =>
 corten_time_synchronized 0 => NodeClockNotSynchronising
 corten_time_offset_seconds -0.2 => NodeClockSkewDetected
 corten_certificate_expiration_timestamp_seconds{file="a"} 1808000000 =>
-corten_certificate_expiration_timestamp_seconds{file="a"} 1807000000 => NodeCertificateExpiring: a is valid until 2027
+corten_certificate_expiration_timestamp_seconds{file="a"} 1807000000 => NodeCertificateExpiring: The certificate a
 corten_authority_expiration_timestamp_seconds{field="cluster.ca"} 1832000000 =>
 corten_authority_expiration_timestamp_seconds{field="cluster.ca"} 1831000000 => CertificateAuthorityExpiring
 corten_service_running{service="store"} 1; corten_service_restarts_total{service="store"} 50 =>
-corten_service_running{service="store"} 0 => NodeServiceDown: store
+corten_service_running{service="store"} 0 => NodeServiceDown: The service store
 corten_store_has_quorum 1; corten_store_size_bytes 60; corten_store_quota_bytes 100; corten_store_alarms 0 =>
 corten_store_has_quorum 0 => etcdNoLeader
 corten_store_size_bytes 61; corten_store_quota_bytes 100 => StoreSpaceForEventsLow
@@ -143,12 +143,12 @@ corten_snapshot_failing{destination="/var/backups"} 0 =>
 corten_snapshot_failing{destination="/var/backups"} 1 => StoreSnapshotFailing
 
 machined id="9",sensor="S",condition="Bad"
-corten_bmc_sensor_problem{@,type="Power Supply"} 2 => BMCPowerSupplyFailed: The BMC reports for S: Bad.
+corten_bmc_sensor_problem{@,type="Power Supply"} 2 => BMCPowerSupplyFailed: The BMC reports a problem with S: Bad.
 corten_bmc_sensor_problem{@,type="Temperature"} 1 => BMCTemperatureHigh
 corten_bmc_sensor_problem{@,type="Fan"} 2 => BMCFanFailed
 corten_bmc_sensor_problem{@,type="Drive Slot"} 2 => BMCSensorCritical
 corten_bmc_sensor_problem{@,type="Physical Security"} 1; corten_bmc_sensor_problem{@,type="Watchdog 2"} 2 =>
-corten_bmc_recent_events{sensor="S",event="Bad",severity="critical"} 1 => BMCEventLogged: The BMC has logged for S: Bad.
+corten_bmc_recent_events{sensor="S",event="Bad",severity="critical"} 1 => BMCEventLogged: The BMC has logged an event
 corten_bmc_recent_events{sensor="S",event="Bad",severity="warning"} 1; ipmi_sel_free_space_bytes 16 =>
 ipmi_sel_free_space_bytes 0 => BMCEventLogFull
 ipmi_up{collector="ipmi"} 0; ipmi_up{collector="sel"} 1; corten_bmc_sensor_problem{@,type="Fan"} 2 =>
@@ -161,11 +161,11 @@ kubelet_volume_stats_inodes_free@ 4; kubelet_volume_stats_inodes@ 100 => KubePer
 
 apiserver {budget="finished pods",namespace="ci"}
 corten_namespace_budget_usage_ratio@ 0.8 =>
-corten_namespace_budget_usage_ratio@ 0.81 => NamespaceBudgetAlmostExhausted: The finished pods of namespace ci use 81
+corten_namespace_budget_usage_ratio@ 0.81 => NamespaceBudgetAlmostExhausted: Namespace ci uses 81
 
 telemetry {receiver="webhooks[0]"}
 telemetry_alert_receiver_failing@ 0 =>
-telemetry_alert_receiver_failing@ 1 => TelemetryAlertsUndeliverable: cluster.telemetry.alerts.webhooks[0]
+telemetry_alert_receiver_failing@ 1 => TelemetryAlertsUndeliverable: Alerts cannot be delivered to cluster.telemetry
 "#;
 
 #[test]
@@ -208,7 +208,7 @@ fn only_many_corrected_errors_raise_an_alert() {
     const PCIE: &str = r#"corten_pcie_correctable_errors_total{device="0000:00:1c.0",driver="pcieport"} @"#;
     for (page, errors, expected) in [
         (MEMORY, 9, ""),
-        (MEMORY, 10, "NodeMemoryErrorsCorrectable: 10 errors were corrected in an hour in the memory module B1."),
+        (MEMORY, 10, "NodeMemoryErrorsCorrectable: 10 errors were corrected in the memory module B1 in"),
         (PCIE, 9, ""),
         (PCIE, 10, "NodePCIeErrorsCorrectable: The PCIe port 0000:00:1c.0 has had 10"),
     ] {
@@ -226,12 +226,12 @@ fn a_failed_disk_of_the_mirror_is_named_by_its_serial_number() {
 
 #[test]
 fn only_a_steady_loss_of_space_is_a_trend() {
-    const FULL: &str = "NodeFilesystemSpaceFillingUp: /var loses";
+    const FULL: &str = "NodeFilesystemSpaceFillingUp: /var grows by";
     // Columns: the minutes of history, the free MiB as a function of a sample's age in minutes, and the finding.
     type Free = fn(i64) -> i64;
     let table: [(i64, Free, &str); 8] = [
         // A steady loss of 10 MiB a minute fills the disk in 20 hours.
-        (180, |age| 12_000 + 10 * age, &format!("{FULL} 600 MiB an hour, and will be full in 20.0 hours")),
+        (180, |age| 12_000 + 10 * age, &format!("{FULL} 600 MiB per hour, and will be full in 20.0 hours")),
         // The disk is full only in 25 hours.
         (180, |age| 15_000 + 10 * age, ""),
         // One hour of history is enough for a trend.
@@ -264,7 +264,7 @@ fn only_recent_growth_of_a_counter_counts() {
         // There was a machine check three minutes ago.
         (MACHINED, "corten_machine_checks_total", |age| i64::from(age < 3), "NodeMachineCheck"),
         // The service restarts once a minute.
-        (MACHINED, RESTARTS, |age| 20 - age, "NodeServiceCrashLooping: kubelet has ended 10 times"),
+        (MACHINED, RESTARTS, |age| 20 - age, "NodeServiceCrashLooping: The service kubelet has exited 10 times"),
         // The restarts are older than the window of ten minutes.
         (MACHINED, RESTARTS, |age| if age > 12 { 0 } else { 9 }, ""),
         // A reboot resets the counter, and one restart follows.
@@ -362,8 +362,8 @@ fn a_claim_that_asks_for_backups_and_gets_none_is_reported() {
         ("false", None, true, None),
         ("yes", dated(None), true, Some("its label")),
         // The volume is on an NFS server, or its LocalVolume is missing.
-        ("true", None, true, Some("it has no volume")),
-        ("true", dated(None), true, Some("it has no volume")),
+        ("true", None, true, Some("it has no local volume")),
+        ("true", dated(None), true, Some("it has no local volume")),
         ("true", Some(scheduled.clone()), false, Some("cluster.storage.backups")),
         ("true", dated(Some(ago(-7200))), true, Some("its last backup is dated")),
     ] {
@@ -374,28 +374,61 @@ fn a_claim_that_asks_for_backups_and_gets_none_is_reported() {
             ..Observed::default()
         };
         let metric = if has_schedule { "corten_volume_backups_due_timestamp_seconds" } else { "other" };
-        let expected = expected.map(|reason| format!("VolumeNotBackedUp: The claim / is not backed up: {reason}"));
+        let expected = expected.map(|reason| format!("VolumeNotBackedUp: PVC / is not backed up: {reason}"));
         check(&findings(MACHINED, 0, |_| format!("{metric} {}", NOW - 100), &observed), &expected.unwrap_or_default());
     }
 }
 
+/// Returns the path of a file or directory of the repository.
+fn repository_path(path: &str) -> std::path::PathBuf {
+    std::path::Path::new(env!("CARGO_WORKSPACE_DIR")).join(path)
+}
+
+fn read(path: &str) -> String {
+    std::fs::read_to_string(repository_path(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
+}
+
 #[test]
-fn names_are_unique_and_remedies_name_what_exists() {
-    let root = std::path::Path::new(env!("CARGO_WORKSPACE_DIR"));
-    let read = |path: &str| std::fs::read_to_string(root.join(path)).unwrap_or_else(|_| panic!("{path}"));
+fn names_are_unique_and_remedies_name_existing_commands() {
     let commands = read("services/cortenctl/src/help.rs");
     let mut names = BTreeSet::new();
     for Rule { name, remedy, .. } in NODE_RULES.iter().chain(CLUSTER_RULES) {
         assert!(names.insert(name), "{name}");
         // Each `cortenctl COMMAND` in a remedy must appear in cortenctl's help.
+        let remedy = remedy.replace("-n {node} ", "");
         for command in remedy.split("`cortenctl ").skip(1).filter_map(|rest| rest.split([' ', '`']).next()) {
             assert!(commands.contains(&format!("{command:?}")), "{name}: {command}");
         }
-        // A path below docs/ must exist, and text in double quotes must be a heading of that document.
-        let document =
-            remedy.split(' ').find(|word| word.starts_with("docs/")).map(|path| read(path.trim_end_matches('.')));
-        if let Some(heading) = remedy.split('"').nth(1) {
-            assert!(document.unwrap().contains(&format!("# {heading}\n")), "{name}: {heading}");
+        assert!(!remedy.contains("docs/"), "{name}: link to guides from the runbook instead");
+    }
+}
+
+#[test]
+fn every_alert_has_a_complete_and_listed_runbook() {
+    let (index, summary) = (read("docs/runbooks/index.md"), read("docs/SUMMARY.md"));
+    for rule in NODE_RULES.iter().chain(CLUSTER_RULES) {
+        let name = rule.name;
+        let severity = match rule.severity {
+            Critical => "critical",
+            Warning => "warning",
+        };
+        let runbook = read(&rule.runbook());
+        let start = format!("# {name}\n\n**Severity: {severity}.** ");
+        assert!(runbook.starts_with(&start), "the runbook must start with {start:?}");
+        for section in ["Meaning", "Impact", "Diagnosis", "Mitigation"] {
+            assert!(runbook.contains(&format!("\n## {section}\n")), "the runbook of {name} has no section {section}");
         }
+        let row = format!("| [{name}]({name}.md) | {severity} |");
+        assert!(index.contains(&row), "docs/runbooks/index.md has no row {row}");
+        assert!(summary.contains(&format!("(runbooks/{name}.md)")), "docs/SUMMARY.md does not list {name}");
+    }
+}
+
+#[test]
+fn every_runbook_has_an_alert() {
+    let runbooks: BTreeSet<String> = NODE_RULES.iter().chain(CLUSTER_RULES).map(Rule::runbook).collect();
+    for entry in std::fs::read_dir(repository_path("docs/runbooks")).unwrap() {
+        let path = format!("docs/runbooks/{}", entry.unwrap().file_name().to_string_lossy());
+        assert!(path == "docs/runbooks/index.md" || runbooks.contains(&path), "{path} has no alert");
     }
 }

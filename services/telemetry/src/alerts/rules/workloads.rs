@@ -46,7 +46,7 @@ pub fn volume_inodes(facts: &Facts) -> Findings {
 fn low(facts: &Facts, free_metric: &str, total_metric: &str, what: &str) -> Findings {
     findings_for(facts.ratio(KUBELET, free_metric, total_metric), &["namespace", "persistentvolumeclaim"], |free| {
         let (namespace, claim) = (free.label("namespace"), free.label("persistentvolumeclaim"));
-        let text = || format!("The volume of {namespace}/{claim} has {} of its {what} left.", percent(free.value));
+        let text = || format!("The volume of PVC {namespace}/{claim} has {} of its {what} left.", percent(free.value));
         (free.value < 0.05).then(text)
     })
 }
