@@ -4,8 +4,10 @@
 import type * as apps from "kubernetes-types/apps/v1";
 import type * as batch from "kubernetes-types/batch/v1";
 import type * as core from "kubernetes-types/core/v1";
+import type * as discovery from "kubernetes-types/discovery/v1";
 import type * as meta from "kubernetes-types/meta/v1";
 import type * as networking from "kubernetes-types/networking/v1";
+import type * as policy from "kubernetes-types/policy/v1";
 import type * as machine from "./api/machine-api.d.ts";
 
 /** What `condition && value` yields if the condition does not hold. Hooks take it to mean "load nothing". */
@@ -84,6 +86,10 @@ export type Service = Stored<core.Service, "spec">;
 export type Claim = Stored<core.PersistentVolumeClaim, "spec" | "status">;
 export type KubeEvent = Stored<core.Event>;
 export type NetworkPolicy = Stored<networking.NetworkPolicy, "spec">;
+export type IngressClass = Stored<networking.IngressClass>;
+export type EndpointSlice = Stored<discovery.EndpointSlice>;
+export type CronJob = Stored<batch.CronJob, "spec">;
+export type DisruptionBudget = Stored<policy.PodDisruptionBudget, "spec">;
 export type Selector = meta.LabelSelector | Record<string, string>;
 
 export interface Condition {
@@ -101,6 +107,7 @@ export interface KubeObject {
   metadata: Metadata;
   spec?: {
     replicas?: number;
+    suspend?: boolean;
     selector?: Selector;
     template?: PodTemplate;
     jobTemplate?: { spec?: { template?: PodTemplate } };
@@ -143,10 +150,12 @@ export interface Route {
   kind: string;
   metadata: Metadata;
   spec: {
+    ingressClassName?: string;
     defaultBackend?: networking.IngressBackend;
     hostnames?: string[];
     rules?: (networking.IngressRule & { backendRefs?: { kind?: string; namespace?: string; name: string }[] })[];
   };
+  status?: networking.IngressStatus & { parents?: { conditions?: Condition[] }[] };
 }
 
 export interface VolumeSnapshot {
@@ -175,6 +184,9 @@ export interface Objects {
   "controllerrevisions.apps": RevisionObject;
   "networkpolicies.networking.k8s.io": NetworkPolicy;
   "ingresses.networking.k8s.io": Route;
+  "ingressclasses.networking.k8s.io": IngressClass;
+  "endpointslices.discovery.k8s.io": EndpointSlice;
+  "poddisruptionbudgets.policy": DisruptionBudget;
   "httproutes.gateway.networking.k8s.io": Route;
   "grpcroutes.gateway.networking.k8s.io": Route;
   "volumesnapshots.snapshot.storage.k8s.io": VolumeSnapshot;
@@ -288,6 +300,9 @@ export interface Note {
   tone: Tone;
   text: string;
 }
+
+/** A part of a runbook: a text, or an element. The tag `notice` stands for the component `Notice`. */
+export type Markup = string | [tag: string, children: Markup[], attributes?: Record<string, string | number>];
 
 /** The parts of an OpenAPI v3 schema that the editor's help reads. */
 export interface Schema {

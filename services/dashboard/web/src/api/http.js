@@ -86,7 +86,7 @@ export async function monitorConnection() {
  */
 function rejectInexactNumber(field, value) {
   if (typeof value !== "number" || Math.abs(value) <= Number.MAX_SAFE_INTEGER) return value;
-  throw new Error(`The number in the field ${field} is beyond what a browser keeps exactly. Use kubectl.`);
+  throw new Error(`The number in the field ${field} is too large for a browser to represent exactly. Use kubectl.`);
 }
 
 /**
@@ -107,7 +107,7 @@ async function send(path, { method = "GET", body, type = "application/json", acc
   });
   if (response.ok) return response;
   const status = await response.json().catch(() => ({}));
-  throw new ApiError(response.status, status.message ?? `The server answered with the status ${response.status}.`);
+  throw new ApiError(response.status, status.message ?? `The server responded with status ${response.status}.`);
 }
 
 /**

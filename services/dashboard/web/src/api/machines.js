@@ -49,7 +49,7 @@ export async function* stream(address, name, body = {}, signal) {
 export async function call(address, name, body, signal) {
   let last;
   for await (const message of stream(address, name, body, signal)) last = message;
-  if (!last) throw new ApiError(0, "The machine has not answered.");
+  if (!last) throw new ApiError(0, "The machine did not respond.");
   return last;
 }
 
@@ -59,7 +59,7 @@ export async function call(address, name, body, signal) {
  * @template {keyof Calls} Name
  * @param {string | undefined | false} address
  * @param {Name} name
- * @returns {Result<Calls[Name]["response"]>}
+ * @returns {Result<Calls[Name]["response"]> & {reload: () => void}}
  */
 export function useCall(address, name, interval = 10_000) {
   return useLoad(

@@ -222,6 +222,19 @@ class LiveList {
   }
 }
 
+/**
+ * Lists the objects of a kind without watching them.
+ * @param {Kind} kind
+ * @param {ListOptions} options
+ * @param {AbortSignal} signal
+ */
+export async function listOnce(kind, options, signal) {
+  const list = new LiveList(kind, options);
+  signal.addEventListener("abort", () => list.stop.abort());
+  await list.list();
+  return list.state.get();
+}
+
 /** @type {Map<string, LiveList>} */
 const sharedLists = new Map();
 const OFF = store(/** @type {ListResult} */ ({ off: true }));

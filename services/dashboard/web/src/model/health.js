@@ -17,7 +17,9 @@ const condition = (object, type) => object.status?.conditions?.find((candidate) 
 /** @type {[Tone, RegExp][]} */
 const WORDS = [
   ["bad", /Err|BackOff|Fail|OOM|Evicted|Fenced|NotReady|Lost|Invalid|Unknown|^critical$|Deadline/],
-  ["warn", /Pending|Terminating|Creating|Init|Disabled|Waiting|Gated|Released|^warning$/i],
+  // The words of `ingress.js`.
+  ["bad", /^No(Class|Service|Port|Endpoints)$/],
+  ["warn", /Pending|Terminating|Creating|Init|Disabled|Waiting|Gated|Released|^warning$|^NoAddress$/i],
   ["good", /^(Running|Ready|Active|Bound|Available|Approved.*|up)$/],
 ];
 
@@ -60,13 +62,13 @@ function rootCause(message = "") {
  */
 function terminationCause(name, { reason, exitCode, message }, { limit, isRepeated }) {
   if (reason === "OOMKilled") {
-    const bound = limit ? `it needs more than its memory limit of ${limit}` : "the machine has run out of memory";
+    const bound = limit ? `it exceeded its memory limit of ${limit}` : "the node ran out of memory";
     return `Container ${name} ${isRepeated ? "keeps being" : "was"} killed: ${bound}`;
   }
   if (reason === "StartError") return `Container ${name} cannot start: ${rootCause(message)}`;
-  if (exitCode === 0) return `Container ${name} ends without an error, but is meant to run on`;
-  if (!isRepeated) return `Container ${name} has failed with the exit code ${exitCode}`;
-  return `Container ${name} keeps crashing: it last ended with the exit code ${exitCode}`;
+  if (exitCode === 0) return `Container ${name} exits without an error, but is expected to keep running`;
+  if (!isRepeated) return `Container ${name} failed with exit code ${exitCode}`;
+  return `Container ${name} keeps crashing: its last exit code was ${exitCode}`;
 }
 
 /**
@@ -101,13 +103,13 @@ export function podHealth(pod, events = []) {
   /** @type {(tone: Tone, cause?: string) => Health} */
   const verdict = (tone, cause) => ({ tone, cause: cause && sentence(cause) });
   if (phase === "Succeeded") return verdict("idle");
-  if (pod.metadata.deletionTimestamp) return verdict("idle", "It is being deleted");
+  if (pod.metadata.deletionTimestamp) return verdict("idle", "The pod is being deleted");
   if (phase === "Failed" && message) return verdict("bad", message);
   const scheduled = condition(pod, "PodScheduled");
   if (scheduled?.reason === "SchedulingGated")
-    return verdict("warn", "It waits for its scheduling gates to be removed");
+    return verdict("warn", "The pod is waiting for its scheduling gates to be removed");
   if (scheduled?.status === "False")
-    return verdict("bad", `No node can take it: ${scheduled.message?.split(/\.? preemption:/)[0]}`);
+    return verdict("bad", `The pod cannot be scheduled: ${scheduled.message?.split(/\.? preemption:/)[0]}`);
   const causes = [
     ...initContainerStatuses.map((status) => containerCause(pod, status, "init")),
     ...containerStatuses.map((status) => containerCause(pod, status, "main")),
@@ -118,16 +120,18 @@ export function podHealth(pod, events = []) {
   if (warning)
     return verdict(
       "warn",
-      `It ${phase === "Pending" ? "cannot start" : "is not ready"}: ${rootCause(warning.message)}`,
+      `The pod ${phase === "Pending" ? "cannot start" : "is not ready"}: ${rootCause(warning.message)}`,
     );
-  if (!pod.spec.nodeName) return verdict("warn", "It waits for a scheduler to choose its node");
+  if (!pod.spec.nodeName) return verdict("warn", "The pod is waiting to be scheduled");
   const init = initContainerStatuses.find(({ state, ready }) => state?.running && !ready);
   if (phase === "Pending")
-    return verdict("warn", init ? `It waits for its init container ${init.name}` : "It is starting");
+    return verdict("warn", init ? `The pod is waiting for its init container ${init.name}` : "The pod is starting");
   const unready = containerStatuses.find(({ ready }) => !ready);
   return verdict(
     "warn",
-    unready ? `Container ${unready.name} runs, but is not ready` : "It is not ready, or its node is silent",
+    unready
+      ? `Container ${unready.name} is running, but is not ready`
+      : "The pod is not ready, or its node has stopped reporting",
   );
 }
 
@@ -152,7 +156,7 @@ export function workloadHealth(object, events = []) {
   if (failedCreate && (isJobWithoutPods || (created !== undefined && created < wanted)))
     return { tone: "bad", cause: sentence(failedCreate.message ?? "Its pods cannot be created") };
   if (ready >= wanted) return { tone: wanted ? "good" : "idle" };
-  return { tone: "warn", cause: `Pods that are ready: ${ready} of ${wanted}.` };
+  return { tone: "warn", cause: `Ready pods: ${ready} of ${wanted}.` };
 }
 
 /**
@@ -162,11 +166,15 @@ export function workloadHealth(object, events = []) {
 export function nodeHealth(node) {
   const ready = condition(node, "Ready");
   if (ready?.status !== "True")
-    return { tone: "bad", word: "Not ready", cause: sentence(ready?.message ?? "It has not reported yet") };
+    return {
+      tone: "bad",
+      word: "Not ready",
+      cause: sentence(ready?.message ?? "The Node has not reported its status yet"),
+    };
   const pressure = node.status.conditions?.find((candidate) => conditionTone(candidate) === "bad");
   if (pressure) return { tone: "warn", word: pressure.type, cause: sentence(pressure.message ?? pressure.type) };
   return node.spec.unschedulable
-    ? { tone: "warn", word: "Cordoned", cause: "It takes no new pods." }
+    ? { tone: "warn", word: "Cordoned", cause: "No new pods are scheduled on this Node." }
     : { tone: "good", word: "Ready" };
 }
 
@@ -190,7 +198,7 @@ export function machineHealth({ data, error }, node) {
   if (ofNode && ofNode.tone !== "good") return ofNode;
   const warned = checks.find(({ status }) => CHECK_TONES[status] === "warn");
   if (warned) return { tone: "warn", word: "Needs attention", cause: sentence(`${warned.name}: ${warned.reason}`) };
-  return ofNode || data ? { tone: "good", word: "Ready" } : { tone: "idle", word: "Asking…" };
+  return ofNode || data ? { tone: "good", word: "Ready" } : { tone: "idle", word: "Checking…" };
 }
 
 /**

@@ -4,9 +4,11 @@
 
 import { count, sum } from "./format.js";
 import { nodeHealth, podHealth, toneOf, workloadOf, worst } from "./health.js";
+import { backendsOf, ingressHealth } from "./ingress.js";
 import { matches, toText } from "./selectors.js";
 
 /** @import { NetworkPolicyPeer, NetworkPolicyPort } from "kubernetes-types/networking/v1" */
+/** @import { IngressContext } from "./ingress.js" */
 /** @import { Claim, Health, Metadata, NetworkPolicy, Node, Pod, Route, Service, Tone } from "../types.d.ts" */
 
 const COLUMNS = { routes: 0, services: 1, workloads: 2, volumesAndNodes: 3 };
@@ -22,6 +24,7 @@ const COLUMNS = { routes: 0, services: 1, workloads: 2, volumesAndNodes: 3 };
  * @property {Tone} tone
  * @property {Set<string>} to The IDs of the boxes that this box leads to.
  * @property {string} [note]
+ * @property {string} [cause] Why a route is not served.
  * @property {boolean} [isMissing] Another object refers to this one, but it does not exist.
  * @property {(Metadata & Health)[]} [pods] The pods of a workload.
  * @property {string[]} [ingress] What `allowed` returns for the workload's first pod.
@@ -43,7 +46,7 @@ function ruleText({ from, to, ports }) {
   /** @param {NetworkPolicyPort} port */
   const port = ({ protocol = "TCP", port, endPort }) =>
     port ? `${port}${endPort ? `–${endPort}` : ""}/${protocol}` : protocol;
-  const who = peers?.length ? peers.map(peerText).join("; ") : "anybody";
+  const who = peers?.length ? peers.map(peerText).join("; ") : "any peer";
   return ports?.length ? `${who}, on ${ports.map(port).join(", ")}` : who;
 }
 
@@ -67,18 +70,26 @@ export function allowed(policies, labels, direction) {
  * Returns the names of the Services in its own namespace to which a route sends traffic.
  * @param {Route} route
  */
-function servicesOf({ spec, metadata }) {
-  const rules = spec.rules ?? [];
-  const backends = [
-    spec.defaultBackend,
-    ...rules.flatMap((rule) => rule.http?.paths ?? []).map((path) => path.backend),
-  ];
+function servicesOf(route) {
+  const { spec, metadata } = route;
   /** @param {{kind?: string, namespace?: string}} reference */
   const isLocalService = ({ kind = "Service", namespace = metadata.namespace }) =>
     kind === "Service" && namespace === metadata.namespace;
-  const references = rules.flatMap((rule) => rule.backendRefs ?? []).filter(isLocalService);
-  const services = backends.flatMap((backend) => backend?.service ?? []);
-  return [...services, ...references].map(({ name }) => name);
+  const references = (spec.rules ?? []).flatMap((rule) => rule.backendRefs ?? []).filter(isLocalService);
+  return [...backendsOf(route), ...references].map(({ name }) => name);
+}
+
+/**
+ * Judges a route without regard to the boxes of its Services.
+ * @param {Route} route
+ * @param {IngressContext} context
+ * @returns {Health}
+ */
+function routeHealth(route, context) {
+  if (route.kind === "Ingress") return ingressHealth(route, context);
+  const conditions = route.status?.parents?.flatMap((parent) => parent.conditions ?? []);
+  if (conditions?.some(({ type, status }) => type === "Accepted" && status === "True")) return { tone: "good" };
+  return { tone: "warn", word: "NotAccepted", cause: "No Gateway has accepted this route." };
 }
 
 /**
@@ -91,6 +102,7 @@ function servicesOf({ spec, metadata }) {
  * @property {Claim[]} [claims]
  * @property {Node[]} [nodes]
  * @property {NetworkPolicy[]} [policies]
+ * @property {IngressContext} [ingressContext]
  */
 
 /**
@@ -174,7 +186,7 @@ function addService(boxes, { metadata, spec: { selector, ports = [] } }, workloa
  * @param {MapInput} input
  */
 export function graph(input) {
-  const { routes = [], services, pods = [], claims = [] } = input;
+  const { routes = [], services, pods = [], claims = [], ingressContext = {} } = input;
   /** @type {Map<string, MapBox>} */
   const boxes = new Map();
   for (const { metadata, status, spec } of claims) {
@@ -193,9 +205,13 @@ export function graph(input) {
     );
     const hosts = route.spec.hostnames ?? route.spec.rules?.map(({ host }) => host).filter(Boolean) ?? [];
     const reference = { apiVersion: route.apiVersion, kind: route.kind, name: route.metadata.name };
+    const health = routeHealth(route, ingressContext);
+    const tone = worst([health.tone, ...targets.map(({ tone }) => tone)]);
     ensureBox(boxes, COLUMNS.routes, reference, {
-      tone: worst(targets.map(({ tone }) => tone)),
-      note: hosts.join(", "),
+      // Healthy Services do not show that anything serves the route.
+      tone: tone === "good" ? health.tone : tone,
+      cause: health.cause,
+      note: [health.cause && health.word, hosts.join(", ")].filter(Boolean).join(" · "),
       to: new Set(targets.map(({ id }) => id)),
     });
   }
