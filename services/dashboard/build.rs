@@ -9,10 +9,15 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+/// The runbooks of the alerts, which are bundled with the page.
+const RUNBOOKS: &str = "../../docs/runbooks";
+
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=web");
+    println!("cargo::rerun-if-changed={RUNBOOKS}");
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     let web = fs::canonicalize("web")?;
+    let runbooks = fs::canonicalize(RUNBOOKS).map_err(|error| format!("{RUNBOOKS}: {error}"))?;
     let lock = fs::read(web.join("package-lock.json"))?;
     // Skip `npm ci` if the lock file has not changed since the last run. The file `installed` is a copy of the lock
     // file from that run.
@@ -24,7 +29,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         fs::write(out.join("installed"), lock)?;
     }
     fs::copy(web.join("bundle.mjs"), out.join("bundle.mjs"))?;
-    run("node", &["bundle.mjs", &web.to_string_lossy()], &out)?;
+    run("node", &["bundle.mjs", &web.to_string_lossy(), &runbooks.to_string_lossy()], &out)?;
     let mut names = Vec::new();
     for entry in fs::read_dir(out.join("assets"))? {
         names.push(entry?.file_name().to_string_lossy().into_owned());

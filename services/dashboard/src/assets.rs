@@ -50,10 +50,12 @@ mod tests {
         let size = |is_counted: &dyn Fn(&str) -> bool| -> usize {
             FILES.iter().filter(|(name, _)| is_counted(name)).map(|(_, content)| content.len()).sum()
         };
-        // The browser first loads the files that the HTML names. The terminal and the editor are loaded on demand.
+        // The browser first loads the files that the HTML names. The others are loaded on demand.
         let first = PAGE.len() + size(&|name| PAGE.contains(name));
-        let all = PAGE.len() + size(&|_| true);
+        let runbooks = size(&|name| name.starts_with("runbook-"));
+        let all = PAGE.len() + size(&|_| true) - runbooks;
         assert!(first <= 120_000, "the files that the browser loads first have {first} bytes");
-        assert!(all <= 350_000, "all files, including the terminal and the editor, have {all} bytes");
+        assert!(all <= 350_000, "all files but the runbooks have {all} bytes");
+        assert!((5_000..=80_000).contains(&runbooks), "the runbooks have {runbooks} bytes");
     }
 }

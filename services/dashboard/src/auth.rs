@@ -81,7 +81,8 @@ impl Authenticator {
     pub async fn activate(&self, sealed: &str, client_ip: IpAddr) -> Result<ActiveSession, HttpError> {
         let session = self.session(sealed)?;
         let permit = self.limiter.acquire(tenant(&session.id))?;
-        // A session has client certificates if it began with a link from `cortenctl ui`, and a bearer token otherwise.
+        // A session has client certificates if it began with a link from `cortenctl dashboard`, and a bearer token
+        // otherwise.
         let (kubernetes, machines) = match &session.certificates {
             None => (self.with_token(&session.token)?, None),
             Some(link) => {

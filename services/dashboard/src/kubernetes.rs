@@ -48,7 +48,7 @@ pub struct Api {
 }
 
 fn unreachable(error: impl std::error::Error) -> HttpError {
-    HttpError::unavailable(format!("the API server does not answer: {}", daemon::chain(&error)))
+    HttpError::unavailable(format!("the API server is not responding: {}", daemon::chain(&error)))
 }
 
 fn filter_headers(headers: &HeaderMap, names: &[&str]) -> HeaderMap {

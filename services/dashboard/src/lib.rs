@@ -118,7 +118,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
         limiter: Arc::default(),
         revocations: revocations.clone(),
     };
-    // This directory holds the unused one-time sign-in links of `cortenctl ui`.
+    // This directory holds the unused one-time sign-in links of `cortenctl dashboard`.
     let links = Links(web::LINKS.into());
     let routes = Routes { cluster: flags.cluster_name, authenticator, links, peers: Arc::clone(&peers), provider };
     let address = SocketAddr::new(flags.bind_address, web::PORT);

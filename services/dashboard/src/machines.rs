@@ -23,7 +23,8 @@ use crate::reply::{self, HttpError, Response};
 const CALLS: &[&str] = &[
     "ApplyConfig", "Boots", "ClusterAlerts", "ConfigStatus", "Devices", "Disks", "Drain", "EndTrial", "Fleet",
     "GetConfig", "Health", "Links", "Logs", "Machines", "Mounts", "Reboot", "ServiceRestart", "StoreBackups",
-    "StoreMembers", "StoreStatus", "Summary", "Uncordon", "UpgradeStatus", "Version", "Volumes",
+    "StoreMembers", "StoreStatus", "Summary", "Uncordon", "UpgradeStatus", "Version", "VolumeBackUp", "VolumeBackups",
+    "VolumeBind", "VolumeRecords", "VolumeRestore", "Volumes",
 ];
 
 /// Looks up a call, if it is one of [`CALLS`].

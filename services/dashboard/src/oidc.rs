@@ -96,7 +96,7 @@ impl Provider {
         };
         let outcome = match tokio::time::timeout(TIMEOUT, exchange).await {
             Ok(outcome) => outcome.map_err(|error| error.to_string()),
-            Err(_) => Err("no answer in time".to_owned()),
+            Err(_) => Err("the request timed out".to_owned()),
         };
         match &outcome {
             // Other statuses concern one user's sign-in, and say nothing about the provider.
@@ -106,7 +106,7 @@ impl Provider {
         let response = outcome.map_err(|reason| failed(&reason))?;
         let json: Value = serde_json::from_slice(response.body()).unwrap_or_default();
         match json["error_description"].as_str().or(json["error"].as_str()) {
-            Some(reason) => Err(HttpError::unauthorized(format!("the OpenID provider refuses: {reason}"))),
+            Some(reason) => Err(HttpError::unauthorized(format!("the OpenID provider rejected the request: {reason}"))),
             None if response.status().is_success() => Ok(json),
             None => Err(failed(&response.status())),
         }

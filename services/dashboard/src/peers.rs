@@ -1,9 +1,9 @@
 //! Messages between the dashboards that run on the control-plane machines.
 //!
-//! There are two messages: the list of signed-out sessions, and the lookup of a sign-in link (from `cortenctl ui`) that
-//! another machine has issued. The dashboards cannot verify each other's TLS certificates, because the cluster's owner
-//! may have configured a certificate from a different CA. Instead, the messages are encrypted and authenticated with
-//! the shared session key.
+//! There are two messages: the list of signed-out sessions, and the lookup of a one-time sign-in link that another
+//! machine has issued. The dashboards cannot verify each other's TLS certificates, because the cluster's owner may have
+//! configured a certificate from a different CA. Instead, the messages are encrypted and authenticated with the shared
+//! session key.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};

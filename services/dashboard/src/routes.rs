@@ -197,7 +197,7 @@ impl Routes {
         let response = match (target, uri.path().strip_prefix("/api/machines/")) {
             (Some(target), _) => active_session.kubernetes.forward(request, target, browser.address).await?,
             (_, Some(call)) if request.method() == Method::POST => {
-                let reason = "machines need a role of the machine API: sign in with cortenctl ui";
+                let reason = "access to machines requires a role in the machine API: sign in with cortenctl dashboard";
                 let tls = active_session.machines.clone().ok_or(HttpError::new(StatusCode::FORBIDDEN, reason))?;
                 let address = match uri.query() {
                     Some(address) => address.parse(),

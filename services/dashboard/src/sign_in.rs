@@ -1,5 +1,5 @@
-//! Turns credentials into a session. A user can sign in with a one-time link from `cortenctl ui`, with a Kubernetes
-//! token, or through an OpenID provider. Only OpenID sessions can be renewed.
+//! Turns credentials into a session. A user can sign in with a one-time link from `cortenctl dashboard`, with a
+//! Kubernetes token, or through an OpenID provider. Only OpenID sessions can be renewed.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -21,7 +21,7 @@ const CODE_LENGTH: usize = 32;
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub enum Credentials {
-    /// The code in a link from `cortenctl ui`.
+    /// The code in a link from `cortenctl dashboard`.
     Link(String),
     Token(String),
     /// The authorization code from the OpenID provider, with the PKCE verifier and the redirect URI.
@@ -58,7 +58,8 @@ pub async fn by_link(code: &str, links: &Links, peers: &Peers, client_ip: IpAddr
         None => peers.take_link(code).await,
         found => found,
     };
-    let link = link.ok_or(HttpError::unauthorized("this link has been used or is too old: run cortenctl ui again"))?;
+    let reason = "this link was already used or has expired: run cortenctl dashboard again";
+    let link = link.ok_or(HttpError::unauthorized(reason))?;
     tracing::info!("{:?} has signed in with a link, from {client_ip}", link.user);
     // The prefix keeps users of the machine API apart from Kubernetes users of the same name.
     let session = Session::new(&format!("os:{}", link.user));

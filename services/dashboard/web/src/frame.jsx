@@ -17,6 +17,7 @@ import {
   Menu,
   Moon,
   Network,
+  Search,
   Server,
   Shield,
   Sun,
@@ -83,6 +84,9 @@ function Navigation({ namespace }) {
     <nav aria-label="Main">
       <Link href="/" icon={Gauge} isExact>
         Overview
+      </Link>
+      <Link href="/search" icon={Search}>
+        Search
       </Link>
       {hasMachines && (
         <Link href="/machines" icon={Server}>

@@ -17,11 +17,13 @@ import { Machines } from "./pages/machines.jsx";
 import { NamespaceMap } from "./pages/map.jsx";
 import { ObjectPage } from "./pages/object/index.jsx";
 import { Overview } from "./pages/overview.jsx";
+import { Search } from "./pages/search.jsx";
 import { SignIn } from "./pages/sign-in.jsx";
-import { Volumes } from "./pages/volumes.jsx";
+import { Volumes } from "./pages/volumes/index.jsx";
 import { Empty, Heading, Loaded, Notice } from "./parts/basics.jsx";
 import { Dialogs } from "./parts/dialogs.jsx";
-import { address, ALL_NAMESPACES, rememberNamespace, useParameter } from "./router.js";
+import { Runbook } from "./parts/on-demand.js";
+import { address, ALL_NAMESPACES, go, rememberNamespace, useParameter } from "./router.js";
 import { useLoad, useStore } from "./state.js";
 import { isNarrow } from "./theme.js";
 
@@ -39,6 +41,8 @@ import { isNarrow } from "./theme.js";
 /** @type {Page[]} */
 const PAGES = [
   { path: "/", view: Overview, scoped: true, independent: true },
+  { path: "/search", view: Search, scoped: true },
+  { path: "/runbooks/:name", view: Runbook, independent: true },
   { path: "/machines", view: Machines, independent: true },
   { path: "/machines/:name/:tab?", view: Machine, independent: true },
   { path: "/map", view: NamespaceMap, scoped: true },
@@ -48,6 +52,8 @@ const PAGES = [
   { path: "/resources/:id/:namespace/:name/:tab?", view: ObjectPage },
   { path: "/create/:id", view: Create, scoped: true },
 ];
+
+const searchField = () => /** @type {HTMLElement | null} */ (document.querySelector("input[type=search]"));
 
 const NotFound = () => (
   <>
@@ -112,14 +118,15 @@ function Cluster({ name }) {
     // Put the namespace into the URL, so that a shared link shows the same view.
     if (!namespaceInUrl) choose(namespace || ALL_NAMESPACES);
   }, [namespace, namespaceInUrl, scoped, loaded.data]);
-  // Move the focus to each new page, so that a screen reader starts there. Switching tabs is not a new page.
+  // Move the focus to each new page, so that a screen reader starts there. Switching tabs is not a new page. The
+  // page "Search" starts in its field.
   const main = useRef(/** @type {HTMLElement | null} */ (null));
   const subject = JSON.stringify([View.name, { ...parameters, tab: "" }]);
   const initialSubject = useRef(subject);
   useEffect(() => {
     if (initialSubject.current === subject) return;
     initialSubject.current = "";
-    main.current?.focus();
+    ((location.pathname === "/search" && searchField()) || main.current)?.focus();
     scrollTo(0, 0);
   }, [subject]);
   // The key is the path without the tab, so an error is cleared by going to another page.
@@ -149,8 +156,7 @@ function App() {
       {!isConnected && (
         <div class="banner">
           <Notice tone="warn" icon={Unplug}>
-            The control plane does not answer. What you see may be out of date; the page goes on by itself when it is
-            back.
+            The control plane is not responding. What you see may be out of date. The page reconnects automatically.
           </Notice>
         </div>
       )}
@@ -160,13 +166,15 @@ function App() {
   );
 }
 
-// The key `/` moves the focus to the search field, unless the user is typing.
+// The key `/` moves the focus to the search field, unless the user is typing. On a page without one, it opens the
+// search across kinds.
 addEventListener("keydown", (event) => {
-  const search = document.querySelector("input[type=search]");
-  if (event.key !== "/" || !(search instanceof HTMLElement)) return;
+  if (event.key !== "/" || !session.get() || document.querySelector("dialog")) return;
   if (event.target instanceof Element && event.target.closest("input, textarea, select, [contenteditable]")) return;
   event.preventDefault();
-  search.focus();
+  const search = searchField();
+  if (search) search.focus();
+  else go("/search");
 });
 monitorConnection();
 render(<App />, document.body);

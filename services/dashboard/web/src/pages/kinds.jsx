@@ -23,7 +23,9 @@ export function Kinds() {
         <SearchField label="Search kinds" value={query} onChange={setQuery} />
       </Heading>
       {!groups.length && can.isKnown && (
-        <Empty>{query ? `No kind matches “${query}”.` : "You may list nothing in this namespace."}</Empty>
+        <Empty>
+          {query ? `No kind matches “${query}”.` : "You are not allowed to list any kind in this namespace."}
+        </Empty>
       )}
       <div class="kinds">
         {groups.map(([group, members]) => (

@@ -3,9 +3,11 @@
 import { Plus } from "lucide";
 import { useMemo } from "preact/hooks";
 import { kindOf, useNamespace, useRights } from "../api/cluster.js";
+import { useIngressContext } from "../api/ingresses.js";
 import { useList } from "../api/watch.js";
 import { title } from "../model/format.js";
-import { Card, Empty, Heading, Icon, Loaded, SearchField, Select } from "../parts/basics.jsx";
+import { INGRESSES, withIngressStatus } from "../model/ingress.js";
+import { Card, Empty, Heading, Icon, Loaded, Notice, SearchField, Select } from "../parts/basics.jsx";
 import { columnsOf, ResourceTable, search } from "../parts/resource-table.jsx";
 import { useParameter } from "../router.js";
 
@@ -19,6 +21,18 @@ export const UnknownKind = ({ id }) => (
   </>
 );
 
+/**
+ * Watches the table of a kind. Ingresses get a column with their status.
+ * @param {Kind} kind
+ * @param {string} namespace
+ */
+function useTable({ id }, namespace) {
+  const isIngress = id === INGRESSES;
+  const list = useList(id, { namespace, table: isIngress ? "Object" : "Metadata" });
+  const context = useIngressContext(namespace, isIngress);
+  return useMemo(() => (isIngress ? withIngressStatus(list, context) : list), [isIngress, list, context]);
+}
+
 /** @param {{kind: Kind}} props */
 function ObjectList({ kind }) {
   const [chosen] = useNamespace();
@@ -28,7 +42,7 @@ function ObjectList({ kind }) {
   const [sort, setSort] = useParameter("sort");
   const [status, setStatus] = useParameter("status");
   const [wide, setWide] = useParameter("wide");
-  const list = useList(kind.id, { namespace, table: "Metadata" });
+  const list = useTable(kind, namespace);
   const columns = columnsOf(list.columns, { kind, isWide: Boolean(wide), hasNamespace: kind.namespaced && !namespace });
   const statusColumn = columns.find(({ isStatus }) => isStatus);
   // biome-ignore lint/correctness/useExhaustiveDependencies: the column changes only with the rows.
@@ -85,6 +99,9 @@ function ObjectList({ kind }) {
             </label>
           )}
         </div>
+        {list.isPartial && (query || status) && (
+          <Notice tone="warn">The list is still loading, so these results are incomplete.</Notice>
+        )}
         <Loaded of={list}>
           {(all) =>
             rows.length ? (
@@ -97,8 +114,8 @@ function ObjectList({ kind }) {
               />
             ) : (
               <Empty>
-                {all.length
-                  ? "Nothing matches."
+                {all.length || list.isPartial
+                  ? `Nothing matches${list.isPartial ? " so far" : ""}.`
                   : `There are no ${name}${namespace && ` in the namespace ${namespace}`}.`}
               </Empty>
             )

@@ -10,6 +10,7 @@ import { machineHealth } from "../model/health.js";
 import { required } from "../model/required.js";
 import {
   Age,
+  firstRowsNote,
   Heading,
   Meter,
   Notice,
@@ -59,7 +60,7 @@ export function Upgrade({ status }) {
 
 export const NeedsRole = () => (
   <Forbidden>
-    Machines need a role of the machine API. Sign in with <code>cortenctl ui</code>.
+    Access to machines requires a role in the machine API. Sign in with <code>cortenctl dashboard</code>.
   </Forbidden>
 );
 
@@ -175,7 +176,7 @@ export function MachineTable({ title, fleet, limit, aside }) {
         ),
         Role: roleOf,
         Address: has(({ address }) => address) && (({ address }) => address),
-        Processors: usageColumn("cpu"),
+        CPU: usageColumn("cpu"),
         Memory: usageColumn("memory"),
         Version: ({ upgrade, node }) => upgrade?.version ?? node?.status.nodeInfo?.osImage,
         Upgrade:
@@ -198,7 +199,7 @@ function Power({ query, limit }) {
       .map((machine) => ({ ...machine, tone: machine.problems.length ? "bad" : "good" }));
   return (
     <TableCard
-      title="Power and repair"
+      title="Power and remediation"
       of={useCall(Boolean(kind) && "", "Fleet", 2 * POLL_INTERVAL_MS)}
       pick={(response) => worstFirst(pick(response)).slice(0, limit)}
       empty="No machine matches."
@@ -221,10 +222,10 @@ function StoreMembers() {
   return (
     <>
       {status?.errors.map((error) => (
-        <Notice tone="bad">The store says: {error}</Notice>
+        <Notice tone="bad">The store reports an error: {error}</Notice>
       ))}
       <TableCard
-        title="Members of the store"
+        title="Store (etcd) members"
         of={members}
         pick={(response) => response.members.toSorted((a, b) => a.name.localeCompare(b.name))}
         aside={
@@ -237,7 +238,7 @@ function StoreMembers() {
         columns={{
           Name: ({ name }) => name || "(not started)",
           State: ({ healthy }) => (
-            <Status tone={healthy ? "good" : "bad"}>{healthy ? "Healthy" : "Down or cut off"}</Status>
+            <Status tone={healthy ? "good" : "bad"}>{healthy ? "Healthy" : "Down or unreachable"}</Status>
           ),
           Role: ({ id, learner }) => (learner ? "Learner" : id === status?.leader ? "Leader" : "Voter"),
           "Peer URL": ({ peerUrls }) => peerUrls.join(", "),
@@ -255,11 +256,11 @@ function Backups() {
         <Notice tone="bad">{failure}</Notice>
       ))}
       <TableCard
-        title="Backups of the store"
+        title="Store (etcd) snapshots"
         of={backups}
         pick={({ snapshots }) => snapshots.toReversed().slice(0, 10)}
-        empty="This control plane has no scheduled snapshot yet."
-        columns={{ Name: ({ name }) => name, Place: ({ place }) => place, Age: ({ time }) => <Age of={time} /> }}
+        empty="This control plane node has not taken a scheduled snapshot yet."
+        columns={{ Name: ({ name }) => name, Location: ({ place }) => place, Age: ({ time }) => <Age of={time} /> }}
       />
     </>
   );
@@ -279,19 +280,7 @@ export function Machines() {
         <NeedsRole />
       ) : (
         <>
-          <MachineTable
-            title="All machines"
-            fleet={fleet}
-            limit={LIMIT}
-            aside={
-              fleet.data &&
-              fleet.data.length > LIMIT && (
-                <span class="muted">
-                  the first {LIMIT} of {fleet.data.length}
-                </span>
-              )
-            }
-          />
+          <MachineTable title="All machines" fleet={fleet} limit={LIMIT} aside={firstRowsNote(fleet.data, LIMIT)} />
           <Power query={query} limit={LIMIT} />
           <StoreMembers />
           <Backups />

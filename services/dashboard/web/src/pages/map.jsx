@@ -4,6 +4,7 @@
 import { Shield } from "lucide";
 import { useState } from "preact/hooks";
 import { kindOf, useNamespace, useRights } from "../api/cluster.js";
+import { useIngressContext } from "../api/ingresses.js";
 import { useAllowedList } from "../api/watch.js";
 import { arrange, graph } from "../model/map.js";
 import { required } from "../model/required.js";
@@ -14,7 +15,7 @@ import { Card, Empty, Heading, Icon, Loaded, ObjectLink, Prose, Forbidden, Table
 /** @import { Can, NetworkPolicy, Route } from "../types.d.ts" */
 
 const HEADINGS = ["Ingresses and routes", "Services", "Pods", "Volumes and nodes"];
-const WORDS = { good: "well", warn: "needs attention", bad: "failing", idle: "state unknown" };
+const WORDS = { good: "healthy", warn: "needs attention", bad: "failing", idle: "state unknown" };
 // Vertical sizes are in pixels.
 const ROW_PITCH = 78;
 const BOX_HEIGHT = 62;
@@ -64,13 +65,11 @@ function Box({ box, namespace, isDim, onHover }) {
     <li
       class={`box ${tone} ${isDim ? "dim" : ""}`}
       style={place}
-      title={pods?.find(({ cause }) => cause)?.cause}
+      title={box.cause ?? pods?.find(({ cause }) => cause)?.cause}
       {...hoverHandlers}
     >
       <b>{box.isMissing ? name : <ObjectLink {...{ apiVersion, kind, namespace, name }} />}</b>
-      <span class="muted">
-        {[kind === "PersistentVolumeClaim" ? "Volume" : kind, note].filter(Boolean).join(" · ")}
-      </span>
+      <span class="muted">{[kind === "PersistentVolumeClaim" ? "PVC" : kind, note].filter(Boolean).join(" · ")}</span>
       <span class="marks">
         {(box.ingress || box.egress) && <Icon of={Shield} />}
         {(pods ?? [box])
@@ -138,7 +137,7 @@ function Policies({ boxes, policies }) {
   /** @param {string[] | undefined} rules */
   const cell = (rules) =>
     !rules ? (
-      <span class="muted">anybody: no policy applies</span>
+      <span class="muted">any peer (no policy applies)</span>
     ) : rules.length ? (
       rules.map((rule) => (
         <div>
@@ -146,16 +145,16 @@ function Policies({ boxes, policies }) {
         </div>
       ))
     ) : (
-      "nobody"
+      "no peer"
     );
   return (
     <Card title="What NetworkPolicies allow">
       <Table
         label="What NetworkPolicies allow"
         items={policies.length ? boxes.filter(({ pods }) => pods) : []}
-        empty="The namespace has no NetworkPolicy, so its pods can reach and be reached by anybody."
+        empty="The namespace has no NetworkPolicy, so all traffic to and from its pods is allowed."
         columns={{
-          "Pods of": ({ name }) => name,
+          Workload: ({ name }) => name,
           "Can be reached by": ({ ingress }) => cell(ingress),
           "Can connect to": ({ egress }) => cell(egress),
         }}
@@ -190,12 +189,17 @@ function Namespace({ namespace }) {
     ...useRoutes(can, "httproutes.gateway.networking.k8s.io", namespace),
     ...useRoutes(can, "grpcroutes.gateway.networking.k8s.io", namespace),
   ];
-  if (pods.off) return can.isKnown && <Forbidden>You may not list the pods of {namespace}.</Forbidden>;
+  const ingressContext = useIngressContext(
+    namespace,
+    routes.some(({ kind }) => kind === "Ingress"),
+  );
+  if (pods.off) return can.isKnown && <Forbidden>You are not allowed to list the pods in {namespace}.</Forbidden>;
   return (
     <Loaded of={pods}>
       {() => {
         const boxes = graph({
           routes,
+          ingressContext,
           pods: pods.data,
           services: services.data,
           claims: claims.data,
@@ -204,7 +208,7 @@ function Namespace({ namespace }) {
         });
         if (!boxes.length) return <Empty>Nothing runs in the namespace {namespace}.</Empty>;
         if (boxes.length > MAX_BOXES)
-          return <Empty>With {boxes.length} parts, this namespace is too large to draw.</Empty>;
+          return <Empty>With {boxes.length} objects, this namespace is too large to draw.</Empty>;
         return (
           <>
             <Card>

@@ -1,15 +1,18 @@
 // The start page. It says whether the cluster or the chosen namespace is healthy, and lists what is not, with the
-// causes: firing alerts, failing workloads, unhealthy machines and warning events.
+// causes: firing alerts, failing workloads and Ingresses, unhealthy machines and warning events.
 
 import { kindOf, useNamespace, useRights } from "../api/cluster.js";
+import { useIngressContext } from "../api/ingresses.js";
 import { useCall, useRole } from "../api/machines.js";
 import { ALERTS } from "../api/telemetry.js";
 import { useAllowedList } from "../api/watch.js";
 import { bytes, cores, count, quantity, sentence, sum } from "../model/format.js";
 import { newestFirst, podHealth, podRequest, workloadHealth, workloadOf, worst } from "../model/health.js";
+import { INGRESSES, ingressHealth } from "../model/ingress.js";
 import {
   Age,
   Card,
+  firstRowsNote,
   Heading,
   Icon,
   Loaded,
@@ -18,6 +21,7 @@ import {
   ObjectLink,
   Prose,
   Forbidden,
+  runbookUrl,
   Status,
   TableCard,
   TONE_ICONS,
@@ -28,7 +32,7 @@ import { ALL_NAMESPACES, listUrl } from "../router.js";
 import { MachineTable, useFleet } from "./machines.jsx";
 
 /** @import { Alert } from "../api/machine-api.d.ts" */
-/** @import { Can, Health, Kind, KubeEvent, LoadError } from "../types.d.ts" */
+/** @import { Can, Health, Kind, KubeEvent, LoadError, Metadata } from "../types.d.ts" */
 /** @import { Node, NodeMetrics, Note, Pod, Result, Workload } from "../types.d.ts" */
 
 const MAX_ROWS = 10;
@@ -133,12 +137,12 @@ function Capacity({ nodes, pods, usage }) {
   );
   return (
     <div class="columns">
-      {resource("Processors", "cpu", cores, " cores")}
+      {resource("CPU", "cpu", cores, " cores")}
       {resource("Memory", "memory", bytes)}
-      <Card title="Pods" aside={<span class="muted">room for {total("pods")}</span>}>
+      <Card title="Pods" aside={<span class="muted">capacity {total("pods")}</span>}>
         <div class="capacity">
           {row("Ready", bound.filter((pod) => podHealth(pod).tone === "good").length, "pods", String)}
-          {row("Placed", bound.length, "pods", String, { plain: true })}
+          {row("Scheduled", bound.length, "pods", String, { plain: true })}
         </div>
       </Card>
     </div>
@@ -154,10 +158,10 @@ function Verdict({ parts, isComplete }) {
   const worstTone = worst(parts.map(({ tone }) => tone));
   const tone = isComplete || worstTone === "bad" ? worstTone : "idle";
   const headline = {
-    good: "Everything is well",
+    good: "Everything is healthy",
     warn: "Something needs attention",
     bad: "Something is wrong",
-    idle: "Looking…",
+    idle: "Checking…",
   }[tone];
   return (
     <div class={`verdict ${tone}`} role="status">
@@ -214,6 +218,19 @@ function useWorkloads(can, id, { namespace, isEnabled }) {
 }
 
 /**
+ * Returns the Ingresses with their verdicts.
+ * @param {Can} can
+ * @param {string} namespace
+ * @returns {Result<(Health & {metadata: Metadata})[]> & {isPartial?: boolean}}
+ */
+function useIngresses(can, namespace) {
+  const { data, error, off, isPartial } = useAllowedList(can, INGRESSES, { namespace, maxObjects: MAX_OBJECTS });
+  const context = useIngressContext(namespace, Boolean(data?.length));
+  const judged = data?.map((ingress) => ({ metadata: ingress.metadata, ...ingressHealth(ingress, context) }));
+  return { data: judged, error, off, isPartial: isPartial || context.isLoading };
+}
+
+/**
  * `apiError` is set if the API server has not answered yet. The page then shows what the machine API knows.
  * @param {{apiError?: LoadError | false}} props
  */
@@ -234,37 +251,36 @@ export function Overview({ apiError }) {
     ...useWorkloads(can, "daemonsets.apps", scope),
     ...useWorkloads(can, "jobs.batch", scope),
   ];
+  const ingresses = useIngresses(can, namespace);
+  const unserved = ingresses.data?.filter(({ cause }) => cause) ?? [];
   const usage = useAllowedList(can, !namespace && "nodes.metrics.k8s.io");
   const warnings = useAllowedList(can, "events", { namespace, maxObjects: MAX_OBJECTS, fieldSelector: "type=Warning" });
   const problems = pods.data ? failingWorkloads(pods.data, workloads, warnings.data ?? []) : [];
   /** @type {(Result<unknown> & {isPartial?: boolean})[]} */
-  const sources = [fleet, alerts, pods].filter(({ off }) => !off);
+  const sources = [fleet, alerts, pods, ingresses].filter(({ off }) => !off);
   /** @type {Note[]} */
   const parts = [];
-  if (apiError) parts.push({ tone: "bad", text: "The API server does not answer" });
+  if (apiError) parts.push({ tone: "bad", text: "The API server is not responding" });
   if (fleet.data) {
     const ifHealthy = `${count(fleet.data.length, "machine")} ready`;
-    parts.push(summarize(fleet.data, { noun: "machine", ifUnhealthy: "to look at", ifHealthy }));
+    parts.push(summarize(fleet.data, { noun: "machine", ifUnhealthy: "unhealthy", ifHealthy }));
   }
   if (pods.data) {
     const ifHealthy = `${count(pods.data.length, "pod")}, none failing`;
     parts.push(summarize(problems, { noun: "workload", ifUnhealthy: "failing", ifHealthy }));
   }
-  if (pods.exceedsLimit) parts.push({ tone: "idle", text: "workloads not looked at" });
+  if (pods.exceedsLimit) parts.push({ tone: "idle", text: "workloads not checked" });
+  if (unserved.length) {
+    const text = `${unserved.length} ${unserved.length === 1 ? "Ingress" : "Ingresses"} failing`;
+    parts.push({ tone: worst(unserved.map(({ tone }) => tone)), text });
+  }
   if (alerts.data) parts.push(summarize(alerts.data, { noun: "alert", ifUnhealthy: "firing", ifHealthy: "no alerts" }));
-  if (sources.some(({ error }) => error)) parts.push({ tone: "warn", text: "some of it cannot be read" });
+  if (sources.some(({ error }) => error)) parts.push({ tone: "warn", text: "some data could not be loaded" });
   const isComplete =
     sources.every(({ data, error, isPartial }) => (data && !isPartial) || error) &&
     !fleet.data?.some(({ tone }) => tone === "idle");
   const isForbidden = pods.off && !pods.exceedsLimit && can.isKnown && !apiError;
   const nodes = fleet.nodes.data;
-  /** @param {unknown[]} rows */
-  const truncationNote = (rows = []) =>
-    rows.length > MAX_ROWS && (
-      <span class="muted">
-        the first {MAX_ROWS} of {rows.length}
-      </span>
-    );
   return (
     <>
       <Heading title="Overview" above={namespace && `Namespace ${namespace}`} />
@@ -272,7 +288,7 @@ export function Overview({ apiError }) {
       {sources.length > 0 && <Verdict parts={parts} isComplete={isComplete} />}
       {!sources.length && isForbidden && (
         <Forbidden>
-          You may not list the pods of {namespace || "all namespaces"}. Choose a namespace of yours above.
+          You are not allowed to list the pods in {namespace || "all namespaces"}. Choose one of your namespaces above.
         </Forbidden>
       )}
       {alerts.data && alerts.data.length > 0 && (
@@ -280,11 +296,17 @@ export function Overview({ apiError }) {
           title="Alerts"
           of={alerts}
           pick={(all) => all.slice(0, MAX_ROWS)}
-          aside={truncationNote(alerts.data)}
+          aside={firstRowsNote(alerts.data, MAX_ROWS)}
           columns={{
             Alert: ({ name, tone }) => <Status tone={tone}>{name}</Status>,
             "What is wrong": ({ description }) => <Prose>{description}</Prose>,
             "What to do": ({ remedy }) => <Prose>{remedy}</Prose>,
+            Runbook: ({ name }) =>
+              runbookUrl(name) && (
+                <a href={runbookUrl(name)} aria-label={`Open the runbook of ${name}`}>
+                  Open
+                </a>
+              ),
             Age: ({ since }) => <Age of={since} />,
           }}
         />
@@ -294,7 +316,7 @@ export function Overview({ apiError }) {
           title="Failing workloads"
           of={pods}
           pick={() => problems.slice(0, MAX_ROWS)}
-          aside={truncationNote(problems)}
+          aside={firstRowsNote(problems, MAX_ROWS)}
           columns={{
             Workload: ({ reference: { apiVersion, kind, name }, namespace, tone }) => (
               <Status tone={tone}>
@@ -307,20 +329,39 @@ export function Overview({ apiError }) {
           }}
         />
       )}
+      {unserved.length > 0 && (
+        <TableCard
+          title="Failing Ingresses"
+          of={ingresses}
+          pick={() => unserved.slice(0, MAX_ROWS)}
+          aside={firstRowsNote(unserved, MAX_ROWS)}
+          columns={{
+            Ingress: ({ metadata: { namespace, name }, tone }) => (
+              <Status tone={tone}>
+                <ObjectLink apiVersion="networking.k8s.io/v1" kind="Ingress" namespace={namespace} name={name} />
+              </Status>
+            ),
+            Namespace: !namespace && (({ metadata }) => metadata.namespace),
+            Cause: ({ cause }) => <Prose>{cause}</Prose>,
+          }}
+        />
+      )}
       {!namespace && nodes && !pods.off && (
         <Loaded of={pods}>{(all) => <Capacity nodes={nodes} pods={all} usage={usage.data} />}</Loaded>
       )}
       {sources.length > 0 && isForbidden && (
-        <Forbidden>You may not list the pods of {namespace || "all namespaces"}, so workloads are left out.</Forbidden>
+        <Forbidden>
+          You are not allowed to list the pods in {namespace || "all namespaces"}, so workloads are left out.
+        </Forbidden>
       )}
       {pods.exceedsLimit && (
         <Notice tone="idle">
           There are more than {count(MAX_OBJECTS, "pod")}, so workloads are left out.
-          {!namespace && " Choose a namespace above to see its own."}
+          {!namespace && " Choose a namespace above to see its workloads."}
         </Notice>
       )}
       {!fleet.off && (
-        <MachineTable title="Machines" fleet={fleet} limit={MAX_ROWS} aside={truncationNote(fleet.data)} />
+        <MachineTable title="Machines" fleet={fleet} limit={MAX_ROWS} aside={firstRowsNote(fleet.data, MAX_ROWS)} />
       )}
       {namespace && <Graphs graphs={podsGraphs()} namespace={namespace} subject={namespace} />}
       {warnings.exceedsLimit && (

@@ -1,5 +1,5 @@
-// The sign-in page. A user signs in with a link from `cortenctl ui`, with a Kubernetes token, or through an OpenID
-// Connect provider. For the provider, this file is the browser's half of the authorization code flow with PKCE.
+// The sign-in page. A user signs in with a link from `cortenctl dashboard`, with a Kubernetes token, or through an
+// OpenID Connect provider. For the provider, this file is the browser's half of the authorization code flow with PKCE.
 
 import { useEffect, useState } from "preact/hooks";
 import { getPublic, signOutReason, session, signIn } from "../api/http.js";
@@ -44,9 +44,9 @@ async function signInFromUrl() {
   history.replaceState(null, "", PATH);
   if (link) await signIn({ link });
   else if (query.has("state")) {
-    if (!flow || query.get("state") !== flow.state) throw new Error("This sign-in was not begun in this tab.");
+    if (!flow || query.get("state") !== flow.state) throw new Error("This sign-in was not started in this tab.");
     if (query.has("error"))
-      throw new Error(`The provider refuses: ${query.get("error_description") ?? query.get("error")}`);
+      throw new Error(`The provider rejected the sign-in: ${query.get("error_description") ?? query.get("error")}`);
     await signIn({ code: { code: query.get("code"), verifier: flow.verifier, redirect } });
   }
   if (session.get()) go(flow?.next ?? "/", { replace: true });
@@ -92,7 +92,7 @@ export function SignIn({ about }) {
         ) : (
           reason && <Notice tone="idle">{sentence(reason)}</Notice>
         )}
-        {error && session.get() && <a href="/">Go on with your earlier session</a>}
+        {error && session.get() && <a href="/">Continue with your previous session</a>}
         {isBusy && <Loading />}
         <form onSubmit={submit} hidden={isBusy}>
           {about?.oidc && (
@@ -101,14 +101,14 @@ export function SignIn({ about }) {
             </Button>
           )}
           <p>
-            If you manage the machines, run <code>cortenctl ui</code>. It opens this page signed in.
+            If you manage the machines, run <code>cortenctl dashboard</code>. It opens this page and signs you in.
           </p>
           <label class="field">
             Token
             <input name="token" type="password" autocomplete="off" required aria-describedby="token-hint" />
           </label>
           <p id="token-hint" class="muted">
-            Any that the API server accepts, as from <code>kubectl create token</code>.
+            Use any token that the API server accepts, such as one from <code>kubectl create token</code>.
           </p>
           <Button type="submit" class={about?.oidc ? "" : "primary"}>
             Sign in

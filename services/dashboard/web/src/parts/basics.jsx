@@ -1,5 +1,6 @@
 // Small components that many pages use: icons, badges, cards, tables, form controls and links.
 
+import runbookNames from "runbooks:names";
 import { CircleAlert, CircleCheck, CircleDashed, Inbox, Lock, Search, TriangleAlert, Unplug } from "lucide";
 import { h } from "preact";
 import { useEffect } from "preact/hooks";
@@ -264,6 +265,19 @@ export const TableCard = ({ title, of, pick, aside, ...table }) =>
   );
 
 /**
+ * Says that a table shows only the first `limit` of its rows, if it has more.
+ * @param {unknown[] | undefined} rows
+ * @param {number} limit
+ */
+export const firstRowsNote = (rows, limit) =>
+  rows &&
+  rows.length > limit && (
+    <span class="muted">
+      the first {limit} of {rows.length}
+    </span>
+  );
+
+/**
  * Shows a message that may wrap. Text between backticks is shown as code.
  * @param {{children?: string}} props
  */
@@ -321,3 +335,9 @@ export function ObjectLink({ apiVersion = "v1", kind, namespace, name, children 
   const label = clip(children, 253);
   return mayGet && known && name ? <a href={objectUrl(known, namespace, name)}>{label}</a> : label;
 }
+
+/**
+ * Returns the URL of an alert's runbook, or undefined if it has none.
+ * @param {string} alert
+ */
+export const runbookUrl = (alert) => (runbookNames.includes(alert) ? `/runbooks/${alert}` : undefined);

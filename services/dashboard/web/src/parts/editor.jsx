@@ -195,7 +195,7 @@ export function Editor({ id: subject, text, review, describe }) {
       if (again.effect === agreed.effect) return saveWithRetries(again, retries - 1);
       again.notes.unshift({
         tone: "warn",
-        text: "Somebody has changed it since your review. This is the difference now.",
+        text: "Someone else has made a change since your review. This is the updated diff.",
       });
       return { reviewed: again };
     });
@@ -229,7 +229,7 @@ export function Editor({ id: subject, text, review, describe }) {
           {describe && <FieldHelp path={cursor} field={describe(typed(), cursor)} />}
         </div>
         <div class="toolbar end">
-          {!review && <span class="muted">You may read this, but not change it.</span>}
+          {!review && <span class="muted">You have read-only access to this object.</span>}
           {review && (
             <>
               <Button disabled={!drafts.has(id)} onClick={() => setState(discard())}>

@@ -9,6 +9,7 @@ import { call, toBase64 } from "../api/machines.js";
 import { count, sentence } from "../model/format.js";
 import { LAST_APPLIED, merge, mergePatch } from "../model/merge.js";
 import { describe } from "../model/schema.js";
+import { templateOf } from "../model/templates.js";
 import { go, objectUrl } from "../router.js";
 import { useLoad } from "../state.js";
 import { showToast } from "./dialogs.jsx";
@@ -112,7 +113,7 @@ export function ObjectEditor({ kind, object, canEdit }) {
     const mine = parse(typed, DIALECT);
     /** @type {KubeObject} */
     const live = await json(path);
-    if (!mine?.metadata) throw new Error("The text is no object with metadata.");
+    if (!mine?.metadata) throw new Error("The YAML must be an object with metadata.");
     /** @type {string[]} */
     const conflicts = [];
     const merged = merge(parse(base, DIALECT), mine, strip(live), conflicts);
@@ -125,10 +126,10 @@ export function ObjectEditor({ kind, object, canEdit }) {
       body: change,
     });
     if (conflicts.length) {
-      const text = `Somebody has also changed ${conflicts.join(", ")}. Saving replaces that with yours.`;
+      const text = `Someone else has also changed ${conflicts.join(", ")}. Saving overwrites that change.`;
       notes.push({ tone: "warn", text });
     }
-    const save = () => patch(`${path}?${STRICT}`, body).then(() => showToast(`${kind.name} ${name} is saved`));
+    const save = () => patch(`${path}?${STRICT}`, body).then(() => showToast(`${kind.name} ${name} was saved`));
     return {
       before: toCompare(strip(live)),
       after: toCompare(strip(result)),
@@ -150,7 +151,7 @@ export function ObjectEditor({ kind, object, canEdit }) {
 }
 
 /**
- * Creates the objects of one or more YAML documents. `kind` and `namespace` fill the initial text.
+ * Creates the objects of one or more YAML documents. The initial text is a template for `kind` in `namespace`.
  * @param {{kind: Kind, namespace: string}} props
  */
 export function NewObjects({ kind, namespace }) {
@@ -175,7 +176,7 @@ export function NewObjects({ kind, namespace }) {
     const tried = await Promise.all(
       requests.map(({ path, body }) => {
         if (!newNamespaces.includes(body.metadata?.namespace ?? "")) return dryRun(path, { method: "POST", body });
-        const text = `${body.kind} ${body.metadata.name} cannot be tried before its namespace exists.`;
+        const text = `${body.kind} ${body.metadata.name} cannot be validated before its namespace exists.`;
         return { object: body, notes: [/** @type {Note} */ ({ tone: "idle", text })] };
       }),
     );
@@ -192,8 +193,7 @@ export function NewObjects({ kind, namespace }) {
     const after = tried.map(({ object }) => toText(editable(object))).join("---\n");
     return { before: "", after, notes: tried.flatMap(({ notes }) => notes), verb: "Create", save };
   };
-  const metadata = { name: "", ...(kind.namespaced && { namespace }) };
-  const text = toText({ apiVersion: kind.apiVersion, kind: kind.name, metadata });
+  const text = toText(templateOf(kind, namespace));
   return <Editor id={`new ${kind.id}`} text={text} review={review} describe={useHelp(kind.apiVersion)} />;
 }
 
@@ -211,7 +211,8 @@ export function ConfigEditor({ address, text, onApplied }) {
     /** @type {Note[]} */
     const notes = [];
     if (before !== base) {
-      const text = "Somebody has changed the configuration since you began. Applying yours undoes that.";
+      const text =
+        "Someone else has changed the configuration since you started editing. Applying overwrites that change.";
       notes.push({ tone: "warn", text });
     }
     const summary = [message, ...changes];

@@ -234,7 +234,7 @@ const MEMORY = { name: "container_memory_working_set_bytes" };
 
 /** @type {(name: string) => GraphDefinition[]} */
 export const podGraphs = (name) => [
-  { title: "Processor", unit: UNITS.cores, lines: linePerLabel("container", { ...CPU, label: `pod=${name}` }) },
+  { title: "CPU", unit: UNITS.cores, lines: linePerLabel("container", { ...CPU, label: `pod=${name}` }) },
   { title: "Memory", unit: UNITS.bytes, lines: linePerLabel("container", { ...MEMORY, label: `pod=${name}` }) },
 ];
 
@@ -247,7 +247,7 @@ export function podsGraphs(names) {
   /** @param {string} name */
   const keep = (name) => !names || names.includes(name);
   return [
-    { title: "Processor", unit: UNITS.cores, lines: linePerLabel("pod", { ...CPU, label: "container=" }, keep) },
+    { title: "CPU", unit: UNITS.cores, lines: linePerLabel("pod", { ...CPU, label: "container=" }, keep) },
     { title: "Memory", unit: UNITS.bytes, lines: linePerLabel("pod", { ...MEMORY, label: "container=" }, keep) },
   ];
 }
@@ -313,12 +313,12 @@ export function nodeGraphs(node) {
   };
   return [
     {
-      title: "Processor",
+      title: "CPU",
       unit: UNITS.cores,
       lines: linePerLabel("mode", rate("cpu_seconds"), (mode) => ["user", "system", "iowait"].includes(mode)),
     },
     { title: "Memory", unit: UNITS.bytes, lines: memory },
-    { title: "Network cards", unit: UNITS.rate, lines: network },
+    { title: "Network interfaces", unit: UNITS.rate, lines: network },
     {
       title: "Disks",
       unit: UNITS.rate,

@@ -3,10 +3,11 @@
 
 import { ArrowDown, ArrowUp } from "lucide";
 import { useMemo, useState } from "preact/hooks";
+import { ALERTS } from "../api/telemetry.js";
 import { clip, sortKey } from "../model/format.js";
 import { objectUrl } from "../router.js";
 import { isNarrow } from "../theme.js";
-import { Age, Icon, Status } from "./basics.jsx";
+import { Age, Icon, runbookUrl, Status } from "./basics.jsx";
 
 /** @import { Column, ColumnDefinition, Kind, Row } from "../types.d.ts" */
 
@@ -27,7 +28,7 @@ function cellText(cell) {
  * The age is computed in the browser, since the server's cell would not advance. It sorts the youngest first.
  * @type {Column}
  */
-const AGE_COLUMN = {
+export const AGE_COLUMN = {
   name: "Age",
   value: (row) => String(9e12 - Date.parse(row.object.metadata.creationTimestamp)),
   show: (row) => <Age of={row.object.metadata.creationTimestamp} />,
@@ -36,6 +37,8 @@ const AGE_COLUMN = {
 
 /** @param {Row} row */
 const namespaceOf = (row) => row.object.metadata.namespace ?? "";
+/** @type {Column} */
+export const NAMESPACE_COLUMN = { name: "Namespace", value: namespaceOf, show: namespaceOf };
 
 /**
  * @param {Kind} kind
@@ -62,6 +65,11 @@ function toColumn(kind, { name, description }, index) {
       isStatus: true,
     };
   }
+  if (index === 0 && kind.id === ALERTS) {
+    /** @param {Row} row */
+    const show = (row) => (runbookUrl(value(row)) ? <a href={runbookUrl(value(row))}>{value(row)}</a> : value(row));
+    return { name, description, value, show };
+  }
   if (index > 0 || !kind.verbs.includes("get")) return { name, description, value, show: value };
   // The first column links to the object's page.
   /** @param {Row} row */
@@ -85,7 +93,7 @@ export function columnsOf(definitions, { kind, isWide, hasNamespace }) {
   if (hasNamespace) {
     // A phone shows little more than the name and the state, so there the namespace comes last.
     const position = isNarrow.get() ? columns.length : 1;
-    columns.splice(position, 0, { name: "Namespace", value: namespaceOf, show: namespaceOf });
+    columns.splice(position, 0, NAMESPACE_COLUMN);
   }
   return columns;
 }

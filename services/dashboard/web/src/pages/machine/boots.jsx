@@ -18,7 +18,7 @@ export function Boots({ address }) {
         title="Boots"
         of={history}
         pick={() => newestFirst}
-        empty="The machine has recorded no boot."
+        empty="The machine has not recorded any boots."
         columns={{
           Boot: ({ number }) => number,
           Age: ({ startTime }) => <Age of={startTime} />,
@@ -29,8 +29,8 @@ export function Boots({ address }) {
       />
       {newestFirst.map(({ number, trace, bmcEvents }) => (
         <>
-          <Log title={`The kernel's last messages of boot ${number}`} text={trace} />
-          <Log title={`The BMC's events of boot ${number}`} text={bmcEvents.join("\n")} />
+          <Log title={`Last kernel messages of boot ${number}`} text={trace} />
+          <Log title={`BMC events of boot ${number}`} text={bmcEvents.join("\n")} />
         </>
       ))}
     </>

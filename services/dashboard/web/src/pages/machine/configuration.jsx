@@ -33,15 +33,15 @@ function Trial({ address, transition: { revision, timeoutSeconds }, onEnd }) {
     );
   const isInEffect = status.data?.revision === revision && !status.error;
   if (status.data && ![revision, "0"].includes(status.data.revision))
-    return <Notice tone="bad">The trial has ended, and the change was undone.</Notice>;
+    return <Notice tone="bad">The trial timed out, and the change was rolled back.</Notice>;
   return (
     <Notice tone="warn">
-      <p>The change is on trial. The machine undoes it after {timeoutSeconds} seconds unless you keep it.</p>
+      <p>The change is on trial. The machine rolls it back after {timeoutSeconds} seconds unless you keep it.</p>
       <div class="row">
-        <Button class="primary" disabled={!isInEffect} onClick={() => report(keep(), "The configuration is kept")}>
-          Keep it
+        <Button class="primary" disabled={!isInEffect} onClick={() => report(keep(), "The change was kept")}>
+          Keep change
         </Button>
-        <Button onClick={() => report(undo(), "The configuration is undone")}>Undo it</Button>
+        <Button onClick={() => report(undo(), "The change was rolled back")}>Roll back</Button>
       </div>
     </Notice>
   );
@@ -71,7 +71,7 @@ function Editing({ address }) {
 
 /** @param {MachineTabProps} props */
 export const Configuration = ({ address }) => (
-  <Concealed why="The configuration has the keys of the cluster.">
+  <Concealed why="The configuration contains the cluster's private keys.">
     <Editing address={address} />
   </Concealed>
 );

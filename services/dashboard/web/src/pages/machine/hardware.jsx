@@ -52,7 +52,7 @@ export const Hardware = ({ address }) => (
       title="Disks"
       of={useCall(address, "Disks", POLL_INTERVAL_MS)}
       pick={({ disks }) => disks}
-      empty="The machine sees no disk."
+      empty="No disks were found."
       columns={{
         Device: ({ device }) => device,
         Size: ({ sizeBytes }) => bytes(+sizeBytes),
@@ -63,10 +63,10 @@ export const Hardware = ({ address }) => (
       }}
     />
     <TableCard
-      title="File systems"
+      title="Filesystems"
       of={useCall(address, "Mounts", POLL_INTERVAL_MS)}
       pick={writable}
-      empty="None is on a disk."
+      empty="No filesystem is mounted from a disk."
       columns={{
         "Mount point": ({ mountPoint }) => mountPoint,
         Device: ({ device }) => device,
@@ -84,16 +84,16 @@ export const Hardware = ({ address }) => (
       }}
     />
     <TableCard
-      title="Links"
+      title="Network interfaces"
       of={useCall(address, "Links", POLL_INTERVAL_MS)}
       pick={({ links }) => links}
-      empty="The machine has no link."
+      empty="The machine has no network interfaces."
       columns={{
         Name: ({ name }) => name,
         State: ({ state }) => <Status tone={LINK_TONES[state] ?? "warn"}>{state}</Status>,
         Kind: ({ kind, master }) => kind + (master && `, in ${master}`),
         Addresses: ({ addresses }) => <Prose>{addresses.join(", ")}</Prose>,
-        "Hardware address": ({ hardwareAddress }) => hardwareAddress,
+        "MAC address": ({ hardwareAddress }) => hardwareAddress,
         Speed: ({ speedMbps }) => speedMbps && `${speedMbps} Mbit/s`,
         MTU: ({ mtu }) => mtu,
         Switch: ({ neighbors = [] }) => neighbors.map(({ switchName, port }) => `${switchName} ${port}`).join(", "),
@@ -103,13 +103,13 @@ export const Hardware = ({ address }) => (
       title="Devices"
       of={useCall(address, "Devices", POLL_INTERVAL_MS)}
       pick={devicesOf}
-      empty="The machine has no PCI or USB device of note."
+      empty="No PCI or USB devices were found."
       columns={{
         Name: ({ name }) => name,
         Kind: ({ kind }) => kind,
         Product: ({ vendorName = "", productName = "" }) => <Prose>{`${vendorName} ${productName}`}</Prose>,
         Driver: ({ driver }) => driver,
-        Class: ({ deviceClass, withheld }) => deviceClass ?? withheld,
+        DeviceClass: ({ deviceClass, withheld }) => deviceClass ?? withheld,
         Health: ({ problem }) => <Status tone={problem ? "bad" : "good"}>{problem ?? "Healthy"}</Status>,
         "Used by": ({ allocations = [] }) => allocations.flatMap(({ pods }) => pods).join(", "),
       }}

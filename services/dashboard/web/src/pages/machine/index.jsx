@@ -8,6 +8,7 @@ import { machineHealth } from "../../model/health.js";
 import { required } from "../../model/required.js";
 import { Button, Empty, Heading, Loaded, Notice, Status, Tabs } from "../../parts/basics.jsx";
 import { confirm } from "../../parts/dialogs.jsx";
+import { DrainProgress } from "../../parts/drain.jsx";
 import { NeedsRole } from "../machines.jsx";
 import { NodeActions } from "../object/actions.jsx";
 import { Boots } from "./boots.jsx";
@@ -36,7 +37,9 @@ export function Machine({ name, tab = "overview" }) {
   const reboot = () =>
     confirm({
       title: `Reboot ${name}?`,
-      text: "Its pods stop until it is back, unless you drain it first. Most control planes must stay up.",
+      text:
+        "Its pods are unavailable during the reboot, unless you drain the Node first. A majority of the control " +
+        "plane nodes must stay up.",
       verb: "Reboot",
       isDangerous: true,
       run: () => call(required(address), "Reboot").then(() => `${name} is rebooting`),
@@ -61,10 +64,11 @@ export function Machine({ name, tab = "overview" }) {
         <Loaded of={machines}>
           {() =>
             !address ? (
-              <Empty>The cluster has no machine of this name.</Empty>
+              <Empty>The cluster has no machine with this name.</Empty>
             ) : (
               <>
                 {cause && <Notice tone={tone}>{cause}</Notice>}
+                {node && <DrainProgress node={node} />}
                 <Tabs base={`/machines/${name}`} tabs={Object.keys(views)} current={current} />
                 <View name={name} address={address} health={health} />
               </>

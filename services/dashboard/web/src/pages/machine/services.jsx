@@ -28,7 +28,7 @@ export function Services({ name: machine, address }) {
       columns={{
         Name: ({ name }) => <a href={`/machines/${machine}/logs?service=${name}`}>{name}</a>,
         State: ({ state }) => <Status>{state}</Status>,
-        "Up for": ({ state, sinceMs }) =>
+        Uptime: ({ state, sinceMs }) =>
           state === "Running" && duration(Number(summary.data?.uptimeSeconds) - Number(sinceMs) / 1000),
         Restarts: ({ restarts }) => restarts,
         "Last exit": ({ detail }) => <Prose>{detail}</Prose>,

@@ -14,7 +14,7 @@ import { Children } from "../object/related.jsx";
 /** @import { MachineTabProps, Result } from "../../types.d.ts" */
 
 /** @type {Partial<Record<HealthStatus, string>>} */
-const RESULTS = { HEALTH_STATUS_OK: "Passes", HEALTH_STATUS_WARNING: "Warns", HEALTH_STATUS_FAILED: "Fails" };
+const RESULTS = { HEALTH_STATUS_OK: "Passed", HEALTH_STATUS_WARNING: "Warning", HEALTH_STATUS_FAILED: "Failed" };
 
 /** @param {{health: Result<HealthResponse>, pick: (check: HealthCheck) => boolean}} props */
 const Checks = ({ health, pick }) => (
@@ -22,7 +22,7 @@ const Checks = ({ health, pick }) => (
     title="Health"
     of={health}
     pick={({ checks }) => checks.filter(pick)}
-    empty="No such check has run."
+    empty="No matching health check has run."
     columns={{
       Check: ({ name }) => name,
       Result: ({ status }) => <Status tone={CHECK_TONES[status]}>{RESULTS[status]}</Status>,
@@ -58,9 +58,9 @@ export function Summary({ name, address, health }) {
                 ["Version", machine.version + (upgrade?.slot ? `, slot ${upgrade.slot}` : "")],
                 ["Kubernetes", version?.kubernetes],
                 ["Kernel", version && `${version.kernel} (${version.arch})`],
-                ["Up for", duration(+machine.uptimeSeconds)],
+                ["Uptime", duration(+machine.uptimeSeconds)],
                 [
-                  "Processors",
+                  "CPU",
                   <Meter value={machine.cpuPercent} total={100} text={`${machine.cpuPercent}% of ${machine.cpus}`} />,
                 ],
                 ["Memory", usageMeter(machine.memory)],
@@ -99,7 +99,7 @@ function ExpiryTable({ title, node, series, label }) {
       columns={{
         Name: ([name]) => name,
         Expires: ([, expiry]) => new Date(expiry * 1000).toLocaleDateString(),
-        Left: ([, expiry]) => (
+        "Time left": ([, expiry]) => (
           <Status tone={secondsLeft(expiry) < 90 * 86_400 ? "bad" : "good"}>{duration(secondsLeft(expiry))}</Status>
         ),
       }}
@@ -110,8 +110,8 @@ function ExpiryTable({ title, node, series, label }) {
 /** @param {MachineTabProps} props */
 export const Certificates = ({ name, health }) => (
   <>
-    <Checks health={health} pick={(check) => /certificate|authorit/.test(check.name)} />
-    <ExpiryTable title="Authorities" node={name} series="authority" label="field" />
+    <Checks health={health} pick={(check) => /certificate|authorit|\bCAs?\b/.test(check.name)} />
+    <ExpiryTable title="Certificate authorities (CAs)" node={name} series="authority" label="field" />
     <ExpiryTable title="Certificates" node={name} series="certificate" label="file" />
   </>
 );

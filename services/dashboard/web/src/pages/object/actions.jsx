@@ -1,15 +1,17 @@
-// The buttons in the heading of an object's page: scale, restart, delete, and for a node cordon and drain. Each is
-// shown only if the user is allowed to use it.
+// The buttons in the heading of an object's page: scale, restart and delete, for a node cordon and drain, and for a
+// CronJob run and suspend. Each is shown only if the user is allowed to use it.
 
-import { ArrowRightFromLine, Ban, CircleCheck, RotateCw, Scaling, Trash2 } from "lucide";
+import { ArrowRightFromLine, Ban, CircleCheck, Pause, Play, RotateCw, Scaling, StepForward, Trash2 } from "lucide";
 import { pathOf } from "../../api/cluster.js";
 import { json, patch, withRetries } from "../../api/http.js";
 import { call, useRole } from "../../api/machines.js";
+import { manualJob } from "../../model/cron-job.js";
 import { Button } from "../../parts/basics.jsx";
-import { confirm, showToast } from "../../parts/dialogs.jsx";
+import { confirm, showToast, typeToConfirm } from "../../parts/dialogs.jsx";
+import { confirmDrain, forgetDrainError, useDrain } from "../../parts/drain.jsx";
 import { go, listUrl } from "../../router.js";
 
-/** @import { Can, Kind, KubeObject, Node } from "../../types.d.ts" */
+/** @import { Can, CronJob, Kind, KubeObject, Node } from "../../types.d.ts" */
 
 const RESTARTABLE = ["deployments.apps", "statefulsets.apps", "daemonsets.apps"];
 /**
@@ -17,13 +19,12 @@ const RESTARTABLE = ["deployments.apps", "statefulsets.apps", "daemonsets.apps"]
  * @type {Record<string, string>}
  */
 const DELETE_WARNINGS = {
-  namespaces: "Everything in it is deleted too, also the data of its volumes.",
-  persistentvolumeclaims: "The data of its volume is erased, unless its class retains volumes.",
+  namespaces: "All objects in the namespace are also deleted, including PVCs and their data.",
+  persistentvolumeclaims: "Its volume and the data are also deleted, unless the reclaim policy is Retain.",
   persistentvolumes: "Its data may be erased.",
   "customresourcedefinitions.apiextensions.k8s.io": "All objects of this kind are deleted too, in every namespace.",
   nodes: "Its pods are deleted too. The machine is not reset.",
 };
-const DRAIN_SECONDS = 120;
 
 /** @param {{node: Node, can: Can}} props */
 export function NodeActions({
@@ -34,24 +35,15 @@ export function NodeActions({
   can,
 }) {
   const isAdmin = useRole("admin");
+  const { isRunning } = useDrain(name);
   /** @param {boolean} unschedulable */
   const cordon = async (unschedulable) => {
     // The machine API's Uncordon also removes the marker that a drain leaves on the Node.
     if (!unschedulable && isAdmin) await withRetries(() => call("", "Uncordon", { node: name }));
     await withRetries(() => patch(`/api/v1/nodes/${name}`, { spec: { unschedulable } }));
-    return `${name} takes ${unschedulable ? "no new pods" : "pods again"}`;
+    if (!unschedulable) forgetDrainError(name);
+    return `${name} is ${unschedulable ? "cordoned" : "uncordoned"}`;
   };
-  const drain = () =>
-    confirm({
-      title: `Drain ${name}?`,
-      text:
-        "It is cordoned, and its pods are evicted within their disruption budgets. Those of DaemonSets and those " +
-        "without a controller stay, and those with a local volume wait for this machine. After two minutes, the " +
-        "drain names what holds it up. It goes on if you close this.",
-      verb: "Drain",
-      isDangerous: true,
-      run: async () => `${name} is ${(await call("", "Drain", { node: name, timeoutSeconds: DRAIN_SECONDS })).message}`,
-    });
   return (
     <>
       {can("patch", "nodes", name) && (
@@ -63,8 +55,52 @@ export function NodeActions({
         </Button>
       )}
       {isAdmin && (
-        <Button icon={ArrowRightFromLine} onClick={drain}>
+        <Button icon={ArrowRightFromLine} disabled={isRunning} onClick={() => confirmDrain(name)}>
           Drain
+        </Button>
+      )}
+    </>
+  );
+}
+
+/** @param {{cronJob: CronJob, path: string, can: Can}} props */
+function CronJobActions({ cronJob, path, can }) {
+  const { namespace, name } = cronJob.metadata;
+  const { suspend } = cronJob.spec;
+  const run = () =>
+    confirm({
+      title: `Run ${name} now?`,
+      text: "A Job is created from the CronJob's template, even if the CronJob is suspended or another Job is running.",
+      verb: "Run",
+      run: async () => {
+        /** @type {KubeObject} */
+        const job = await json(`/apis/batch/v1/namespaces/${namespace}/jobs`, {
+          method: "POST",
+          body: manualJob(cronJob),
+        });
+        return `Job ${job.metadata.name} was created`;
+      },
+    });
+  const toggle = () =>
+    confirm({
+      title: `${suspend ? "Resume" : "Suspend"} ${name}?`,
+      text: suspend
+        ? "If the CronJob missed a run while it was suspended, a Job may start immediately."
+        : "The schedule starts no Jobs until you resume the CronJob. Running Jobs continue.",
+      verb: suspend ? "Resume" : "Suspend",
+      run: () =>
+        patch(path, { spec: { suspend: !suspend } }).then(() => `${name} was ${suspend ? "resumed" : "suspended"}`),
+    });
+  return (
+    <>
+      {can("create", "jobs.batch") && (
+        <Button icon={Play} onClick={run}>
+          Run now
+        </Button>
+      )}
+      {can("patch", "cronjobs.batch", name) && (
+        <Button icon={suspend ? StepForward : Pause} onClick={toggle}>
+          {suspend ? "Resume" : "Suspend"}
         </Button>
       )}
     </>
@@ -85,13 +121,15 @@ export function Actions({ kind, object, can }) {
       verb: "Scale",
       field: { label: "Replicas", type: "number", min: 0, defaultValue: String(current) },
       run: (replicas) =>
-        patch(`${path}/scale`, { spec: { replicas: Number(replicas) } }).then(() => `${name} is scaled to ${replicas}`),
+        patch(`${path}/scale`, { spec: { replicas: Number(replicas) } }).then(
+          () => `${name} was scaled to ${replicas}`,
+        ),
     });
   };
   const restart = () =>
     confirm({
       title: `Restart ${name}?`,
-      text: "Its pods are replaced as in an update.",
+      text: "Its pods are replaced according to its update strategy.",
       verb: "Restart",
       run: async () => {
         const annotations = { "kubectl.kubernetes.io/restartedAt": new Date().toISOString() };
@@ -104,16 +142,14 @@ export function Actions({ kind, object, can }) {
       title: `Delete the ${kind.name} ${name}?`,
       text: [
         namespace && `It is in the namespace ${namespace}.`,
-        DELETE_WARNINGS[kind.id] ?? "What it owns is deleted too.",
+        DELETE_WARNINGS[kind.id] ?? "The objects that it owns are also deleted.",
         "This cannot be undone.",
       ]
         .filter(Boolean)
         .join(" "),
       verb: "Delete",
       isDangerous: true,
-      field: DELETE_WARNINGS[kind.id]
-        ? { label: `Type ${name} to confirm`, pattern: name.replaceAll(".", "\\."), autocomplete: "off" }
-        : undefined,
+      field: DELETE_WARNINGS[kind.id] ? typeToConfirm(name) : undefined,
       run: async () => {
         // The precondition protects a new object that has been created under the same name in the meantime.
         await json(path, { method: "DELETE", body: { preconditions: { uid }, propagationPolicy: "Background" } });
@@ -124,6 +160,9 @@ export function Actions({ kind, object, can }) {
   return (
     <>
       {kind.id === "nodes" && <NodeActions node={/** @type {Node} */ (object)} can={can} />}
+      {kind.id === "cronjobs.batch" && (
+        <CronJobActions cronJob={/** @type {CronJob} */ (object)} path={path} can={can} />
+      )}
       {kind.subresources.includes("scale") && can("patch", `${kind.id}/scale`, name) && (
         <Button icon={Scaling} onClick={scale}>
           Scale

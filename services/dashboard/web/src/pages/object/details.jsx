@@ -7,7 +7,7 @@ import { LAST_APPLIED } from "../../model/merge.js";
 import { Age, Card, Facts, ObjectLink, Prose, Status, Table } from "../../parts/basics.jsx";
 import { Events } from "../../parts/events.jsx";
 import { claimGraphs, Graphs, nodeGraphs, podGraphs, podsGraphs } from "../../parts/graphs.jsx";
-import { listUrl } from "../../router.js";
+import { listUrl, withQuery } from "../../router.js";
 import { Related, Rows } from "./related.jsx";
 import { Specification } from "./specification.jsx";
 import { Data } from "./secrets.jsx";
@@ -52,11 +52,13 @@ function MetadataCard({ kind, object: { metadata, spec }, row, facts }) {
   }
   if (kind.id === "pods" && spec?.nodeName) entries.push(["Node", <ObjectLink kind="Node" name={spec.nodeName} />]);
   if (kind.id === "nodes" && isMachineReader) entries.push(["Machine", <a href={`/machines/${name}`}>{name}</a>]);
+  if (kind.id === "persistentvolumeclaims" && isMachineReader)
+    entries.push(["Backups", <a href={withQuery("/volumes", { namespace, search: name })}>Show in Volumes</a>]);
   if (kind.name === "CustomResourceDefinition")
     entries.push(["Objects", <a href={listUrl({ id: name })}>{spec?.names?.plural}</a>]);
   if (kind.id === "namespaces") entries.push(["Contents", <a href={`/?namespace=${name}`}>Overview</a>]);
   for (const reference of ownerReferences) entries.push(["Owner", owner(reference)]);
-  if (metadata.deletionTimestamp) entries.push(["Being deleted, waits for", finalizers.join(", ")]);
+  if (metadata.deletionTimestamp) entries.push(["Deletion is waiting for", finalizers.join(", ")]);
   return (
     <Card>
       <Facts of={entries} />
@@ -116,7 +118,7 @@ function Containers({ spec, status = {} }) {
           Restarts: hasStatuses && ((container) => statusOf(container)?.restartCount),
           Image: ({ image }) => <Prose>{image}</Prose>,
           Ports: ({ ports = [] }) => ports.map(({ containerPort }) => containerPort).join(", "),
-          "Processor request / limit": (container) => requestAndLimit(container, "cpu"),
+          "CPU request / limit": (container) => requestAndLimit(container, "cpu"),
           "Memory request / limit": (container) => requestAndLimit(container, "memory"),
         }}
       />

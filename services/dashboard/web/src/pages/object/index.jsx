@@ -2,11 +2,14 @@
 // to the tabs, which are in the other files of this directory.
 
 import { kindOf, useRights } from "../../api/cluster.js";
+import { useIngressContext } from "../../api/ingresses.js";
 import { useAllowedList, useList } from "../../api/watch.js";
 import { sentence, title } from "../../model/format.js";
 import { newestFirst, nodeHealth, podHealth, workloadHealth } from "../../model/health.js";
+import { INGRESSES, ingressHealth, withIngressStatus } from "../../model/ingress.js";
 import { toText } from "../../model/selectors.js";
 import { Empty, Heading, Loaded, Notice, Status, Tabs } from "../../parts/basics.jsx";
+import { DrainProgress } from "../../parts/drain.jsx";
 import { ObjectEditor } from "../../parts/on-demand.js";
 import { columnsOf } from "../../parts/resource-table.jsx";
 import { listUrl, objectUrl } from "../../router.js";
@@ -18,8 +21,9 @@ import { historyOf, Revisions } from "./revisions.jsx";
 import { Concealed } from "./secrets.jsx";
 import { Terminal } from "./terminal.jsx";
 
+/** @import { IngressContext } from "../../model/ingress.js" */
 /** @import { ColumnDefinition, Health, Kind, KubeEvent } from "../../types.d.ts" */
-/** @import { KubeObject, Node, ObjectTabProps, Pod, Row } from "../../types.d.ts" */
+/** @import { KubeObject, Node, ObjectTabProps, Pod, Route, Row } from "../../types.d.ts" */
 
 const WORKLOADS = ["deployments.apps", "replicasets.apps", "statefulsets.apps", "daemonsets.apps", "jobs.batch"];
 
@@ -32,7 +36,7 @@ function Yaml({ kind, object, can }) {
       canEdit={kind.verbs.includes("patch") && can("patch", kind.id, object.metadata.name)}
     />
   );
-  return kind.id === "secrets" ? <Concealed why="The YAML has the Secret's values.">{editor}</Concealed> : editor;
+  return kind.id === "secrets" ? <Concealed why="The YAML contains the Secret's values.">{editor}</Concealed> : editor;
 }
 
 /**
@@ -40,29 +44,38 @@ function Yaml({ kind, object, can }) {
  * own.
  * @param {Kind} kind
  * @param {KubeObject} object
- * @param {Pod[] | undefined} pods
- * @param {KubeEvent[]} events
+ * @param {{pods?: Pod[], events: KubeEvent[], ingressContext: IngressContext}} related
  * @returns {Health}
  */
-function healthOf({ id }, object, pods, events) {
+function healthOf({ id }, object, { pods, events, ingressContext }) {
   if (id === "pods") return podHealth(/** @type {Pod} */ (object), newestFirst(events));
   if (id === "nodes") return nodeHealth(/** @type {Node} */ (object));
+  if (id === INGRESSES) return ingressHealth(/** @type {Route} */ (object), ingressContext);
+  if (id === "cronjobs.batch" && object.spec?.suspend)
+    return { tone: "idle", cause: "This CronJob is suspended, so its schedule starts no Jobs." };
   if (id === "persistentvolumeclaims" && object.status?.phase === "Pending") {
     return {
       tone: "warn",
-      cause: sentence(`It has no volume yet: ${newestFirst(events)[0]?.message ?? "no reason is given"}`),
+      cause: sentence(`The PVC is not bound yet: ${newestFirst(events)[0]?.message ?? "no reason is given"}`),
     };
   }
   if (id === "services" && pods?.every((pod) => podHealth(pod).tone !== "good"))
-    return { tone: "bad", cause: "It selects no pod that is ready." };
+    return { tone: "bad", cause: "The Service selects no ready pods." };
   if (!WORKLOADS.includes(id)) return { tone: "idle" };
   const health = workloadHealth(object, newestFirst(events));
   if (!health.cause) return health;
   return pods?.map((pod) => podHealth(pod)).find(({ tone }) => tone === "bad") ?? health;
 }
 
-/** @param {{kind: Kind, row: Row<KubeObject>, columns?: ColumnDefinition[], tab: string}} props */
-function ObjectView({ kind, row, columns, tab }) {
+/**
+ * @param {object} props
+ * @param {Kind} props.kind
+ * @param {Row<KubeObject>} props.row
+ * @param {ColumnDefinition[]} [props.columns]
+ * @param {string} props.tab
+ * @param {IngressContext} props.ingressContext
+ */
+function ObjectView({ kind, row, columns, tab, ingressContext }) {
   const { object } = row;
   const { namespace, name, uid } = object.metadata;
   const can = useRights(namespace);
@@ -85,7 +98,7 @@ function ObjectView({ kind, row, columns, tab }) {
   views.YAML = Yaml;
   const current = Object.keys(views).find((label) => label.toLowerCase() === tab) ?? "Overview";
   const View = views[current];
-  const { tone, cause } = healthOf(kind, object, selected.data, events.data ?? []);
+  const { tone, cause } = healthOf(kind, object, { pods: selected.data, events: events.data ?? [], ingressContext });
   const facts = columnsOf(columns, { kind, isWide: true }).slice(1);
   const word = facts.find(({ isStatus }) => isStatus)?.value(row);
   const above = (
@@ -100,6 +113,7 @@ function ObjectView({ kind, row, columns, tab }) {
         <Actions kind={kind} object={object} can={can} />
       </Heading>
       {cause && <Notice tone={tone}>{cause}</Notice>}
+      {kind.id === "nodes" && <DrainProgress node={/** @type {Node} */ (object)} />}
       {can.isKnown && <Tabs base={objectUrl(kind, namespace, name)} tabs={Object.keys(views)} current={current} />}
       {can.isKnown && <View {...{ kind, object, row, facts, can, pods, selected, labelSelector, events }} />}
     </>
@@ -109,7 +123,9 @@ function ObjectView({ kind, row, columns, tab }) {
 /** @param {{id: string, namespace: string, name: string, tab?: string}} props */
 export function ObjectPage({ id, namespace, name, tab = "" }) {
   const kind = kindOf(id);
-  const list = useList(id, { namespace, name, table: "Object" });
+  const watched = useList(id, { namespace, name, table: "Object" });
+  const ingressContext = useIngressContext(kind?.namespaced ? namespace : "", id === INGRESSES);
+  const list = id === INGRESSES ? withIngressStatus(watched, ingressContext) : watched;
   if (!kind) return <UnknownKind id={id} />;
   const [row] = list.rows ?? [];
   return (
@@ -118,9 +134,9 @@ export function ObjectPage({ id, namespace, name, tab = "" }) {
       <Loaded of={list}>
         {() =>
           row ? (
-            <ObjectView kind={kind} row={row} columns={list.columns} tab={tab} />
+            <ObjectView kind={kind} row={row} columns={list.columns} tab={tab} ingressContext={ingressContext} />
           ) : (
-            <Empty>This {kind.name} does not exist, or no longer.</Empty>
+            <Empty>This {kind.name} does not exist. It may have been deleted.</Empty>
           )
         }
       </Loaded>

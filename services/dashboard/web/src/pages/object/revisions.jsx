@@ -56,7 +56,7 @@ export function Revisions({ kind, object, can, labelSelector }) {
   const rollBack = ({ number, template }) =>
     confirm({
       title: `Roll ${name} back to revision ${number}?`,
-      text: "Its pods are replaced as in an update.",
+      text: "Its pods are replaced according to its update strategy.",
       verb: "Roll back",
       run: async () => {
         await patch(
@@ -97,7 +97,7 @@ export function Revisions({ kind, object, can, labelSelector }) {
         title="Revisions"
         of={list}
         pick={() => revisions}
-        empty="It has no revision yet."
+        empty="There are no revisions yet."
         columns={{
           Revision: ({ number }) => number,
           Images: ({ template }) => <Prose>{template.spec?.containers.map(({ image }) => image).join(", ")}</Prose>,
@@ -107,7 +107,7 @@ export function Revisions({ kind, object, can, labelSelector }) {
         }}
       />
       {chosen && (
-        <Card title={`What going back to revision ${chosen.number} would change`}>
+        <Card title={`What a rollback to revision ${chosen.number} would change`}>
           <ValueDifference before={object.spec?.template} after={chosen.template} />
         </Card>
       )}

@@ -23,7 +23,7 @@ export function Concealed({ why, children }) {
         <Icon of={EyeOff} />
         <p>{why}</p>
         <Button icon={Eye} onClick={() => show(true)}>
-          Show it
+          Reveal
         </Button>
       </div>
     </Card>
@@ -63,7 +63,7 @@ export function Data({ object: { data = {}, binaryData = {} }, isSecret }) {
   const entries = [...Object.entries(data), ...binary];
   return (
     <Card title="Data">
-      {!entries.length && <Empty>It has no keys.</Empty>}
+      {!entries.length && <Empty>There are no keys.</Empty>}
       {entries.map(([name, value]) => (
         <Entry key={name} name={name} value={value} isSecret={isSecret} />
       ))}

@@ -56,7 +56,7 @@ export function Specification({
       <details open={isShown} onToggle={(event) => show(event.currentTarget.open)}>
         <summary>Specification</summary>
         {isShown && fields(shown, budget)}
-        {budget.left < 0 && <p class="fields muted">The rest is in its YAML.</p>}
+        {budget.left < 0 && <p class="fields muted">See the YAML tab for the remaining fields.</p>}
       </details>
     </Card>
   );

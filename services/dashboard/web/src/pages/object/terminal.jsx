@@ -20,10 +20,10 @@ const SHELL = ["sh", "-c", "export TERM=xterm-256color; command -v bash >/dev/nu
  */
 function describeExit(status) {
   if (!status) return { tone: "warn", text: "The connection was closed." };
-  if (status.status === "Success") return { tone: "idle", text: "The command has ended." };
+  if (status.status === "Success") return { tone: "idle", text: "The command has exited." };
   const message = status.message ?? "The command has failed";
   const hint = /executable file .*not found|no such file/i.test(message)
-    ? " The image may have no shell: name one of its programs."
+    ? " The image may have no shell. Enter the path of one of its binaries."
     : "";
   return { tone: "warn", text: sentence(message) + hint };
 }
@@ -66,7 +66,7 @@ export function Terminal({ kind, object }) {
         <input
           name="command"
           aria-label="Command"
-          placeholder="Command; by default a shell"
+          placeholder="Command (default: a shell)"
           autocapitalize="none"
           spellcheck={false}
         />
