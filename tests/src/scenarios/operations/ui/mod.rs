@@ -18,6 +18,7 @@ use serde_json::json;
 
 use crate::context::Context;
 use crate::support::packages;
+use crate::support::seaweedfs::SeaweedFs;
 
 const CLUSTER: &str = "berlin";
 const TOOLS: &[Tool] = &[Tool::new("chromium", "chromium"), Tool::new("npm", "npm")];
@@ -50,8 +51,9 @@ impl Drop for Process {
     }
 }
 
-/// Three control planes with a virtual IP and an OpenID provider.
+/// Three control planes with a virtual IP, an OpenID provider and a bucket for the backups of volumes.
 pub fn run(context: &Context) -> Result<()> {
+    let Some(weed) = SeaweedFs::program()? else { return Ok(()) };
     down::down(CLUSTER)?;
     let size = Size { control_planes: 3, workers: 0 };
     let mut cluster = up::configure(CLUSTER, context.cluster.driver, size, &context.artifacts)?;
@@ -61,6 +63,8 @@ pub fn run(context: &Context) -> Result<()> {
     Context { cluster, artifacts: context.artifacts.clone() }.run_and_remove(|context| {
         context.driver().prepare(&context.cluster, &context.artifacts)?;
         let _provider = start_provider(context)?;
+        let s3 = SeaweedFs::start(context, &weed)?;
+        context.patch_configs(&json!({"cluster": {"storage": {"backups": s3.settings("@daily", 7)}}}))?;
         let on = json!({"enabled": true});
         let cluster = json!({"virtualIP": {"address": VIRTUAL_IP}, "gateway": on, "machines": on});
         context.patch_configs(&json!({"cluster": cluster}))?;

@@ -43,7 +43,7 @@ export const visit = (page, path) =>
 /** `file` has the credentials of another than the first administrator. */
 export async function signedIn(address, file) {
   const page = await newPage();
-  await visit(page, await cortenctl(`ui --url ${origin(address)}`, file));
+  await visit(page, await cortenctl(`dashboard --url ${origin(address)}`, file));
   await heading(page, "Overview");
   return page;
 }
@@ -64,12 +64,12 @@ export async function seeMachines(page) {
 }
 
 /** Presses a button, and the one of the same name in its question. */
-export async function agree(page, name, value, timeout = TIMEOUT) {
+export async function agree(page, name, value) {
   await press(page.getByRole("main"), name);
   const dialog = page.getByRole("dialog");
   if (value) await dialog.locator("input").fill(value);
   await dialog.locator("[type=submit]").click();
-  await dialog.waitFor({ state: "hidden", timeout });
+  await dialog.waitFor({ state: "hidden" });
 }
 
 /** Changes the text in the editor as a paste would. */

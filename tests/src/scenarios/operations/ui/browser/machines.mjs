@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { agree, follow, gone, inspect, menu, press, retype, row, see, signedIn, tab, visit, WELL } from "./browser.mjs";
-import { cortenctl, eventually, get, kubectl, origin, power, site, TIMEOUT, useApiServerOf } from "./site.mjs";
+import { cortenctl, eventually, get, kubectl, origin, power, site, useApiServerOf } from "./site.mjs";
 
 /** Answers the next call of the machine API with an error that a machine gives only at an unlucky moment. */
 const failOnce = (page, call, status, message) =>
@@ -14,15 +14,15 @@ export async function lookAndConfigure({ page }) {
   await see(page, "Leader");
   await inspect(page, "machines");
   await follow(page, name);
-  await see(page, "Passes");
+  await see(page, "Passed");
   await page.locator(".plot").nth(3).waitFor();
   await inspect(page, "machine");
   await press(page, "Cordon");
-  await see(page, "It takes no new pods.");
+  await see(page, "No new pods are scheduled on this Node.");
   assert.equal((await get(`node ${name}`)).spec.unschedulable, true);
-  await failOnce(page, "Uncordon", 503, "the API server does not answer");
+  await failOnce(page, "Uncordon", 503, "the API server is not responding");
   await press(page, "Uncordon");
-  await gone(page, "It takes no new pods.");
+  await gone(page, "No new pods are scheduled on this Node.");
   await tab(page, "Hardware");
   await see(row(page, "eth0"), address);
   await inspect(page, "hardware");
@@ -36,7 +36,7 @@ export async function lookAndConfigure({ page }) {
   await follow(page, "machined");
   await see(page.getByRole("log"), 'ServiceRestart called by "admin"');
   await tab(page, "Configuration");
-  await press(page, "Show it");
+  await press(page, "Reveal");
   const changed = (change) => (text) => JSON.stringify(change(JSON.parse(text)), null, 2);
   await retype(
     page,
@@ -55,8 +55,8 @@ export async function lookAndConfigure({ page }) {
   assert.doesNotMatch(await cortenctl(`-n ${name} get config`), /192\.0\.2\.53/);
   await press(page, "Apply");
   await failOnce(page, "EndTrial", 409, "the configuration has only just taken effect: confirm it again");
-  await press(page, "Keep it");
-  await see(page, "The configuration is kept.");
+  await press(page, "Keep change");
+  await see(page, "The change was kept.");
   assert.match(await cortenctl(`-n ${name} get config`), /192\.0\.2\.53/);
 }
 
@@ -82,13 +82,33 @@ async function servingFirst(page) {
   return [...site.nodes].sort((a, b) => (b.name === serving) - (a.name === serving));
 }
 
+/** A drain evicts only pods that have a controller. This pod's is its namespace, which does not replace it. */
+function guardedPod(nodeName, uid) {
+  const ownerReferences = [{ apiVersion: "v1", kind: "Namespace", name: "shop", uid, controller: true }];
+  const metadata = { name: "guarded", labels: { app: "guarded" }, ownerReferences };
+  const containers = [{ name: "web", image: "corten.local/test-web:v1" }];
+  return { apiVersion: "v1", kind: "Pod", metadata, spec: { nodeName, containers } };
+}
+
 export async function drainAndReboot({ page }) {
   const [serving, node] = await servingFirst(page);
   await useApiServerOf(serving);
+  await kubectl(
+    "-n shop create -f -",
+    JSON.stringify(guardedPod(node.name, (await get("namespace shop")).metadata.uid)),
+  );
+  await kubectl("-n shop wait --for=condition=Ready pod/guarded --timeout=90s");
+  await kubectl("-n shop create poddisruptionbudget guard --selector=app=guarded --min-available=1");
   await visit(page, `/machines/${node.name}`);
-  // The dialog of a drain stays open for up to two minutes.
-  await agree(page, "Drain", undefined, 2 * TIMEOUT);
+  await agree(page, "Drain");
+  await see(page, /\d pods? left, 1 blocked by a PodDisruptionBudget/);
+  await row(page, "Blocked").getByRole("link", { name: "guard", exact: true }).waitFor();
+  // The other pods leave meanwhile.
+  await see(page, "1 pod left");
+  await inspect(page, "drain");
+  await kubectl("-n shop delete poddisruptionbudget guard");
   await see(page, `${node.name} is cordoned and drained`);
+  await gone(page, "Draining");
   assert.equal(await kubectl(`-n shop get pods -o name --field-selector spec.nodeName=${node.name}`), "");
   await agree(page, "Reboot");
   await see(page, "Unreachable");
@@ -97,7 +117,7 @@ export async function drainAndReboot({ page }) {
   await power(node, true);
   await see(page, "Cordoned");
   await press(page, "Uncordon");
-  await gone(page, "It takes no new pods.");
+  await gone(page, "No new pods are scheduled on this Node.");
   await menu(page, "Machines");
   await eventually(async () => assert.equal(await page.getByText("Healthy", { exact: true }).count(), 3));
 }
@@ -130,11 +150,11 @@ export async function failOver({ page }) {
   await useApiServerOf(other);
   await power(node, false);
   await see(row(page, node.address), "Unreachable");
-  await see(direct, "The control plane does not answer.");
+  await see(direct, "The control plane is not responding.");
   await eventually(() => kubectl("-n shop create configmap meanwhile"));
   await power(node, true);
   await row(direct, "meanwhile").waitFor();
-  await gone(direct, "The control plane does not answer.");
+  await gone(direct, "The control plane is not responding.");
   await direct.context().close();
   await see(row(page, node.address), WELL);
 }
@@ -150,13 +170,13 @@ export async function settings({ page }) {
     .split(/(?=-----BEGIN [A-Z ]*KEY)/)
     .map(btoa);
   await patch({ name: "berlin.example.com", certificate: { crt, key } });
-  assert.match(await cortenctl(`-n ${name} ui`), /^https:\/\/berlin\.example\.com:10443\/sign-in#/);
+  assert.match(await cortenctl(`-n ${name} dashboard`), /^https:\/\/berlin\.example\.com:10443\/sign-in#/);
   const own = await page.context().newPage();
   await eventually(async () =>
     assert.equal((await (await own.goto(origin(address))).securityDetails()).subjectName, "provider"),
   );
   await patch({ disabled: true });
-  await assert.rejects(cortenctl(`-n ${name} ui`), /switched off by cluster\.dashboard\.disabled/);
+  await assert.rejects(cortenctl(`-n ${name} dashboard`), /switched off by cluster\.dashboard\.disabled/);
   assert.doesNotMatch(await cortenctl(`-n ${name} netstat --listening`), /:10443/);
 }
 
@@ -164,7 +184,7 @@ export async function withoutKubernetes() {
   const [{ name, address }] = site.nodes;
   await cortenctl(`-n ${site.nodes.map((node) => node.name)} services stop kube-apiserver`);
   const page = await signedIn(address);
-  await see(page, "The API server does not answer");
+  await see(page, "The API server is not responding");
   await follow(row(page, address), name);
   await tab(page, "Services");
   await see(row(page, "kube-apiserver"), "Stopped");

@@ -3,8 +3,10 @@
 import { readFileSync } from "node:fs";
 import { run, signedIn } from "./browser.mjs";
 import * as machines from "./machines.mjs";
+import * as objects from "./objects.mjs";
 import * as sessions from "./sessions.mjs";
 import { kubectl } from "./site.mjs";
+import * as volumes from "./volumes.mjs";
 import * as workloads from "./workloads.mjs";
 
 await run({
@@ -18,6 +20,12 @@ await run({
   "scales, restarts and rolls back": workloads.scaleAndRollBack,
   "uses a terminal": workloads.terminal,
   "sorts, searches, creates and deletes, and sees markup as text": workloads.anyKind,
+  "searches all kinds, and is told what is missing": objects.searchAllKinds,
+  "is told that a list is still loading": objects.searchPartialList,
+  "creates objects from the templates": objects.templates,
+  "sees why an Ingress is not served": objects.unservedIngress,
+  "runs, suspends and resumes a CronJob": objects.cronJob,
+  "backs up, restores and undeletes a volume": volumes.recover,
   "looks at a machine, and changes its configuration": machines.lookAndConfigure,
   "sees why a BMC cannot be used": machines.powerAndRepair,
   "a user of one namespace does the same there": workloads.asTenant,
@@ -28,7 +36,7 @@ await run({
   "drains and reboots a machine": machines.drainAndReboot,
   "follows an upgrade": machines.upgrade,
   "the page's own machine goes off and comes back": machines.failOver,
-  "an alert says what to do": workloads.alert,
+  "an alert says what to do, and links to its runbook": workloads.alert,
   "a control plane serves the owner's certificate, and then nothing": machines.settings,
   "without an API server, the machines are still there": machines.withoutKubernetes,
 });

@@ -35,20 +35,20 @@ export async function provider() {
   await row(page, "checkout").waitFor();
   assert.notEqual(await sealed(page), first);
   await visit(page, "/sign-in?state=foreign&code=foreign");
-  await see(page, "This sign-in was not begun in this tab.");
+  await see(page, "This sign-in was not started in this tab.");
   await page.context().close();
 }
 
 export async function refusals({ page: admin }) {
   const [issuer, other] = site.nodes;
-  const url = await cortenctl(`-n ${issuer.name} ui --url ${origin(other.address)}`);
+  const url = await cortenctl(`-n ${issuer.name} dashboard --url ${origin(other.address)}`);
   const page = await newPage();
   await visit(page, url);
   await heading(page, "Overview");
   for (const { address } of [other, issuer]) {
     await visit(page, "about:blank");
     await visit(page, url.replace(other.address, address));
-    await see(page, "This link has been used or is too old");
+    await see(page, "This link was already used or has expired");
   }
   await page.context().close();
   const session = await sealed(admin);
@@ -108,7 +108,7 @@ export async function endings() {
     const held = await sealed(own);
     if (role === "reader") {
       await visit(own, `/machines/${site.nodes[0].name}`);
-      await see(own, "Passes");
+      await see(own, "Passed");
       assert.deepEqual(await own.getByRole("main").getByRole("button").allTextContents(), []);
       assert.equal(await status(own, undefined, "/api/machines/Reboot", held, { method: "POST" }), 403);
       assert.equal(await status(own, undefined, PODS, held), 403);

@@ -54,6 +54,19 @@ spec:
   - metadata: {name: data}
     spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 64Mi}}}
 ---
+apiVersion: batch/v1
+kind: CronJob
+metadata: {name: invoices, namespace: shop}
+spec:
+  schedule: "0 0 29 2 *"
+  jobTemplate:
+    metadata: {labels: {app: invoices}}
+    spec:
+      template:
+        spec:
+          restartPolicy: Never
+          containers: [{name: invoices, image: "corten.local/test-web:v1", args: [exit, "0"]}]
+---
 apiVersion: v1
 kind: List
 items:
@@ -68,6 +81,7 @@ apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata: {name: shop, namespace: shop}
 spec:
+  ingressClassName: corten
   rules:
   - host: shop.example.com
     http:

@@ -17,7 +17,7 @@ import {
 } from "./browser.mjs";
 import { eventually, get, kubectl, TIMEOUT } from "./site.mjs";
 
-const CAUSE = "Container checkout ends without an error, but is meant to run on.";
+const CAUSE = "Container checkout exits without an error, but is expected to keep running.";
 const MARKUP = "<b id=markup>bold</b>";
 const deployment = (name) => `/resources/deployments.apps/shop/${name}`;
 const checkout = () => get("-n shop deployment checkout");
@@ -56,8 +56,8 @@ export async function mapAndVolumes({ page }) {
   await visit(page, "/map?namespace=shop");
   const box = (text) => page.getByRole("listitem").filter({ hasText: text });
   await see(box("shop.example.com"), "failing; leads to Service/web, Service/checkout");
-  await see(box("StatefulSet · 1 pod"), "well; leads to PersistentVolumeClaim/data-db-0, Node/");
-  await see(row(page, "pods with app=checkout in this namespace, on 5432/TCP"), "nobody");
+  await see(box("StatefulSet · 1 pod"), "healthy; leads to PersistentVolumeClaim/data-db-0, Node/");
+  await see(row(page, "pods with app=checkout in this namespace, on 5432/TCP"), "no peer");
   await inspect(page, "map");
   await menu(page, "Volumes");
   await agree(page, "Take a snapshot of data-db-0", "before");
@@ -87,10 +87,10 @@ export async function mend({ page }) {
   assert.deepEqual((await checkout()).spec.template.spec.containers[0].args, ["env", "LINE"]);
   await kubectl("-n shop set env deployment/checkout THEIRS=1");
   await press(page, "Save");
-  await see(page, "Somebody has changed it since your review");
+  await see(page, "Someone else has made a change since your review");
   await inspect(page, "difference");
   await press(page, "Save");
-  await see(page, "Deployment checkout is saved");
+  await see(page, "Deployment checkout was saved");
   const [{ args, env }] = (await checkout()).spec.template.spec.containers;
   assert.deepEqual([args, env.at(-1).name], [["serve"], "THEIRS"]);
   await gone(page, CAUSE);
@@ -117,7 +117,7 @@ export async function terminal({ page }) {
   await see(page, "The image may have no shell");
   await page.getByLabel("Command").fill("/test-web env HOSTNAME");
   await press(page, "Connect again");
-  await see(page, "The command has ended.");
+  await see(page, "The command has exited.");
   await see(page.locator(".xterm-rows"), "db-0");
   await page.getByLabel("Command").fill("/test-web echo");
   await press(page, "Connect again");
@@ -127,7 +127,7 @@ export async function terminal({ page }) {
   await see(page.locator(".xterm-rows"), /hello\s*hello/);
   await inspect(page, "terminal");
   await page.keyboard.press("Control+d");
-  await see(page, "The command has ended.");
+  await see(page, "The command has exited.");
 }
 
 export async function anyKind({ page }) {
@@ -179,17 +179,17 @@ export async function anyKind({ page }) {
   await press(page, "Show password");
   await see(page, "correct-horse");
   await tab(page, "YAML");
-  await see(page, "The YAML has the Secret's values.");
+  await see(page, "The YAML contains the Secret's values.");
   await kubectl("-n shop create configmap texts --from-literal=a=yes --from-literal=b=0644");
   await visit(page, "/resources/configmaps/shop/texts");
   await edit(page, (text) =>
     text.replace("\ndata:", "\ndata:\n  c: .\n  d: e2\n  e: 12:30\n  f: 12345678901234567890"),
   );
-  await see(page.getByRole("alert"), "The number in the field f is beyond");
+  await see(page.getByRole("alert"), "The number in the field f is too large");
   await retype(page, (text) => text.replace(/\n  f: .*/, ""));
   await press(page, "Review changes");
   await press(page, "Save");
-  await see(page, "ConfigMap texts is saved");
+  await see(page, "ConfigMap texts was saved");
   assert.deepEqual((await get("-n shop configmap texts")).data, { a: "yes", b: "0644", c: ".", d: "e2", e: "12:30" });
 }
 
@@ -219,11 +219,11 @@ export async function asTenant() {
   await visit(page, deployment("checkout"));
   await edit(page, repaired);
   await press(page, "Save");
-  await see(page, "Deployment checkout is saved");
+  await see(page, "Deployment checkout was saved");
   await agree(page, "Scale", "2");
   assert.equal((await checkout()).spec.replicas, 2);
   await menu(page, "Overview");
-  await see(page, "Everything is well");
+  await see(page, "Everything is healthy");
   await page.locator(".plot").first().waitFor();
   await inspect(page, "tenant");
   await terminal({ page });
@@ -236,7 +236,7 @@ export async function asTenant() {
     [true, false, false],
   );
   await visit(page, "/machines");
-  await see(page, "Machines need a role of the machine API.");
+  await see(page, "Access to machines requires a role in the machine API.");
   await visit(page, "/resources/pods");
   await page.getByLabel("Namespace", { exact: true }).selectOption("Another namespace…");
   await page.getByRole("dialog").getByLabel("Namespace").fill("default");
@@ -253,8 +253,15 @@ export async function asViewer() {
   await page.locator(".plot").first().waitFor();
   await inspect(page, "deployment");
   await tab(page, "YAML");
-  await see(page, "You may read this, but not change it.");
+  await see(page, "You have read-only access to this object.");
   assert.deepEqual(await main(page).getByRole("button").allTextContents(), []);
+  await visit(page, "/resources/cronjobs.batch/shop/invoices");
+  await see(page.getByRole("navigation", { name: "Sections" }), "YAML");
+  assert.deepEqual(await page.locator(".heading button").allTextContents(), []);
+  await visit(page, "/search?search=db");
+  await see(row(page, "StatefulSet"), "db");
+  await page.getByText(/^Not searched: \d+ kinds/).click();
+  await see(page.locator("details"), "Secrets");
   await visit(page, "/resources/pods/shop/db-0");
   await see(page.getByRole("navigation", { name: "Sections" }), "Logs");
   assert.equal(await page.getByRole("link", { name: /^(Terminal|Secrets)$/ }).count(), 0);
@@ -270,5 +277,14 @@ export async function alert({ page }) {
     .waitFor({ timeout: 2 * TIMEOUT });
   await see(page, /alerts? firing/);
   await inspect(page, "alerts");
+  const link = row(page, "kubectl -n default logs report").getByRole("link", { name: /^Open the runbook of / });
+  const name = (await link.getAttribute("href")).split("/").pop();
+  await link.click();
+  await heading(page, name);
+  await page.getByRole("heading", { name: "Mitigation" }).waitFor();
+  await inspect(page, "runbook");
+  await visit(page, "/resources/alerts.telemetry.corten.dev?namespace=*");
+  await follow(main(page), name);
+  await heading(page, name);
   await kubectl("delete pod report --wait=false");
 }
