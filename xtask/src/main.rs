@@ -6,6 +6,8 @@ mod dashboard;
 #[cfg(test)]
 mod field_paths;
 mod long_runs;
+#[cfg(test)]
+mod reference;
 mod release;
 mod setup;
 mod step;

@@ -50,7 +50,7 @@ fn metadata() -> Value {
 }
 
 /// Every Rust file of the repository with its text; paths are relative to the root.
-fn sources() -> Vec<(String, String)> {
+pub(crate) fn sources() -> Vec<(String, String)> {
     files(&["*.rs"])
 }
 
@@ -377,9 +377,11 @@ fn binaries_with_tests_disabled_contain_no_tests() {
 #[test]
 fn documents_name_only_paths_that_exist() {
     let mut missing = Vec::new();
-    for page in ["ARCHITECTURE.md", "CONTRIBUTING.md"] {
-        let text = std::fs::read_to_string(root().join(page)).expect(page);
-        // Every second part lies between backticks.
+    let is_for_contributors = |page: &str| {
+        matches!(page, "ARCHITECTURE.md" | "CONTRIBUTING.md" | "RELEASING.md") || page.starts_with("docs/development/")
+    };
+    for (page, text) in files(&["*.md"]).into_iter().filter(|(page, _)| is_for_contributors(page)) {
+        // Every second part lies between backticks. That includes code blocks, since a fence has three backticks.
         let quoted = text.split('`').skip(1).step_by(2);
         let paths = quoted.filter(|text| {
             ["services/", "lib/", "tests/src/", "bench/", "xtask/", "init/"].iter().any(|top| text.starts_with(top))

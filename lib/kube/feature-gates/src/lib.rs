@@ -6,6 +6,8 @@
 
 #[cfg(test)]
 mod evidence;
+#[cfg(test)]
+mod reference;
 mod runtime_config;
 mod table;
 

@@ -164,7 +164,7 @@ pub(crate) const GATES: &[(&str, State)] = &[
     ("KubeletPodResourcesGet", On),
     ("KubeletPodResourcesListUseActivePods", On),
     ("KubeletRegistrationGetOnExistsOnly", Off),
-    ("KubeletSeparateDiskGC", Unsupported("images and writable layers share one file system")),
+    ("KubeletSeparateDiskGC", Unsupported("images and writable layers share one filesystem")),
     ("KubeletServiceAccountTokenForCredentialProviders", Unsupported("credential providers are refused")),
     ("KubeletTracing", Unsupported("no traces are sent; the field tracing gets a warning")),
     ("ListFromCacheSnapshot", Internal),

@@ -15,6 +15,9 @@ pub mod v1 {
 /// The same file as a `FileDescriptorSet`, without its comments.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors"));
 
+/// [`DESCRIPTORS`] with the comments, from which the API's reference is generated. No service uses it.
+pub const COMMENTED_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/commented_descriptors"));
+
 /// TCP port of the machine API.
 pub const PORT: u16 = 50000;
 

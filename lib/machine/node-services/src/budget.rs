@@ -1,7 +1,8 @@
 //! Per-namespace budgets, which limit the resources that the objects of one namespace may use on each node.
 //!
 //! The services that enforce a budget define its size. This module has what they share: the Namespace label with which
-//! an administrator scales the budgets, and the wording of Events. `docs/cluster/namespace-budgets.md` lists the budgets.
+//! an administrator scales the budgets, and the wording of Events. `docs/cluster/namespace-budgets.md` lists the
+//! budgets.
 
 /// The label of a Namespace whose value multiplies its budgets.
 pub const LABEL: &str = "corten.dev/budget-factor";
@@ -36,7 +37,7 @@ impl Factor {
 /// Returns the message for an exceeded budget. `things` names the objects in the plural, such as "Services".
 pub fn exceeded(things: &str) -> String {
     format!(
-        "the {things} of this namespace exceed its budget on the nodes, which an administrator can multiply with the \
-         label {LABEL} of the Namespace"
+        "the {things} of this namespace exceed its budget on the nodes; an administrator can raise the budget with the \
+         label {LABEL} on the Namespace"
     )
 }

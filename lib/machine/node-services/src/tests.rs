@@ -46,13 +46,3 @@ fn privileges_become_capability_masks() {
     // 0x1400 has the bits 10 (CAP_NET_BIND_SERVICE) and 12 (CAP_NET_ADMIN) set.
     assert_eq!(Privileges::Only(&[Capability::NetBindService, Capability::NetAdmin]).mask(), Some(0x1400));
 }
-
-#[test]
-fn the_guide_lists_the_reserved_ports() {
-    for protocol in ["tcp", "udp"] {
-        let ports = crate::MACHINE_PORTS.iter().filter(|port| port.protocol == protocol);
-        let numbers: Vec<String> = ports.map(|port| port.number.to_string()).collect();
-        let line = format!("- {}: {}\n", protocol.to_uppercase(), numbers.join(", "));
-        assert!(include_str!("../../../../docs/security/hardening.md").contains(&line), "{line}");
-    }
-}

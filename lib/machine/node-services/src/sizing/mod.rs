@@ -1,8 +1,8 @@
 //! Computes a service's threads, caches and limits from the machine's CPUs and memory.
 //!
-//! [`Spec::size`] does the computation, and `docs/cluster/sizing.md` shows its results. init applies the values that must be
-//! set before a process starts: allocator arenas and kernel limits. The service applies the others. Both read the
-//! administrator's [`Overrides`] from the service's arguments.
+//! [`Spec::size`] does the computation, and `docs/cluster/sizing.md` shows its results. init applies the values that
+//! must be set before a process starts: allocator arenas and kernel limits. The service applies the others. Both read
+//! the administrator's [`Overrides`] from the service's arguments.
 
 mod flags;
 #[cfg(test)]

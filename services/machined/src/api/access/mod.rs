@@ -8,6 +8,8 @@
 //! A machine in *maintenance* mode has no configuration yet, and a *locked* machine waits for the key of its encrypted
 //! disk. A [`tenure`] records which machine holds a node name, and which earlier certificates for it are revoked.
 
+#[cfg(test)]
+mod reference;
 mod table;
 
 use std::sync::Arc;

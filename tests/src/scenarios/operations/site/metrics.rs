@@ -14,6 +14,7 @@ use crate::scenarios::pods::workload;
 use crate::support::plugin;
 
 const PAGES: &str = include_str!("pages.txt");
+const REFERENCE: &str = include_str!(concat!(env!("CARGO_WORKSPACE_DIR"), "docs/reference/metrics.md"));
 /// What `COMMON` stands for there.
 const COMMON: [&str; 3] =
     ["kubernetes_build_info{", "rest_client_requests_total{", "rest_client_request_duration_seconds_sum{"];
@@ -130,6 +131,10 @@ fn check_series(url: &str, page: &str, expected: &[&str]) -> Result<()> {
     };
     let missing: Vec<_> = expected.iter().filter(|start| !is_there(start)).collect();
     ensure!(missing.is_empty(), "{url} lacks {missing:#?}");
+    let families = page.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '));
+    let undocumented: Vec<_> =
+        families.filter(|(name, kind)| !REFERENCE.contains(&format!("| `{name}` | {kind} |"))).collect();
+    ensure!(undocumented.is_empty(), "{url} has metrics that docs/reference/metrics.md lacks: {undocumented:?}");
     // metrics-server needs the times of usage. Elsewhere they would keep series alive in Prometheus after their end.
     for line in page.lines().filter(|line| !line.starts_with('#')) {
         let is_usage = !line.starts_with("resource_scrape_error") && !line.starts_with("container_start_time");

@@ -17,6 +17,7 @@ use crate::support::inspector::{run as on_node, with_inspector};
 const FOLDERS: &[&str] =
     &["/etc/kubernetes", "/run/corten", "/run/cni/net.d", "/var/lib/corten", "/var/lib/store", "/var/log/services"];
 const SECURITY: &str = include_str!("../../../../../docs/security/hardening.md");
+const PORTS: &str = include_str!("../../../../../docs/reference/ports.md");
 /// Start of the ephemeral port range (ip_local_port_range).
 const CHOSEN: u16 = 32768;
 /// Marker stored in a Secret. The store compresses what repeats, so neither marker has a word or a part of the other.
@@ -114,7 +115,7 @@ fn ports(context: &Context, exposure: &Exposure) -> Result<()> {
             ip if ip.is_unspecified() => "all",
             ip if ip.is_loopback() => "loopback",
             ip if ip == dns => "cluster DNS",
-            _ => "the machine's",
+            _ => "node address",
         };
         let number = port.address.port();
         let number = if number < CHOSEN || number == 50000 { number.to_string() } else { "any".to_owned() };
@@ -122,21 +123,23 @@ fn ports(context: &Context, exposure: &Exposure) -> Result<()> {
     };
     // A UDP client opens an ephemeral port for the reply.
     let is_answer = |port: &&Port| port.protocol == "udp" && port.address.port() >= CHOSEN;
-    let open: BTreeSet<_> = exposure.ports.iter().filter(|port| !is_answer(port)).map(row).collect();
-    let listed = listed(SECURITY);
+    let mut open: BTreeSet<_> = exposure.ports.iter().filter(|port| !is_answer(port)).map(row).collect();
+    open.retain(|(port, ..)| !DHCP.contains(&port.as_str()));
+    let listed = listed();
     let unlisted: Vec<_> = open.difference(&listed).collect();
-    ensure!(unlisted.is_empty(), "open, and not in docs/security/hardening.md: {unlisted:?}");
-    let closed: Vec<_> = listed.difference(&open).filter(|(port, ..)| !DHCP.contains(&port.as_str())).collect();
-    ensure!(closed.is_empty(), "in docs/security/hardening.md, and not open: {closed:?}");
+    ensure!(unlisted.is_empty(), "open, and not in docs/reference/ports.md: {unlisted:?}");
+    let closed: Vec<_> = listed.difference(&open).collect();
+    ensure!(closed.is_empty(), "in docs/reference/ports.md, and not open: {closed:?}");
     Ok(())
 }
 
 /// Open only on machines that use DHCP.
 const DHCP: [&str; 2] = ["68/udp", "546/udp"];
 
-/// Port, program and address of each row of the table below `## Open ports`.
-fn listed(document: &str) -> BTreeSet<(String, String, String)> {
-    rows(document, "Open ports").map(|row| (row[0].to_owned(), row[1].to_owned(), row[2].to_owned())).collect()
+/// Returns the port, program and address of everything that the reference lists for a control plane node.
+fn listed() -> BTreeSet<(String, String, String)> {
+    let rows = rows(PORTS, "Ports of all nodes").chain(rows(PORTS, "Ports of control plane nodes"));
+    rows.map(|row| (row[0].to_owned(), row[1].to_owned(), row[2].to_owned())).collect()
 }
 
 /// The cells of each row of the table below a heading.

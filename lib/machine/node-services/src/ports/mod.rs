@@ -3,6 +3,9 @@
 //! No Service or hostPort may take them over. kube-proxy and the CNI plugin enforce that on the nodes, and the
 //! admission plugin MachinePorts tells the user why an object is rejected.
 
+#[cfg(test)]
+mod reference;
+
 use std::fmt;
 
 /// A port that is reserved on every machine, whatever its role.

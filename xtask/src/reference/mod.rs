@@ -1,0 +1,4 @@
+//! Generates the pages of `docs/reference/` whose facts come from several crates.
+
+mod custom_resources;
+mod metrics;
