@@ -7,6 +7,7 @@
 #![allow(clippy::disallowed_methods, reason = "a tool may block, since it has no health check and no Lease")]
 
 pub mod api;
+pub mod book;
 pub mod context;
 pub mod control;
 pub mod e2e;

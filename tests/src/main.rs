@@ -43,6 +43,8 @@ enum Command {
     Image,
     /// Check the licences and bans of dependencies, and the hosted workflows.
     Repository,
+    /// Build the documentation site and check its links.
+    Book,
 }
 
 fn main() -> ExitCode {
@@ -53,6 +55,7 @@ fn main() -> ExitCode {
         Command::Api { peer, selection } => api::run(&selection, peer.as_deref()),
         Command::Control { every, selection } => control::run(&selection, &every),
         Command::Repository => tests::repository::run(),
+        Command::Book => tests::book::run(),
         Command::Image => {
             let request = image::Request { board: qemu::hardware::DEFAULT_BOARD.to_owned(), ..Default::default() };
             let test = runner::test("same_bytes", move || digest::same_bytes(&request));

@@ -35,6 +35,7 @@ const STAGES: &[&[Lane]] = &[
         &[
             ("image", "run --quiet --bin tests -- image"),
             ("repository", "run --quiet --bin tests -- repository"),
+            ("book", "book"),
             ("other control", "control idle growth"),
         ],
         &[("control", "control --skip idle --skip growth")],

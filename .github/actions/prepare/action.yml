@@ -9,3 +9,8 @@ runs:
         git config --global --add safe.directory "$PWD"
         channel=$(sed -n 's/^channel = "\(.*\)"/\1/p' rust-toolchain.toml)
         rustup toolchain install "$channel" --profile minimal --component clippy,rustfmt --no-self-update
+    # Debian's Node.js is too old for the dashboard's tools.
+    - uses: actions/setup-node@v5
+      with:
+        node-version: 26
+        package-manager-cache: false

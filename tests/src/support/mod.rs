@@ -7,6 +7,7 @@ pub mod device_lab;
 pub mod dhcp_server;
 pub mod digest;
 pub mod docker_save;
+pub mod documents;
 pub mod hollow;
 pub mod inspector;
 pub mod made_machine;

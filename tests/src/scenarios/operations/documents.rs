@@ -7,20 +7,15 @@ use anyhow::{Context as _, Result, ensure};
 use qemu::kubectl::output;
 
 use crate::context::Context;
+use crate::support::documents;
 
 /// The public image that the pages use, and its offline replacement.
 pub const IMAGE: (&str, &str) = ("image=nginx", "image=corten.local/test-web:v1");
 const IMAGE_FIELD: (&str, &str) = ("image: nginx", "image: corten.local/test-web:v1");
 
 pub fn run(context: &Context) -> Result<()> {
-    let root = image::workspace_root();
-    let mut pages = vec![root.join("README.md")];
-    for entry in fs::read_dir(root.join("docs")).context("docs")? {
-        pages.push(entry?.path());
-    }
-    pages.retain(|page| page.extension().is_some_and(|extension| extension == "md"));
-    pages.sort();
-    for page in pages {
+    let guides = documents::pages()?.into_iter().map(|page| documents::directory().join(page));
+    for page in std::iter::once(image::workspace_root().join("README.md")).chain(guides) {
         let text = fs::read_to_string(&page).with_context(|| page.display().to_string())?;
         let script = commands(&text);
         if !script.is_empty() {
@@ -33,7 +28,7 @@ pub fn run(context: &Context) -> Result<()> {
 
 /// Runs the `console` block of a page in `docs/` that contains `word`: one that would spoil a shared cluster.
 pub fn follow_recipe(context: &Context, page: &str, word: &str) -> Result<()> {
-    let text = fs::read_to_string(image::workspace_root().join("docs").join(page))?;
+    let text = fs::read_to_string(documents::directory().join(page))?;
     let block = text.split("```").filter_map(|part| part.strip_prefix("console")).find(|block| block.contains(word));
     shell(context, &block.with_context(|| format!("{page} has no recipe with {word}"))?.replace("\n$ ", "\n"))
 }
