@@ -30,7 +30,7 @@ pub fn build(arch: &Arch, release: bool, corten: Option<&Path>) -> Result<Binari
         Ok(host_binaries(&["corten", "corten-cni", "cortenctl"])?.join(name))
     };
     let statically = |name| compile(arch, release, name, name, &[STATIC]);
-    say("building our programs");
+    say("building Corten's binaries");
     Ok(Binaries {
         corten: corten.map_or_else(|| dynamically("corten"), |path| Ok(path.to_owned()))?,
         cni: dynamically("corten-cni")?,

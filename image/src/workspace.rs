@@ -29,7 +29,7 @@ pub fn cargo() -> Command {
 /// The folder cargo builds into.
 pub fn target_dir() -> Result<PathBuf> {
     Ok(PathBuf::from(
-        metadata(&["--no-deps"])?["target_directory"].as_str().context("cargo metadata names no target folder")?,
+        metadata(&["--no-deps"])?["target_directory"].as_str().context("cargo metadata names no target directory")?,
     ))
 }
 
@@ -42,7 +42,7 @@ pub fn host_binaries(names: &[&str]) -> Result<PathBuf> {
     let mut command = cargo();
     command.args(["build", "--workspace"]).args(names.iter().flat_map(|name| ["--bin", name]));
     let status = command.current_dir(root()).status().context("run cargo")?;
-    ensure!(status.success(), "cargo build of the programs failed");
+    ensure!(status.success(), "cargo build of the binaries failed");
     Ok(target_dir()?.join("debug"))
 }
 

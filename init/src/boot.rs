@@ -30,13 +30,13 @@ const fn machine_only(name: &'static str, run: fn(&mut BootState) -> Outcome) ->
 /// Steps up to mounting the root file system.
 const INITRAMFS: &[Step] = &[
     machine_only("early modules", |_| modules::load("initramfs")),
-    machine_only("root file system", |state| root::mount_image(state.cmdline.verity.as_deref())),
+    machine_only("root filesystem", |state| root::mount_image(state.cmdline.verity.as_deref())),
 ];
 
 /// Steps between entering the root file system and starting supervision.
 const NODE: &[Step] = &[
     everywhere("/etc", |_| host_paths::open_etc()),
-    everywhere("file systems", |state| mounts::node(state.cmdline.in_namespace)),
+    everywhere("filesystems", |state| mounts::node(state.cmdline.in_namespace)),
     machine_only("hotplug", BootState::start_hotplug),
     machine_only("module loader", BootState::start_module_loader),
     everywhere("kernel parameters", |state| Ok(hostfiles::kernel_parameters(state.cmdline.in_namespace))),
@@ -89,7 +89,7 @@ pub fn from_initramfs() -> ! {
     let failed = state.stages.iter().any(|stage| !stage.ok);
     let error =
         if failed { "a step above failed".to_owned() } else { root::enter(|| save_stages(&state.stages)).to_string() };
-    state.console.line(&format!("cannot switch to the root file system: {error}"));
+    state.console.line(&format!("cannot switch to the root filesystem: {error}"));
     // The kernel panics when PID 1 exits, and its `panic=` argument makes it reboot.
     std::process::exit(1);
 }
@@ -158,7 +158,7 @@ impl BootState {
             && let Ok(entries) = std::fs::read_to_string(format!("{}/{list}", emulation::LISTS))
         {
             let outcome = tune(&entries).unwrap_or_else(|error| error.to_string());
-            self.console.line(&format!("emulated processor: {outcome}"));
+            self.console.line(&format!("emulated CPU: {outcome}"));
         }
     }
 

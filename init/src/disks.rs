@@ -310,7 +310,7 @@ fn mount_xfs(device: &str, target: &Path) -> Result<bool, Error> {
     let (exit, output) = run_tool(&["/usr/sbin/xfs_repair", device])?;
     if exit != Exit::Code(0) {
         let end = output.lines().rev().take(8).collect::<Vec<_>>().into_iter().rev().collect::<Vec<_>>().join(" ");
-        return Err(Error::Other(format!("xfs_repair {device} failed to repair the file system: {exit}: {end}")));
+        return Err(Error::Other(format!("xfs_repair {device} failed to repair the filesystem: {exit}: {end}")));
     }
     mount()?;
     // The console and the boot report tell of the repair even if this fails.
@@ -323,7 +323,7 @@ fn check(device: &str) -> Result<(), Error> {
     match run_tool(&["/usr/sbin/e2fsck", "-p", device])? {
         (Exit::Code(0..=2), _) => Ok(()),
         (exit, output) => {
-            Err(Error::Other(format!("e2fsck {device} failed to repair the file system: {exit}: {}", output.trim())))
+            Err(Error::Other(format!("e2fsck {device} failed to repair the filesystem: {exit}: {}", output.trim())))
         }
     }
 }

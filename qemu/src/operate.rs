@@ -78,7 +78,7 @@ pub fn link(target: &Target, card: usize, change: Option<Change>) -> Result<()> 
         Change::Degrade { loss, delay, seed } => Faults { cut: false, loss, delay: delay.unwrap_or_default(), seed },
         Change::Heal => Faults::default(),
     });
-    println!("{} card {card}: {}", node.name, Qemu::link(&cluster, &node, card, faults)?);
+    println!("{} NIC {card}: {}", node.name, Qemu::link(&cluster, &node, card, faults)?);
     Ok(())
 }
 

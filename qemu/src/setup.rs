@@ -96,7 +96,7 @@ fn point_to_loopback(cluster: &Cluster) -> Result<()> {
     })
 }
 
-/// Makes the links of `cortenctl ui` lead there too. Earlier versions of it refuse this field.
+/// Makes the links of `cortenctl dashboard` lead there too. Earlier versions of cortenctl reject this field.
 pub(crate) fn point_to_dashboard(cluster: &Cluster) -> Result<()> {
     edit_context(cluster, |context| context["dashboard"] = cluster.control_plane().dashboard_url().into())
 }

@@ -194,8 +194,8 @@ fn finish(cluster: &Cluster, image: &Artifacts, start: Instant) -> Result<()> {
     fs::remove_file(unfinished_marker(&cluster.name))?;
     up::progress(start, "the cluster is healthy");
     print_exports(cluster, "is ready");
-    let link = output(cortenctl().arg("ui"))?;
-    println!("\nits dashboard (the link works once; `cortenctl ui` makes another)\n  {}", link.trim());
+    let link = output(cortenctl().arg("dashboard"))?;
+    println!("\nits dashboard (the link works once; `cortenctl dashboard` creates another)\n  {}", link.trim());
     Ok(())
 }
 

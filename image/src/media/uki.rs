@@ -40,7 +40,7 @@ pub fn write(built: &Built, uki: &Path) -> Result<()> {
 fn write_index(file: &mut [u8], command_line: &str) -> Result<()> {
     let [section, kernel, initramfs] = [pe::BIOS_INDEX, ".linux", ".initrd"].map(|name| pe::locate(file, name));
     let has_room = section.is_some_and(|place| place.start <= bios::INDEX.start && bios::INDEX.end <= place.end);
-    ensure!(has_room, "the stub and the boot loader leave no room for GRUB's index");
+    ensure!(has_room, "the stub and the boot loader leave no space for GRUB's index");
     let index = kernel.zip(initramfs).and_then(|(kernel, initramfs)| bios::index(&kernel, &initramfs, command_line));
     let index = index.context("GRUB needs sections that begin at sectors, and a command line that fits its index")?;
     file[bios::INDEX].copy_from_slice(&index);

@@ -30,13 +30,13 @@ impl From<&Class> for DeviceClass {
 /// The reason why a device is not offered although a class selects it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Withheld {
-    #[error("more than one class selects it: {}", .0.join(", "))]
+    #[error("more than one device class selects it: {}", .0.join(", "))]
     Conflict(Vec<String>),
-    #[error("the selector of class {class} fails for it: {error}")]
+    #[error("the selector of device class {class} fails for it: {error}")]
     Selector { class: String, error: String },
-    #[error("class {class} selects it, but {usage}")]
+    #[error("device class {class} selects it, but {usage}")]
     Unavailable { class: String, usage: String },
-    #[error("class {0} has replicas, but a network card can be in only one pod")]
+    #[error("device class {0} has replicas, but a NIC can be in only one pod")]
     SharedCard(String),
     #[error("it shares {path} with {other}, which is offered instead")]
     SharedNode { path: String, other: String },
@@ -169,15 +169,15 @@ mod tests {
         let shared = Class { replicas: 2, ..class("all", "true") };
         for (classes, device, expected) in [
             (vec![class("a", "kind == 'gpu'"), class("b", "kind == 'nvme'")], gpu(1), "corten.dev/a"),
-            (vec![class("a", "true"), class("b", "render")], gpu(1), "more than one class selects it: a, b"),
+            (vec![class("a", "true"), class("b", "render")], gpu(1), "more than one device class selects it: a, b"),
             (vec![class("amd-gpu", "numaNode == 5")], gpu(1), ""),
-            (vec![class("all", "true")], busy, "class all selects it, but eth0 has an address"),
+            (vec![class("all", "true")], busy, "device class all selects it, but eth0 has an address"),
             (vec![class("all", "true")], Device { kind: Kind::Bridge, ..card(2) }, ""),
-            (vec![shared], card(2), "class all has replicas, but a network card can be in only one pod"),
+            (vec![shared], card(2), "device class all has replicas, but a NIC can be in only one pod"),
         ] {
             assert_eq!(outcome(&settings(classes), &device), expected);
         }
         let failing = outcome(&settings(vec![class("odd", "int(driver) > 0")]), &gpu(1));
-        assert!(failing.starts_with("the selector of class odd fails for it: "), "{failing}");
+        assert!(failing.starts_with("the selector of device class odd fails for it: "), "{failing}");
     }
 }

@@ -31,7 +31,7 @@ impl LedgerFile {
             if error.kind() == io::ErrorKind::NotFound {
                 return Ledger::default();
             }
-            warn!(%error, "starting with the previous ledger, if there is one");
+            warn!(%error, "starting with the previous record of allocations, if there is one");
             files::read_json(&self.previous).unwrap_or_default()
         })
     }
@@ -55,7 +55,7 @@ impl LedgerFile {
     #[expect(clippy::disallowed_methods, reason = "runs on a blocking thread")]
     pub fn flush(&self) {
         if let Err(error) = fs::File::open(&self.current).and_then(|file| file.sync_data()) {
-            warn!(%error, file = %self.current.display(), "cannot flush the ledger");
+            warn!(%error, file = %self.current.display(), "cannot flush the record of allocations");
         }
     }
 }

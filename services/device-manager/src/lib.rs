@@ -121,7 +121,7 @@ async fn run_process(args: Vec<String>, shutdown: Shutdown) -> Outcome {
     tasks.spawn(task::lasting("device plugins", plugin::serve(Arc::clone(&context))));
     tasks.spawn(task::lasting("DRA driver", dra::serve(Arc::clone(&context))));
     tasks.spawn(task::lasting("pods", pods::follow(Arc::clone(&context))));
-    tasks.spawn(task::lasting("network cards", network::serve(Arc::clone(&context))));
+    tasks.spawn(task::lasting("NICs", network::serve(Arc::clone(&context))));
     tasks.spawn(task::lasting("reports", report::serve(Arc::clone(&context))));
     shutdown.wait().await;
     tasks.shutdown().await;

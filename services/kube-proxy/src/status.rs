@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use client::metrics::HealthChecks;
-use daemon::metrics::{Kind, Page};
+use daemon::metrics::Page;
 use http::{HeaderMap, StatusCode};
 use jiff::Timestamp;
 use netlink::nftables::Family;
@@ -20,7 +20,7 @@ const TEXT: &str = "text/plain; charset=utf-8";
 #[derive(Debug, Default)]
 pub struct Status(Mutex<State>, HealthChecks);
 
-/// The kind of object that has changed, by its word in the names of metrics.
+/// The kind of object that has changed.
 pub const SERVICE: &str = "service";
 pub const ENDPOINT: &str = "endpoint";
 
@@ -117,17 +117,15 @@ impl Status {
         let state = self.0.lock();
         let mut page = Page::default();
         metrics::render(&mut page, &state.used());
-        for kind in [SERVICE, ENDPOINT] {
+        for (kind, [total, unapplied]) in [(SERVICE, metrics::SERVICE_CHANGES), (ENDPOINT, metrics::ENDPOINT_CHANGES)] {
             let (all, pending) = state.changes.get(kind).copied().unwrap_or_default();
-            let name = |end| format!("kubeproxy_sync_proxy_rules_{kind}_changes_{end}");
-            page.single(&name("total"), Kind::Counter, "Changes that affect the rules.", all);
-            page.single(&name("pending"), Kind::Gauge, "Changes that are not applied yet.", pending);
+            page.single(total, all);
+            page.single(unapplied, pending);
         }
-        for probe in ["healthz", "livez"] {
-            let name = format!("kubeproxy_proxy_{probe}_total");
-            page.family(&name, Kind::Counter, "Health check responses by status code.");
+        for (probe, metric) in metrics::PROBES {
+            let name = page.family(metric);
             for ((_, code), count) in state.probes.iter().filter(|((of, _), _)| *of == probe) {
-                page.sample(&name, &[("code", &code.to_string())], count);
+                page.sample(name, &[("code", &code.to_string())], count);
             }
         }
         drop(state);

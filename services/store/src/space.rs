@@ -67,7 +67,7 @@ impl Space {
         }
         let status = classify(used(), self.quota, available(&self.dir));
         if status == SpaceStatus::DiskFull && last.is_none_or(|(_, before)| before != SpaceStatus::DiskFull) {
-            tracing::warn!(dir = %self.dir.display(), "the file system is nearly full: no room for puts");
+            tracing::warn!(dir = %self.dir.display(), "the filesystem is nearly full: no space for puts");
             *self.filled.lock() = Some(now);
         }
         *last = Some((now, status));
@@ -84,14 +84,14 @@ impl Space {
 ///
 /// This runs on an async worker, at most once in [`CACHE_TTL`]. The data directory is on a local disk, whose file
 /// system answers from counters in memory, and a thread hop would add to the latency of writes.
-#[expect(clippy::disallowed_methods, reason = "a local file system answers without waiting for the disk")]
+#[expect(clippy::disallowed_methods, reason = "a local filesystem answers without waiting for the disk")]
 fn available(dir: &Path) -> u64 {
     match nix::sys::statvfs::statvfs(dir) {
         // It may use the reserved blocks, which a machine keeps from its pods.
         Ok(found) if nix::unistd::geteuid().is_root() => found.blocks_free() * found.fragment_size(),
         Ok(found) => found.blocks_available() * found.fragment_size(),
         Err(error) => {
-            tracing::warn!(%error, dir = %dir.display(), "cannot get the free space of the file system");
+            tracing::warn!(%error, dir = %dir.display(), "cannot get the free space of the filesystem");
             u64::MAX
         }
     }
@@ -106,7 +106,7 @@ pub fn release_ballast(dir: &Path) {
     if dir.exists() && available(dir) < u64::from(BALLAST_BYTES) {
         match ballast(dir).release(BALLAST_BYTES) {
             Ok(0) => {}
-            Ok(bytes) => tracing::warn!(bytes, "the file system is full: emptied the ballast file"),
+            Ok(bytes) => tracing::warn!(bytes, "the filesystem is full: emptied the ballast file"),
             Err(error) => tracing::warn!(%error, "cannot empty the ballast file"),
         }
     }

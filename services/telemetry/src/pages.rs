@@ -97,7 +97,7 @@ pub enum FetchError {
     Status(StatusCode),
     #[error("no answer within {0:?}")]
     Timeout(Duration),
-    #[error("the page is not UTF-8")]
+    #[error("the metrics response is not UTF-8")]
     Encoding,
 }
 

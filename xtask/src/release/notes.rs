@@ -3,8 +3,9 @@
 use anyhow::{Context as _, Result, ensure};
 
 const DRAFT: &str = "**This is a draft. Its files were not tested, and the long runs were not required to pass.**\n\n";
-const WHERE_TO_BEGIN: &str = "To install, take your board's ISO and `cortenctl`, and follow `docs/install/bare-metal.md`. That and the \
-    other linked files are in the repository at this commit; `RELEASING.md` describes every file of the release.";
+const WHERE_TO_BEGIN: &str = "To install, take your board's ISO and `cortenctl`, and follow \
+    `docs/install/bare-metal.md`. That and the other linked files are in the repository at this commit; \
+    `RELEASING.md` describes every file of the release.";
 
 /// Renders the notes of a version such as `0.2.0+1a2b3c4d`.
 ///

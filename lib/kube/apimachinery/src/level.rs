@@ -1,4 +1,5 @@
-//! The level: the minor release of Kubernetes that Corten implements. CONTRIBUTING.md has the recipe for the next one.
+//! The level: the minor release of Kubernetes that Corten implements.
+//! `docs/development/kubernetes-versions.md` has the steps for moving to the next one.
 
 /// Expands to the level as a literal such as `"1.37"`, for `concat!`.
 #[macro_export]

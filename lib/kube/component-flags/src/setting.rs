@@ -53,7 +53,7 @@ impl Verdict {
     /// Returns the text of the warning, which is shown after the setting's name. Only `NotFollowed` has a warning.
     pub fn warning(self) -> Option<String> {
         let Verdict::NotFollowed(reason) = self else { return None };
-        Some(format!("is not followed yet: {reason}"))
+        Some(format!("has no effect yet: {reason}"))
     }
 
     /// Logs the warning for the setting `name`, if there is one.

@@ -47,7 +47,7 @@ pub const ATTRIBUTES: &[Attribute] = &[
     row("address", "the place on the bus, such as `0000:01:00.0`", |d| text(&d.address)),
     row("vendor", "the vendor's ID in four hexadecimal digits, such as `10de`", |d| text(format!("{:04x}", d.vendor))),
     row("device", "the product's ID, likewise", |d| text(format!("{:04x}", d.product))),
-    row("class", "class and subclass, likewise: `0200` is an Ethernet card", |d| text(format!("{:04x}", d.class >> 8))),
+    row("class", "class and subclass, likewise: `0200` is an Ethernet NIC", |d| text(format!("{:04x}", d.class >> 8))),
     row("vendorName", "the vendor's name", |d| text(&d.vendor_name)),
     row("productName", "the product's name", |d| text(&d.product_name)),
     row("serial", "the serial number, or the UUID of a GPU", |d| optional(d.serial.as_ref())),
@@ -56,13 +56,13 @@ pub const ATTRIBUTES: &[Attribute] = &[
     row("firmware", "the version of the firmware", |d| optional(d.firmware.as_ref())),
     row("numaNode", "the nearest NUMA node", |d| number(d.numa_node)),
     row("iommuGroup", "the IOMMU group", |d| number(d.iommu_group)),
-    row("parent", "the card of a virtual function or the GPU of a MIG instance, by name", |d| {
+    row("parent", "the physical function of a virtual function or the GPU of a MIG instance, by name", |d| {
         optional(d.parent.as_ref())
     }),
-    row("virtualFunction", "the number of a virtual function on its card", |d| number(d.function)),
+    row("virtualFunction", "the number of a virtual function on its physical function", |d| number(d.function)),
     row("profile", "the profile of a MIG instance, such as `1g.10gb`", |d| optional(d.profile.as_ref())),
-    row("sriov", "true if the card can have virtual functions", |d| AttributeValue::Bool(d.sriov.is_some())),
+    row("sriov", "true if the device can have virtual functions", |d| AttributeValue::Bool(d.sriov.is_some())),
     row("render", "true if the GPU has a render node", |d| has_node(d, "/dev/dri/renderD")),
-    row("rdma", "true if the card has an RDMA device", |d| has_node(d, "/dev/infiniband/")),
+    row("rdma", "true if the NIC has an RDMA device", |d| has_node(d, "/dev/infiniband/")),
     row("vfio", "true if the device is bound for VFIO", |d| has_node(d, "/dev/vfio/")),
 ];

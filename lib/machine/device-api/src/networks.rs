@@ -19,7 +19,7 @@ pub struct NetworkRequest {
 /// A mistake in the annotation.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidNetworks {
-    #[error("must list at most {MAX_ENTRIES} cards")]
+    #[error("must list at most {MAX_ENTRIES} NICs")]
     TooMany,
     #[error("{0:?} is not the name of a device class; write CLASS or CLASS@INTERFACE, separated by commas")]
     Class(String),

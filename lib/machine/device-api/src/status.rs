@@ -49,7 +49,7 @@ pub enum Owner {
 impl fmt::Display for Allocation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (&self.owner, self.pods.as_slice()) {
-            (Owner::Claim { namespace, name, .. }, _) => write!(f, "claim {namespace}/{name}"),
+            (Owner::Claim { namespace, name, .. }, _) => write!(f, "ResourceClaim {namespace}/{name}"),
             (Owner::Kubelet, []) => write!(f, "a pod that is starting"),
             (Owner::Kubelet, pods) => write!(f, "pod {}", pods.join(", ")),
         }

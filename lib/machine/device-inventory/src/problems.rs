@@ -47,7 +47,8 @@ pub(crate) fn add(inventory: &mut Inventory) {
     }
     for &(function, card) in &inventory.functions {
         if has_no_carrier(&inventory.devices[card]) {
-            let problem = problem(format!("its card {} has no carrier", inventory.devices[card].address), CABLE);
+            let problem =
+                problem(format!("its physical function {} has no carrier", inventory.devices[card].address), CABLE);
             let function = &mut inventory.devices[function];
             // The card's lost carrier is the root cause, and replaces the function's own.
             if function.problem.is_none() || function.problem == carrier_problem(function) {
@@ -76,7 +77,8 @@ fn driver_problem(device: &Device) -> Option<Problem> {
     } else if device.parent.is_some() {
         "name a driver for it under machine.devices.sriov"
     } else {
-        "look for the driver's errors in the kernel's log; if the image lacks it, add it as a layer; see docs/hardware/layers.md"
+        "look for the driver's errors in the kernel's log; if the image lacks it, add it as a layer; see \
+         docs/hardware/layers.md"
     };
     is_missing.then(|| problem("no driver is bound", remedy))
 }

@@ -63,7 +63,7 @@ fn remote(map: &Map<'_>) -> Option<Remote> {
 
 fn address(text: &str) -> Result<IpAddr, Invalid> {
     match values::address(text)?.to_canonical() {
-        IpAddr::V6(ip) if ip.is_unicast_link_local() => Err("is link-local: name the link instead".into()),
+        IpAddr::V6(ip) if ip.is_unicast_link_local() => Err("is link-local: name the interface instead".into()),
         ip if ip.is_unspecified() || ip.is_multicast() || ip.is_loopback() => Err("is not a router's address".into()),
         ip => Ok(ip),
     }
@@ -114,7 +114,7 @@ mod tests {
             (peers(""), "bgp.peers: must not be empty"),
             (peers("{asn: 1}"), "peers[0].address: is required"),
             (peers("{link: a, address: 10.0.0.1, asn: 1}"), "link: cannot be combined"),
-            (peers("{address: 'fe80::1', asn: 1}"), "name the link"),
+            (peers("{address: 'fe80::1', asn: 1}"), "name the interface"),
             (peers("{address: 0.0.0.0, asn: 1}"), "not a router's"),
             (peers("{link: a, asn: 1}, {link: a, asn: 2}"), "peers[1]: is listed twice"),
             (peers("{link: a, asn: 23456}"), "asn: 23456 is reserved"),

@@ -97,7 +97,7 @@ const EFFECTS: &[(&str, Effect)] = &[
 /// Fields that a member of a cluster is past using, with the reason.
 const SPENT: &[(&str, &str)] = &[
     ("machine.install", "the machine already has its disk"),
-    ("cluster.allowSchedulingOnControlPlanes", "it counts only when the Node registers; use kubectl taint"),
+    ("cluster.allowSchedulingOnControlPlanes", "it applies only when the Node registers; use kubectl taint"),
 ];
 
 /// Fields that workers ignore.

@@ -1,5 +1,5 @@
-//! Advice for the fields that are common in configurations of Talos, and that Corten lacks. `docs/getting-started/migrating.md` has a
-//! longer list.
+//! Advice for the fields that are common in configurations of Talos, and that Corten lacks.
+//! `docs/getting-started/migrating.md` has a longer list.
 
 const ONE_IMAGE: &str = "Corten has one image for the system and Kubernetes; see `cortenctl upgrade`";
 const NODE_IP: &str = "the store uses the node IP, which machine.kubelet.nodeIP sets";

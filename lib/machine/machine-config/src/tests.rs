@@ -170,7 +170,7 @@ fn settings_are_accepted_reported_or_refused() {
         ("machine: {kubelet: {extraConfig: {maxPods: '1'}}}", "maxPods: expected a whole number"),
         ("machine: {kubelet: {extraConfig: {registryPullQPS: 9}}}", "warning: machine.kubelet.extraConfig.registry"),
         ("machine: {kubelet: {extraArgs: {anonymous-auth: [false, true]}}}", "anonymous-auth: is managed"),
-        ("machine: {kubelet: {extraArgs: {register-with-taints: 'a:NoExecute,b=c'}}}", ": b=c is no taint"),
+        ("machine: {kubelet: {extraArgs: {register-with-taints: 'a:NoExecute,b=c'}}}", ": b=c is not a taint"),
         ("machine: {kubelet: {extraArgs: {node-labels: node-role.kubernetes.io/a=}}}", "use `kubectl label`"),
         ("cluster: {etcd: {extraArgs: {client-cert-auth: true, auto-tls: false}}}", ""),
         ("cluster: {etcd: {extraArgs: {peer-crl-file: /x}}}", "p:1: cluster.etcd.extraArgs.peer-crl-file: is not sup"),

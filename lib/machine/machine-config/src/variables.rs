@@ -84,7 +84,7 @@ pub(crate) fn expand_text(text: &str, variables: &Variables) -> Result<String, I
         match lookup(name, variables)? {
             Value::String(value) => expanded.push_str(value),
             value @ (Value::Number(_) | Value::Bool(_)) => expanded.push_str(&value.to_string()),
-            _ => return Err(format!("has the variable {name} inside a text, but its value is no text").into()),
+            _ => return Err(format!("has the variable {name} inside a string, but its value is not a string").into()),
         }
         rest = tail;
     }
@@ -115,7 +115,7 @@ mod tests {
             ("${mtu}/${mtu}", Ok(json!("9000/9000"))),
             ("$${a} $$${a}", Ok(json!("${a} $${a}"))),
             ("${b}", Err("the variable b, which is not set")),
-            ("x${list}", Err("its value is no text")),
+            ("x${list}", Err("its value is not a string")),
             ("${a", Err("starts no variable")),
             ("${a:=1}", Err("starts no variable")),
         ] {

@@ -45,7 +45,7 @@ pub enum Error {
     Truncated,
     #[error("is signed, and a new section would break the signature")]
     Signed,
-    #[error("has no room for another section")]
+    #[error("has no space for another section")]
     Full,
 }
 

@@ -37,8 +37,8 @@ pub enum Error {
     #[error("the random source failed")]
     Random,
     #[error(
-        "the machine trusts no key for upgrades: run `cortenctl gen upgrade-key > trust.yaml`, \
-         `cortenctl patch -p @trust.yaml` and `cortenctl gen manifest IMAGE`"
+        "the machine trusts no key for upgrades: run `cortenctl patch -p @trust.yaml` with the trust.yaml of the \
+         release. For an image of your own, use `cortenctl gen upgrade-key` and `cortenctl gen manifest IMAGE`"
     )]
     NoKeys,
     #[error("the manifest has no valid signature by a key in machine.upgrade.trustedKeys")]
@@ -47,7 +47,7 @@ pub enum Error {
     Malformed(String),
     #[error("the image is for the board {image}, but the machine runs {machine}")]
     Board { image: String, machine: String },
-    #[error("version {0} cannot read this machine's data; to run it, install it anew and restore a snapshot")]
+    #[error("version {0} cannot read this machine's data; to run it, reinstall the machine and restore a snapshot")]
     Unreadable(String),
     #[error(
         "there is no way back: the running system cannot read the data that version {0} writes, not even after a \

@@ -14,7 +14,8 @@ pub enum Error {
     Exists(String),
     #[error(
         "manifests/{0} holds backups of another volume of this name; if this cluster is a copy, set \
-         cluster.storage.backups.readOnly, and otherwise restore the claim from them or delete that folder"
+         cluster.storage.backups.readOnly, and otherwise restore the PVC from them or delete that directory of the \
+         bucket"
     )]
     Foreign(String),
     #[error("{0} is missing from the bucket; the next backup will not need it")]

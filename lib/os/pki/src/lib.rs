@@ -48,7 +48,7 @@ pub enum Error {
     Mismatch(String),
     #[error("the certificate {0:?} is not a certificate authority")]
     NotAnAuthority(String),
-    #[error("the certificate {0:?} is not self-signed, so only the authority that issued it can renew it")]
+    #[error("the certificate {0:?} is not self-signed, so only the CA that issued it can renew it")]
     NotSelfSigned(String),
     #[error("{0:?} is not a valid name for a certificate")]
     Name(String),

@@ -51,7 +51,7 @@ pub fn start(cluster: &Cluster, image: &Artifacts) -> Result<()> {
     command.arg("switch").arg("--control").arg(&control).arg(format!("--port={MAIN_NETWORK}={}", uplink.display()));
     for node in &cluster.nodes {
         let first = switched(cluster, node).next();
-        ensure!(first == Some((0, MAIN_NETWORK)), "the first card of {} must be on the main network", node.name);
+        ensure!(first == Some((0, MAIN_NETWORK)), "the first NIC of {} must be on the main network", node.name);
         for (card, network) in switched(cluster, node) {
             command.arg(format!("--port={network}={}", port(cluster, node, card).display()));
         }
@@ -93,7 +93,7 @@ pub fn stop(cluster: &Cluster) -> Result<()> {
 pub fn link(cluster: &Cluster, node: &Node, card: usize, faults: Option<Faults>) -> Result<Status> {
     ensure!(has_switch(cluster), "cluster {} has no switch, because it has one machine or a bridge", cluster.name);
     let is_switched = switched(cluster, node).any(|(index, _)| index == card);
-    ensure!(is_switched, "{} has no card {card} on the switch", node.name);
+    ensure!(is_switched, "{} has no NIC {card} on the switch", node.name);
     control::call(&control_socket(cluster), &port(cluster, node, card), faults)
 }
 

@@ -83,11 +83,11 @@ struct Allocated {
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum ClaimError {
-    #[error("the claim has been replaced by another of its name")]
+    #[error("the ResourceClaim has been replaced by another with the same name")]
     Replaced,
-    #[error("the claim has no device of this driver")]
+    #[error("the ResourceClaim has no device of this driver")]
     NotAllocated,
-    #[error("the claim has a device of pool {0}, which is not this node's")]
+    #[error("the ResourceClaim has a device of pool {0}, which is not this node's")]
     OtherPool(String),
     #[error("{prefix}: {0}", prefix = cri_api::ALLOCATION_LOST)]
     Lost(AllocationError),

@@ -56,7 +56,7 @@ impl Cards {
         let folder = run_dir.join("cards");
         let records = files::read_json(&folder.join(FILE)).unwrap_or_else(|error| {
             if error.kind() != io::ErrorKind::NotFound {
-                warn!(%error, "cannot read which cards are in pods");
+                warn!(%error, "cannot read which NICs are in pods");
             }
             BTreeMap::new()
         });
@@ -141,12 +141,12 @@ impl Cards {
         };
         if let Err(error) = moved.await {
             if let Err(error) = self.detach(unit, Some(&allocation.device)).await {
-                warn!(%error, unit, "cannot take a card back");
+                warn!(%error, unit, "cannot move a NIC back to the host");
             }
             return Err(error);
         }
         self.save(unit, Some(Attachment { is_ready: true, ..record.clone() }))?;
-        info!(unit, pod = record.pod_name(), interface = record.interface, "moved a card into its pod");
+        info!(unit, pod = record.pod_name(), interface = record.interface, "moved a NIC into its pod");
         Ok(Some(record))
     }
 
@@ -208,12 +208,12 @@ impl Cards {
         match record.find(&on_machine, index) {
             Some(link) => {
                 for error in machine.restore(link, original).await {
-                    warn!(%error, unit, "a card has not come back as it was");
+                    warn!(%error, unit, "cannot restore the original settings of a NIC");
                 }
-                info!(unit, pod = record.pod_name(), "took a card back");
+                info!(unit, pod = record.pod_name(), "moved a NIC back to the host");
             }
             None if record.may_return(device, &on_machine) => return Err(Error::NotReturned(record.pod_name())),
-            None => info!(unit, pod = record.pod_name(), "a card has gone while it was in a pod"),
+            None => info!(unit, pod = record.pod_name(), "a NIC disappeared while it was in a pod"),
         }
         Ok(self.save(unit, None)?)
     }

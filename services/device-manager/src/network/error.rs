@@ -8,7 +8,7 @@ use super::pools;
 pub enum Error {
     #[error("it is not allocated")]
     NotAllocated,
-    #[error("a pod with hostNetwork cannot have a network card of its own")]
+    #[error("a pod with hostNetwork cannot have a NIC of its own")]
     HostNetwork,
     #[error("it is in the pod {0}, and can be in only one pod at a time")]
     InOtherPod(String),
@@ -16,7 +16,7 @@ pub enum Error {
     UsedByMachine(String),
     #[error("it has no network interface on this machine")]
     NoInterface,
-    #[error("the pod {0} had it, and it has not come back yet")]
+    #[error("the pod {0} had it, and it has not returned to the host yet")]
     NotReturned(String),
     #[error("the pod already has an interface named {0}")]
     NameTaken(String),

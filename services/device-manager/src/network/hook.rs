@@ -77,7 +77,7 @@ pub fn main(args: &[String]) -> ExitCode {
     match run(Path::new(socket), unit).unwrap_or_else(|error| Some(error.to_string())) {
         None => ExitCode::SUCCESS,
         Some(reason) => {
-            eprintln!("network card {unit}: {reason}");
+            eprintln!("NIC {unit}: {reason}");
             ExitCode::FAILURE
         }
     }

@@ -102,7 +102,7 @@ impl Server {
                 // The card may have gone to the next pod in the meantime.
                 let taken = self.with_cards(async move |cards| cards.reclaim(&name, &context.manager.view()).await);
                 has_succeeded &=
-                    taken.await.inspect_err(|error| warn!(%error, unit, "cannot take a card back")).is_ok();
+                    taken.await.inspect_err(|error| warn!(%error, unit, "cannot move a NIC back to the host")).is_ok();
             }
             for unit in view.units().filter(|unit| unit.entry.is_accessible() && !unit.device().interfaces.is_empty()) {
                 let Some(allocation) = unit.allocation else { continue };
@@ -139,7 +139,7 @@ impl Server {
                 let (pod, unit) = (request.pod.object(), request.unit.clone());
                 // crun discards the output of a hook, so only this Event tells the pod's owner the reason.
                 self.attach(request, Namespace::new(namespace)).await.inspect_err(|error| {
-                    self.context.note(&pod, "Warning", REFUSED, format!("network card {unit}: {error}"));
+                    self.context.note(&pod, "Warning", REFUSED, format!("NIC {unit}: {error}"));
                 })
             }
             Ok(Err(error)) => Err(error.into()),
@@ -147,7 +147,7 @@ impl Server {
         };
         let refusal: hook::Response = attached.err().map(|error| error.to_string());
         if let Some(refusal) = &refusal {
-            warn!(refusal, "cannot give a card to its pod");
+            warn!(refusal, "cannot move a NIC into its pod");
         }
         // The hook has died if this fails, and its container with it.
         let _ = stream.write_all(json!(refusal).to_string().as_bytes()).await;
@@ -181,7 +181,7 @@ impl Server {
         if let Some(record) = moved.filter(|record| !record.addresses.is_empty()) {
             tokio::spawn(task::isolated(async move {
                 if let Err(error) = cards::announce(namespace, &record).await {
-                    debug!(%error, interface = record.interface, "cannot announce the addresses of a card");
+                    debug!(%error, interface = record.interface, "cannot announce the addresses of a NIC");
                 }
             }));
         }

@@ -125,7 +125,7 @@ pub enum AllocationError {
     InUse { unit: String, holder: String, is_bound: bool },
     #[error("device {unit} overlaps {other}, which is in use by {holder}")]
     Overlaps { unit: String, other: String, holder: String, is_bound: bool },
-    #[error("device {0} is leaving its class")]
+    #[error("device {0} is being removed from its device class")]
     Draining(String),
 }
 

@@ -23,8 +23,8 @@ fn names(view: &View) -> Vec<&str> {
 fn neither_allocator_gets_what_the_other_has() {
     let view = view_of(&Settings::default(), &[gpu(1), gpu(2)], &[("gpu-1", Owner::Kubelet), ("gpu-2", claim("a"))]);
     assert_eq!(refusal(&view, "gpu-1", &claim("a")), "device gpu-1 is in use by a pod that is starting");
-    assert_eq!(refusal(&view, "gpu-2", &Owner::Kubelet), "device gpu-2 is in use by claim default/a");
-    assert_eq!(refusal(&view, "gpu-2", &claim("b")), "device gpu-2 is in use by claim default/a");
+    assert_eq!(refusal(&view, "gpu-2", &Owner::Kubelet), "device gpu-2 is in use by ResourceClaim default/a");
+    assert_eq!(refusal(&view, "gpu-2", &claim("b")), "device gpu-2 is in use by ResourceClaim default/a");
     assert_eq!(refusal(&view, "gpu-3", &claim("b")), "device gpu-3 is not offered on this node");
     assert_eq!(reserve(&view, "gpu-2", &claim("a"), RequestKind::Start).as_ref(), Ok(&view.ledger));
     let again = reserve(&view, "gpu-1", &Owner::Kubelet, RequestKind::Allocate).unwrap();
@@ -36,7 +36,7 @@ fn a_card_and_its_functions_exclude_each_other() {
     let settings = settings(vec![class("cards", "virtualFunction < 0")]);
     let devices = [card(2), function(2, 0)];
     let view = view_of(&settings, &devices, &[("card-2-vf-0", claim("a"))]);
-    let expected = "device card-2 overlaps card-2-vf-0, which is in use by claim default/a";
+    let expected = "device card-2 overlaps card-2-vf-0, which is in use by ResourceClaim default/a";
     assert_eq!(refusal(&view, "card-2", &Owner::Kubelet), expected);
     let both = ["card-2".to_owned(), "card-2-vf-0".to_owned()];
     assert!(view_of(&settings, &devices, &[]).reserve(&both, &claim("a"), RequestKind::Start).is_err());
@@ -48,7 +48,7 @@ fn a_held_device_keeps_its_class_and_outlasts_its_removal() {
     let shared = settings(vec![Class { replicas: 2, ..class("shared", "true") }]);
     let view = View::new(&found(&shared, &[gpu(1), gpu(2)]), ledger.clone());
     assert_eq!(names(&view), ["gpu-1", "gpu-2-replica-0", "gpu-2-replica-1"]);
-    assert_eq!(refusal(&view, "gpu-1", &Owner::Kubelet), "device gpu-1 is leaving its class");
+    assert_eq!(refusal(&view, "gpu-1", &Owner::Kubelet), "device gpu-1 is being removed from its device class");
     assert!(reserve(&view, "gpu-1", &Owner::Kubelet, RequestKind::Start).is_ok());
 
     let view = View::new(&found(&shared, &[unhealthy(gpu(1))]), ledger.clone());

@@ -18,7 +18,8 @@ use crate::state::State;
 use crate::storage::weight::{self, Weight};
 use crate::user::UserInfo;
 
-/// Group, resource, and the weights in MiB of one object and of all in a namespace. See `docs/cluster/namespace-budgets.md`.
+/// Group, resource, and the weights in MiB of one object and of all in a namespace.
+/// See `docs/cluster/namespace-budgets.md`.
 const BUDGETS: [(&str, &str, usize, usize); 9] = [
     ("", "configmaps", 32, 512),
     ("", "persistentvolumeclaims", 4, 128),

@@ -127,7 +127,7 @@ async fn validate(cx: &Context<'_>, res: &Resource, namespace: &str, object: &mu
     warnings::on_write(res, None, object, None).into_iter().for_each(|text| cx.warn(text));
     let is_ingress = res.group() == "networking.k8s.io" && res.plural() == "ingresses";
     if is_ingress && !cx.state.config.enable_gateway && gateway_class::our_class(object, []).is_some() {
-        cx.warn("the Ingress class \"corten\" is not served until cluster.gateway.enabled is set".to_owned());
+        cx.warn("the IngressClass \"corten\" is not served until cluster.gateway.enabled is set".to_owned());
     }
     Ok(())
 }

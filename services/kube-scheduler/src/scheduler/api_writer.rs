@@ -464,7 +464,7 @@ where
         match with_permit(requests, &release).await {
             Err(error) if error.is_conflict() => {}
             Err(error) if !error.is_not_found() => {
-                return warn!(claim = format!("{namespace}/{name}"), %error, "cannot deallocate a claim");
+                return warn!(claim = format!("{namespace}/{name}"), %error, "cannot deallocate a ResourceClaim");
             }
             _ => return,
         }

@@ -76,7 +76,7 @@ impl PodSync {
                 Err(self.failed(pod, "FailedPrepareDynamicResources", SyncError::PrepareResources(error)))
             }
             Err(error) => {
-                tracing::info!(pod = %pod.full_name(), %error, "failed to prepare the claims of a running pod again");
+                tracing::info!(pod = %pod.full_name(), %error, "failed to prepare the devices of a running pod again");
                 Ok(Some(RETRY))
             }
         }

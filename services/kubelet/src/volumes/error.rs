@@ -81,7 +81,7 @@ pub enum VolumeError {
     UnknownMedium { medium: String },
     #[error("hostPath type {path_type:?} is unknown")]
     UnknownHostPathType { path_type: String },
-    #[error("hostPath {path} cannot be created on a read-only file system; use a writable path, such as {instead}")]
+    #[error("hostPath {path} cannot be created on a read-only filesystem; use a writable path, such as {instead}")]
     HostPathReadOnly { path: PathBuf, instead: PathBuf },
     #[error("hostPath {path} cannot be created: {source}")]
     HostPathNotCreated { path: PathBuf, source: io::Error },

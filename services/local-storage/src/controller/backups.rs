@@ -34,7 +34,7 @@ pub fn spec_patch(plan: &mut Plan<'_>, local: &LocalVolume, claim: Option<&Claim
         patch["claimTemplate"]["annotations"] = map_patch(&old.annotations, &claim.template.annotations);
         if claim.is_template_truncated {
             let limit = ClaimTemplate::MAX_METADATA_BYTES;
-            let message = format!("The labels and annotations exceed {limit} bytes; a restored claim will lack some");
+            let message = format!("The labels and annotations exceed {limit} bytes; a restored PVC will lack some");
             plan.warn(claim.identity(), "MetadataTooLarge", message);
         }
     }

@@ -80,9 +80,7 @@ fn node_of_pod(plan: &mut Plan<'_>, pod: &UnscheduledPod) -> Result<Option<Strin
     let Some(TiedClaim { name, node }) = tied.into_iter().next() else { return Ok(None) };
     if plan.get::<Node>("", &node).is_none() {
         let pod = pod.name();
-        return request::invalid(format!(
-            "spec.volumes of pod {pod}: claim {name} is on the node {node}, which is gone"
-        ));
+        return request::invalid(format!("spec.volumes of pod {pod}: PVC {name} is on the node {node}, which is gone"));
     }
     Ok(Some(node))
 }
@@ -102,7 +100,7 @@ fn tied_claims(plan: &mut Plan<'_>, pod: &UnscheduledPod) -> Result<Vec<TiedClai
             Ok(Some(node)) => tied.push(TiedClaim { name, node }),
             Ok(None) => {}
             Err(ProvisionError::Waiting(cause) | ProvisionError::Invalid(cause)) => {
-                let message = format!("Waiting for the node of claim {name}, which pod {} uses too", pod.name());
+                let message = format!("Waiting for the node of PVC {name}, which pod {} uses too", pod.name());
                 return Err(ProvisionError::Waiting(format!("{message}: {cause}")));
             }
         }
@@ -150,7 +148,7 @@ fn describe_conflict(pod: &UnscheduledPod, tied: &[TiedClaim]) -> Option<String>
     let first = tied.first()?;
     let other = tied.iter().find(|claim| claim.node != first.node)?;
     Some(format!(
-        "spec.volumes of pod {}: claim {} is tied to the node {}, but claim {} to {}, and a copy can be made only on \
+        "spec.volumes of pod {}: PVC {} is tied to the node {}, but PVC {} to {}, and a clone can be created only on \
          the node of its source. Once both are bound, bring them together with cortenctl volumes move",
         pod.name(),
         first.name,

@@ -58,7 +58,7 @@ fn reconcile_provisioned_volume(plan: &mut Plan<'_>, local: &LocalVolume) {
         let is_in_use = bound_claim.is_some_and(|claim| !claim.metadata.is_terminating());
         let can_be_reported = !spec.sealed && local.is_available() && local.status.ownership.is_some();
         if is_in_use && can_be_reported && plan.has_elapsed(UNDO_DELAY, local.metadata.deletion_timestamp) {
-            let message = format!("is not deleted, because the claim {} has it", spec.claim_ref);
+            let message = format!("is not deleted, because the PVC {} is bound to it", spec.claim_ref);
             plan.inform(local.identity(), "VolumeInUse", message);
             plan.remove_finalizers(local, &[FINALIZER]);
             return;
@@ -148,7 +148,7 @@ fn erase<T: LocalData>(plan: &mut Plan<'_>, local: &T) {
 fn describe_first_copy(copies: &[Arc<impl LocalData>]) -> Option<String> {
     let copy = copies.first()?;
     Some(format!(
-        "cannot be erased until the copy {} has finished or its claim {:?} is deleted",
+        "cannot be erased until the copy {} has finished or its PVC {:?} is deleted",
         copy.name(),
         copy.spec().claim_ref.name
     ))
@@ -191,10 +191,10 @@ fn warn_if_unusable(plan: &mut Plan<'_>, local: &LocalVolume, claim: &Claim) {
 
 fn recovery_advice(local: &LocalVolume) -> String {
     let claim = format!("{}/{}", local.spec.claim_ref.namespace, local.spec.claim_ref.name);
-    let start_over = "delete the claim and its pod to start with an empty volume";
+    let start_over = "delete the PVC and its pod to start with an empty volume";
     let advice = match local.status.backup.last_or_source(local.spec.source.as_ref()) {
         Some(backup) => format!(
-            "go on from the backup of {} with cortenctl volumes restore {claim} --to NODE, or {start_over}",
+            "restore the backup of {} with cortenctl volumes restore {claim} --to NODE, or {start_over}",
             backup.time
         ),
         // A volume that is a plain directory cannot be backed up, so there are no older backups to point to.

@@ -67,14 +67,14 @@ pub fn node_with_most_space(plan: &mut Plan<'_>, spec: &Spec, class: &StorageCla
     let message = match best {
         Some(candidate) if candidate.fits(spec) => return Ok(candidate.node),
         Some(Candidate { node, disk }) => format!(
-            "{SIZE_FIELD}: no node has room for {}; the most is {} on the disk {name} of {node}. Ask for less, delete \
-             volumes or snapshots, add a disk, or use a class with sparse: \"true\"",
+            "{SIZE_FIELD}: no node has enough free space for {}; the most is {} on the disk {name} of {node}. Request \
+             less, delete volumes or snapshots, add a disk, or use a StorageClass with sparse: \"true\"",
             format_bytes(spec.bytes),
             format_bytes(disk.available_bytes),
         ),
         None => format!(
-            "StorageClass {}: parameters[disk]: no ready node offers the disk {name}; see machine.volumes, the class's \
-             allowedTopologies, and kubectl get storagenodes -o yaml",
+            "StorageClass {}: parameters[disk]: no ready node offers the disk {name}; see machine.volumes, the \
+             StorageClass's allowedTopologies, and kubectl get storagenodes -o yaml",
             class.name(),
         ),
     };

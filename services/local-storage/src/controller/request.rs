@@ -60,7 +60,7 @@ pub fn volume_spec(plan: &mut Plan<'_>, claim: &Claim, class: &StorageClass) -> 
     check_unsupported_fields(claim)?;
     // Reject ReadOnlyMany and ReadWriteMany, since only one node can reach a local volume.
     if let Some(mode) = claim.spec.access_modes.iter().find(|mode| mode.ends_with("Many")) {
-        let remedy = "use ReadWriteOnce, which pods on one node can share, or a class for an NFS server";
+        let remedy = "use ReadWriteOnce, which pods on one node can share, or a StorageClass for an NFS server";
         return invalid(format!("spec.accessModes: a local volume cannot be {mode}; {remedy}"));
     }
     let layout = Layout::parse(class.parameter_pairs(), claim.is_block());
@@ -86,11 +86,14 @@ fn resolve_source(plan: &mut Plan<'_>, claim: &Claim, spec: &mut Spec) -> Result
     let reference = claim.spec.data_source_ref.as_ref().or(claim.spec.data_source.as_ref());
     let backup = claim.metadata.annotation(RESTORE_ANNOTATION);
     if (reference.is_some() || backup.is_some()) && spec.layout.format == Format::Directory {
-        return invalid("spec.storageClassName: a directory cannot start as a copy; use a class of images");
+        return invalid(
+            "spec.storageClassName: a volume of type: directory cannot have a data source; use a StorageClass with \
+             type: image",
+        );
     }
     let reference = match (reference, backup) {
         (None, None) => return Ok(0),
-        (Some(_), Some(_)) => return invalid(format!("spec.dataSource: does not go with {RESTORE_ANNOTATION}")),
+        (Some(_), Some(_)) => return invalid(format!("spec.dataSource: cannot be combined with {RESTORE_ANNOTATION}")),
         (None, Some(text)) => {
             spec.source = Some(Source::Backup(parse_backup_id(text, claim.namespace())?));
             return Ok(0);
@@ -155,7 +158,7 @@ fn local_volume_of_claim(plan: &mut Plan<'_>, namespace: &str, name: &str) -> Re
         return invalid(format!("spec.dataSource: this namespace has no PersistentVolumeClaim {name}"));
     };
     let Some(volume) = bound_volume(plan, &source) else {
-        return Err(ProvisionError::Waiting(format!("Waiting until claim {name} is bound")));
+        return Err(ProvisionError::Waiting(format!("Waiting until PVC {name} is bound")));
     };
     match volume.local_volume_name() {
         Some(id) => Ok(id.to_owned()),
@@ -181,5 +184,7 @@ fn local_snapshot_of_snapshot(plan: &mut Plan<'_>, namespace: &str, name: &str) 
 }
 
 fn belongs_to_another_driver<T>(name: &str) -> Result<T, ProvisionError> {
-    invalid(format!("spec.dataSource: {name} is not of the driver {DRIVER}; use a class of its own driver"))
+    invalid(format!(
+        "spec.dataSource: {name} does not belong to the driver {DRIVER}; use a StorageClass of its own driver"
+    ))
 }

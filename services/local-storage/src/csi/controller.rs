@@ -123,7 +123,7 @@ impl Controller for Plugin {
         // If the request restricts the topology, this node must be among the allowed ones.
         let requisite = request.accessibility_requirements.unwrap_or_default().requisite;
         if !requisite.is_empty() && !requisite.iter().any(|topology| self.is_in(topology)) {
-            return Err(Status::resource_exhausted(format!("this driver makes volumes only on node {}", self.node)));
+            return Err(Status::resource_exhausted(format!("this driver creates volumes only on node {}", self.node)));
         }
         // Reject an unsuitable request before anything is created.
         let check_accesses = |record: &Record| accesses.iter().try_for_each(|access| access.check(record));

@@ -105,7 +105,7 @@ impl Driver {
         // The failure is only logged. Reporting it in the status would make the volume look unusable, although the only
         // change may be a label of its claim.
         if let Err(error) = update.await {
-            warn!(id, "cannot record the volume's claim: {error}");
+            warn!(id, "cannot record the volume's PVC: {error}");
         }
     }
 
@@ -123,7 +123,7 @@ impl Driver {
             driver.save(&volume)
         });
         if let Err(error) = update.await {
-            warn!(id, "cannot record the backup label of the volume's claim: {error}");
+            warn!(id, "cannot record the backup label of the volume's PVC: {error}");
         }
     }
 

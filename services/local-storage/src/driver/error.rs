@@ -11,37 +11,42 @@ use super::MAX_RECORDS;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("{0:?} is no ID: it must be 1 to 253 letters, digits, '-', '.' or '_', and start with a letter or digit")]
+    #[error(
+        "{0:?} is not a valid ID: it must be 1 to 253 letters, digits, '-', '.' or '_', and start with a letter or \
+         digit"
+    )]
     InvalidId(String),
     #[error(transparent)]
     Size(#[from] InvalidSize),
     #[error("its source has {}, which does not fit into {}; request at least that much", Size(*.needed), Size(*.bytes))]
     TooSmall { bytes: u64, needed: u64 },
-    #[error("volume {id} has only {}; expand it through its claim first", Size(*.bytes))]
+    #[error("volume {id} has only {}; expand it through its PVC first", Size(*.bytes))]
     NotExpanded { id: String, bytes: u64 },
     #[error("its source has volumeMode: {0}, which cannot be converted; use that mode")]
     OtherMode(&'static str),
-    #[error("a volume of type: directory has no snapshots, clones or backups; use a class with type: image")]
+    #[error("a volume of type: directory has no snapshots, clones or backups; use a StorageClass with type: image")]
     Directory,
     #[error("a snapshot needs a volume as its source")]
     NoSource,
     #[error("volume {id} has the format {format}, and cannot be used as {wanted}")]
     OtherFormat { id: String, format: Format, wanted: String },
-    #[error("mountOptions: {option} {reason}; remove it from the class or the PersistentVolume")]
+    #[error("mountOptions: {option} {reason}; remove it from the StorageClass or the PersistentVolume")]
     MountOption { option: String, reason: &'static str },
 
     #[error(
-        "disk {disk} of node {node} has room for {}, and {} are needed; request less, delete volumes or snapshots, \
-         or add a disk to machine.volumes", Size(*.available), Size(*.needed)
+        "disk {disk} of node {node} has {} available, but {} are needed; request less, delete volumes or snapshots, or \
+         add a disk to machine.volumes", Size(*.available), Size(*.needed)
     )]
     NoSpace { node: String, disk: String, available: u64, needed: u64 },
     #[error("{}: the disk is full; delete volumes or snapshots, or add a disk to machine.volumes", .0.display())]
     Full(PathBuf),
-    #[error("disk {0} ran short of space, so the temporary snapshot was given up; the operation will be retried")]
+    #[error("disk {0} ran short of space, so the temporary snapshot was deleted; the operation will be retried")]
     SnapshotGivenUp(String),
     #[error("node {0} has {MAX_RECORDS} volumes and snapshots, which is the limit; delete some")]
     TooMany(String),
-    #[error("node {node} has no disk {disk}; add it to machine.volumes, or change parameters[disk] of the class")]
+    #[error(
+        "node {node} has no disk {disk}; add it to machine.volumes, or change parameters[disk] of the StorageClass"
+    )]
     NoDisk { node: String, disk: String },
     #[error("disk {0} is not mounted; check the disk and its entry in machine.volumes")]
     NotMounted(String),
@@ -55,11 +60,11 @@ pub enum Error {
     #[error("volume {0} is in use; stop the pods that use it")]
     InUse(String),
     #[error(
-        "block volume {0} is in use, and its disk cannot copy it in one instant; stop the pods that use it, or keep \
-         it on a disk with XFS"
+        "block volume {0} is in use, and its disk cannot copy it atomically; stop the pods that use it, or keep it on \
+         a disk with XFS"
     )]
     NotAtomic(String),
-    #[error("volume {0} is being moved or restored, or no longer belongs to this claim; see the claim's events")]
+    #[error("volume {0} is being moved or restored, or no longer belongs to this PVC; see the PVC's events")]
     Sealed(String),
     #[error("volume {id} is not staged at {}", .path.display())]
     NotStaged { id: String, path: PathBuf },
@@ -67,14 +72,14 @@ pub enum Error {
     NotMountedAt { id: String, path: PathBuf },
     #[error("{} already has another volume, or this one with another readonly", .0.display())]
     Occupied(PathBuf),
-    #[error("{0}; growing ext4 needs CAP_SYS_RESOURCE, which this node may lack, and a file system without errors")]
+    #[error("{0}; growing ext4 needs CAP_SYS_RESOURCE, which this node may lack, and a filesystem without errors")]
     GrowExt4(linux::Error),
     #[error("{source}; the kernel's log says whether the cause is one of the mountOptions {options}")]
     Mount { options: String, source: linux::Error },
 
     #[error("this node has no bucket for backups; set cluster.storage.backups in its configuration")]
     NoBucket,
-    #[error("volume {0} was not made for a claim, so its backup would have no name")]
+    #[error("volume {0} was not created for a PVC, so its backup would have no name")]
     NoClaim(String),
     #[error("backup {0} can be restored only in its own namespace, {ns}", ns = .0.namespace)]
     OtherNamespace(Box<BackupId>),

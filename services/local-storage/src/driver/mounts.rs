@@ -56,7 +56,7 @@ impl Access {
             }
             "a block device"
         } else if format == Format::Block {
-            "a file system"
+            "a filesystem"
         } else if self.fs_type.is_empty() || self.fs_type == format.to_string() {
             Options::parse(&self.mount_options, &record.layout)?;
             return Ok(());

@@ -52,7 +52,7 @@ impl Options {
                     return refuse("cannot be set for a volume of type: directory");
                 }
                 // Discarding would free the blocks that are reserved for the volume.
-                ("discard", _) if layout.is_reserved() => return refuse("needs a class with sparse: \"true\""),
+                ("discard", _) if layout.is_reserved() => return refuse("needs a StorageClass with sparse: \"true\""),
                 (_, Some(flag)) if flag.intersects(ATIME) => parsed.flags = (parsed.flags - ATIME) | flag,
                 (_, Some(flag)) => parsed.flags |= flag,
                 (_, None) => parsed.data.push(option.to_owned()),
@@ -73,7 +73,7 @@ mod tests {
             ("", Format::Ext4, false, "MS_NOSUID MS_NODEV;"),
             ("noatime,ro commit=1 relatime", Format::Ext4, false, "MS_RDONLY MS_NOSUID MS_NODEV MS_RELATIME;commit=1"),
             ("discard", Format::Xfs, true, "MS_NOSUID MS_NODEV;discard"),
-            ("discard", Format::Xfs, false, "mountOptions: discard needs a class with sparse"),
+            ("discard", Format::Xfs, false, "mountOptions: discard needs a StorageClass with sparse"),
             ("noexec,suid", Format::Ext4, false, "mountOptions: suid is not allowed"),
             ("noexec", Format::Directory, false, "MS_NOSUID MS_NODEV MS_NOEXEC;"),
             ("sync", Format::Directory, false, "mountOptions: sync cannot be set"),

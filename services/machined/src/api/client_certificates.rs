@@ -112,7 +112,7 @@ fn issue(machine: &Machine, running: &Running, grant: &Grant, csr: &str) -> Resu
     };
     let Grant { user, groups, seconds } = grant;
     if machine.revoked.borrow().contains(user) {
-        return Err(Status::failed_precondition(format!("the name {user:?} is revoked for good: choose another")));
+        return Err(Status::failed_precondition(format!("the name {user:?} is permanently revoked: choose another")));
     }
     let ca = Ca::from_pem(&running.config.machine.ca_cert, &keys.machine_ca_key);
     let ca = ca.map_err(|error| Status::internal(error.to_string()))?;

@@ -127,7 +127,7 @@ fn prepare(machine: &Machine, running: &Running, claim: Option<VolumeClaim>) -> 
     // The namespace and the name become parts of URL paths, so they must be valid. Each validator returns a list of
     // problems.
     if !names::dns1123_label(&claim.namespace).is_empty() || !names::dns1123_subdomain(&claim.name).is_empty() {
-        return Err(Status::invalid_argument(format!("{claim} is not the name of a claim")));
+        return Err(Status::invalid_argument(format!("{claim} is not the name of a PVC")));
     }
     if !running.config.cluster.storage.enabled {
         return Err(Error::Disabled.into());

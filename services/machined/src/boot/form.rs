@@ -126,9 +126,9 @@ async fn fill_in(terminal: &Terminal, cards: &[String]) -> io::Result<NetworkFor
     let mut form = NetworkForm::default();
     terminal.write("Press Ctrl+D to cancel.\n").await?;
     loop {
-        form.cards = words(&terminal.ask("Card, or several cards for a bond").await?);
+        form.cards = words(&terminal.ask("Network interface, or several for a bond").await?);
         let Some(unknown) = form.cards.iter().find(|name| !cards.contains(name)) else { break };
-        let complaint = format!("There is no card {unknown:?}.\n");
+        let complaint = format!("There is no network interface {unknown:?}.\n");
         terminal.write(&complaint).await?;
     }
     if form.cards.len() > 1 {

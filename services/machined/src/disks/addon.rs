@@ -108,7 +108,7 @@ fn choose(args: &KernelArgs, secure_boot: bool) -> Result<Addon<'_>, Error> {
     let program =
         pe::signed_addon(file, &args.command_line()).map_err(|error| Error::SignedAddon(error.to_string()))?;
     if !uki::is_native(&program) {
-        return Err(Error::SignedAddon("is for another processor architecture".to_owned()));
+        return Err(Error::SignedAddon("is for another CPU architecture".to_owned()));
     }
     Ok(Addon::Signed(file))
 }
@@ -180,7 +180,7 @@ mod tests {
             ("a=1 b", signed(native(&[])), true, "holds the arguments \"\""),
             ("a=1 b", signed(native(&[same, (".initrd", "files")])), true, "has a section .initrd"),
             // 0x014c is the PE machine type of 32-bit x86.
-            ("a=1 b", signed(program(b"\x4c\x01", &[same])), true, "another processor"),
+            ("a=1 b", signed(program(b"\x4c\x01", &[same])), true, "another CPU"),
             ("a=1 b", Some(native(&[same])), true, "has no signature"),
             ("a=1 b", Some(b"text".to_vec()), false, "machine.kernel.signedAddon is not an EFI program"),
         ] {

@@ -21,7 +21,7 @@ impl Uki {
             _ => Error::Image("is not an EFI program; expected corten.efi"),
         })?;
         if !is_native(&program) {
-            return Err(Error::Image("is for another processor architecture"));
+            return Err(Error::Image("is for another CPU architecture"));
         }
         let [Some(_), Some(_), Some(release)] = [".linux", ".initrd", ".osrel"].map(|name| program.section(name))
         else {
@@ -102,7 +102,7 @@ pub(super) mod tests {
         for (file, expected) in [
             (vec![0; 4096], "not an EFI program"),
             // This is the machine type of 32-bit x86.
-            (program(b"\x4c\x01", &sections), "another processor"),
+            (program(b"\x4c\x01", &sections), "another CPU"),
             (program(MACHINE, &sections[..2]), "not a unified kernel image"),
             (program(MACHINE, &[(".osrel", "ID=debian\n"), sections[1], sections[2]]), "another operating system"),
         ] {

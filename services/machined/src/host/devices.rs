@@ -101,7 +101,10 @@ fn overlap_notes(classes: &[Class], changed: &[&Class], found: &[Device]) -> Vec
         }
     }
     let note = |(names, devices): (String, Vec<&str>)| {
-        format!("classes {names} select the same devices, which are therefore not offered: {}", devices.join(", "))
+        format!(
+            "device classes {names} select the same devices, which are therefore not offered: {}",
+            devices.join(", ")
+        )
     };
     shared.into_iter().map(note).collect()
 }
@@ -114,7 +117,8 @@ fn empty_class_note(class: &Class, found: &[Device]) -> Option<String> {
         return None;
     }
     Some(format!(
-        "class {} selects no device that this machine has now: `cortenctl describe device` shows what to select by",
+        "device class {} selects no device that this machine has now: `cortenctl describe device` shows what to select \
+         by",
         class.name
     ))
 }
@@ -127,7 +131,7 @@ fn own_address_note(class: &Class, own: IpAddr) -> Option<String> {
         (first..=last).contains(&own) && pool.gateway != Some(own)
     })?;
     Some(format!(
-        "the pool {} of class {} contains the machine's own address {own}: give it a range without that address",
+        "the pool {} of device class {} contains the machine's own address {own}: give it a range without that address",
         pool.subnet, class.name
     ))
 }
@@ -161,7 +165,7 @@ fn nic_conflict(classes: &[Class], device: &Device) -> Option<String> {
     }
     let class = classes.iter().find(|class| class.selector.matches(device).unwrap_or(false))?;
     Some(format!(
-        "class {} selects the card {}, on which the machine runs DHCP too: list the machine's own cards in \
+        "device class {} selects the NIC {}, on which the machine runs DHCP too: list the machine's own NICs in \
          machine.network.interfaces",
         class.name, device.name
     ))
@@ -238,18 +242,19 @@ mod tests {
         let both = format!("{all}, {{name: b, selector: 'numaNode == 0'}}");
         let pool =
             |rest: &str| format!("{{name: a, selector: 'true', network: {{pools: [{{subnet: 10.0.2.0/24{rest}}}]}}}}");
-        let conflict = "classes a and b select the same devices, which are therefore not offered: pci-0000-01-00-0";
+        let conflict =
+            "device classes a and b select the same devices, which are therefore not offered: pci-0000-01-00-0";
         // Each row has the old classes, the new configuration, and a part of the single note that is expected, if any.
         for (old, new, expected) in [
             ("", with(all, ""), None),
             (all, with(&both, ""), Some(conflict)),
             (both.as_str(), with(&format!("{both}, {{name: c, selector: 'false'}}"), ""), None),
-            ("", with(none, ""), Some("class b selects no device")),
+            ("", with(none, ""), Some("device class b selects no device")),
             (none, with(&format!("{all}, {none}"), ""), None),
             ("", with(none, ", disabled: true"), None),
             ("", with(none, ", sriov: [{selector: sriov, count: 2}]"), None),
             ("", with(none, ", mig: [{selector: render, profiles: [3g.40gb]}]"), None),
-            (all, with(&pool(""), ""), Some("of class a contains the machine's own address 10.0.2.15")),
+            (all, with(&pool(""), ""), Some("of device class a contains the machine's own address 10.0.2.15")),
             (all, with(&pool(", range: 10.0.2.100-10.0.2.200"), ""), None),
             (all, with(&pool(", gateway: 10.0.2.15"), ""), None),
         ] {
@@ -273,7 +278,7 @@ mod tests {
             let class = serde_json::json!({"name": "fast", "selector": selector, "resourceName": "a/b", "replicas": 1});
             let class: Class = serde_json::from_value(class).unwrap();
             let note = nic_conflict(&[class], &device).unwrap_or_default();
-            assert_eq!(note.starts_with("class fast selects the card pci-1"), expected, "{selector} {device:?}");
+            assert_eq!(note.starts_with("device class fast selects the NIC pci-1"), expected, "{selector} {device:?}");
         }
     }
 

@@ -64,7 +64,7 @@ impl Archive {
         let mut entries = HashMap::new();
         for entry in tar::Archive::new(&*file).entries_with_seek()? {
             // The library's error is dropped, because its message would quote raw bytes of the file.
-            let entry = entry.map_err(|_| ImportError::Format("it is no tar file, or a damaged one".to_owned()))?;
+            let entry = entry.map_err(|_| ImportError::Format("it is not a tar file, or is damaged".to_owned()))?;
             let name = clean(&String::from_utf8_lossy(&entry.path_bytes()));
             let link = String::from_utf8_lossy(&entry.link_name_bytes().unwrap_or_default()).into_owned();
             let section = Section { file: file.clone(), offset: entry.raw_file_position(), size: entry.size() };
@@ -90,7 +90,9 @@ impl Archive {
         for (position, entry) in tar::Archive::new(&*file).entries_with_seek()?.raw(true).enumerate() {
             let is_regular = entry.is_ok_and(|entry| entry.header().entry_type() == EntryType::Regular);
             if !is_regular || position >= MAX_PEER_ENTRIES {
-                return Err(ImportError::Format("it has too many entries, or one that is no regular file".to_owned()));
+                return Err(ImportError::Format(
+                    "it has too many entries, or one that is not a regular file".to_owned(),
+                ));
             }
         }
         let mut archive = Self::index(file)?;

@@ -44,14 +44,12 @@ impl Operation {
         if state.claim.is_none() {
             let new = new_claim(&state, claim, &found, &request.storage_class)?;
             state.claim = Some(with_timeout(api.create(PERSISTENTVOLUMECLAIMS, Some(&claim.namespace), &new)).await?);
-            (self.report_progress)("created the claim".to_owned());
+            (self.report_progress)("created the PVC".to_owned());
         }
         // A restore of the store may have brought the claim back as it was before it got the label.
         let lacks_label = state.claim.as_ref().is_some_and(|it| it["metadata"]["labels"][BACKUP_LABEL] != "true");
         if found.record.scheduled_backups && lacks_label {
-            (self.report_progress)(format!(
-                "the volume's scheduled backups need the claim's label {BACKUP_LABEL}=true"
-            ));
+            (self.report_progress)(format!("the volume's scheduled backups need the PVC's label {BACKUP_LABEL}=true"));
         }
         let replaced = state.bound().map(|volume| volume.metadata.name.clone()).filter(|current| current != name);
         if let Some(body) = request_body(&state, &found, existing.as_ref())? {
@@ -224,14 +222,14 @@ pub(super) fn stage(state: &ClaimState, name: &str) -> Result<Stage, Error> {
         Some(problem) if problem.reason == Reason::Failed => Ok(Stage::Waiting(format!("{node}: {}", problem.message))),
         Some(problem) => Err(Error::CannotBind(format!("{node}: {}", problem.message))),
         None if !is_switching && bound.is_some_and(|bound| bound != name) => {
-            Err(Error::CannotBind("the claim's volume has changed meanwhile; run the command again".to_owned()))
+            Err(Error::CannotBind("the PVC's volume has changed meanwhile; run the command again".to_owned()))
         }
         None if !is_switching && !volume.spec.recovered && claim["status"]["phase"] == "Bound" => {
-            Ok(Stage::Done(format!("the claim has LocalVolume {name} on {node}")))
+            Ok(Stage::Done(format!("the PVC has LocalVolume {name} on {node}")))
         }
         None if is_switching && state.bound().is_some_and(|old| old.status.still_mounted) => {
             Ok(Stage::Waiting(plan::STILL_MOUNTED.to_owned()))
         }
-        None => Ok(Stage::Waiting("binding the volume; if this takes long, see the claim's events".to_owned())),
+        None => Ok(Stage::Waiting("binding the volume; if this takes long, see the PVC's events".to_owned())),
     }
 }

@@ -77,9 +77,9 @@ impl Operation {
             Start::CreateClaim(claim) => {
                 let claim = with_timeout(api.create(PERSISTENTVOLUMECLAIMS, Some(namespace), &claim)).await?;
                 (self.report_progress)(if claim["metadata"]["labels"][BACKUP_LABEL] == "true" {
-                    "created the claim".to_owned()
+                    "created the PVC".to_owned()
                 } else {
-                    format!("created the claim; scheduled backups need its label {BACKUP_LABEL}=true")
+                    format!("created the PVC; scheduled backups need its label {BACKUP_LABEL}=true")
                 });
                 claim
             }
@@ -146,7 +146,7 @@ impl Operation {
             .await?;
             let from = str_at(pod, &["spec", "nodeName"]);
             (self.report_progress)(format!(
-                "deleted pod {name} on {from}; its controller, if it has one, makes a new one"
+                "deleted pod {name} on {from}; its controller, if it has one, creates a new one"
             ));
         }
         Ok(())

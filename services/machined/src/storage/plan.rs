@@ -22,10 +22,10 @@ use super::objects::{Claim, ClaimState, LOCAL_VOLUMES};
 use super::{Error, new_claim};
 
 /// The outcome of a restore that has transferred nothing yet.
-pub(super) const WAITS_FOR_POD: &str = "the claim is filled from the backup when a pod uses it";
+pub(super) const WAITS_FOR_POD: &str = "the PVC is filled from the backup when a pod uses it";
 
 /// The progress of a replacement that waits for a pod which has not started, and so was not refused beforehand.
-pub(super) const STILL_MOUNTED: &str = "a pod still has the present volume mounted; delete the claim's pods";
+pub(super) const STILL_MOUNTED: &str = "a pod still has the present volume mounted; delete the PVC's pods";
 
 /// The parameters of a restore. The node and the StorageClass are optional.
 #[derive(Debug)]
@@ -308,7 +308,7 @@ pub(super) fn replacement_stage(new: &LocalVolume, old: Option<&LocalVolume>) ->
         if spec.recovered {
             return Err(Error::Superseded(metadata.name.clone()));
         }
-        return Ok(Stage::Done(format!("the claim has LocalVolume {} on {node}", metadata.name)));
+        return Ok(Stage::Done(format!("the PVC has LocalVolume {} on {node}", metadata.name)));
     }
     Ok(match (&status.problem, &spec.source, failure) {
         (Some(problem), ..) if problem.reason == Reason::NoRoom => {
@@ -333,13 +333,11 @@ pub(super) fn claim_stage(claim: &Value, volumes: &[LocalVolume], backup: &Backu
         (Some(volume), _) if !is_restored_from(volume, backup) => return Err(Error::OtherContent),
         (None, _) if is_bound => return Err(Error::NotLocal),
         (Some(LocalVolume { metadata, spec, .. }), _) if is_bound => {
-            Stage::Done(format!("the claim has LocalVolume {} on {}", metadata.name, spec.node_name))
+            Stage::Done(format!("the PVC has LocalVolume {} on {}", metadata.name, spec.node_name))
         }
         // A provisioner removes the annotation to ask for another node.
         (_, None) => return Err(Error::NodeRefused),
-        (None, Some(_)) => {
-            Stage::Waiting("waiting for a volume; if this takes long, see the claim's events".to_owned())
-        }
+        (None, Some(_)) => Stage::Waiting("waiting for a volume; if this takes long, see the PVC's events".to_owned()),
         (Some(volume), Some(node)) => Stage::Waiting(match &volume.status.problem {
             Some(problem) => format!("{node}: {}", problem.message),
             None => format!("restoring on {node}"),

@@ -115,7 +115,7 @@ fn is_in_service(volume: &LocalVolume) -> bool {
 
 fn describe_unreachable(volume: &LocalVolume, cause: &str) -> String {
     let claim = &volume.spec.claim_ref;
-    let remedy = format!("bring it back, run `cortenctl volumes restore {claim} --to NODE`, or delete the claim");
+    let remedy = format!("bring it back, run `cortenctl volumes restore {claim} --to NODE`, or delete the PVC");
     format!("the volume of {claim} is unreachable: {cause}; {remedy}")
 }
 

@@ -30,7 +30,7 @@ enum Error {
     SharedKernel,
     #[error("another swap area is in use until the next boot")]
     NeedsReboot,
-    #[error("machine.swap.size is too large: DATA has room for {}", format_size(*.room))]
+    #[error("machine.swap.size is too large: DATA has space for {}", format_size(*.room))]
     NoRoom { room: u64 },
     #[error(transparent)]
     Module(#[from] kernel::Error),

@@ -110,7 +110,7 @@ impl Attempt {
             self.reason = "the firmware refused to start it".to_owned();
         } else if self.reason.is_empty() {
             self.reason = "it ended before it could report: its kernel panicked, its init ended or hung, its root \
-                           file system is damaged, its disk stayed locked, or the power was cut"
+                           filesystem is damaged, its disk stayed locked, or the power was cut"
                 .to_owned();
         }
     }

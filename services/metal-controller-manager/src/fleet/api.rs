@@ -153,7 +153,7 @@ fn taints_of_others(node: &Node) -> Vec<Value> {
 /// Prepares a Machine for the cache by dropping the large fields that the plan does not read.
 fn trim_machine(machine: &mut Machine) {
     if let Some(error) = &machine.decode_error {
-        warn!(machine = machine.metadata.name, error, "leaving a Machine alone that this release cannot read");
+        warn!(machine = machine.metadata.name, error, "ignoring a Machine that this release cannot read");
     }
     machine.metadata.annotations.clear();
     machine.status.inventory = None;

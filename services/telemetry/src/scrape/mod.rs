@@ -75,7 +75,7 @@ enum ScrapeError {
     Fetch(#[from] FetchError),
     #[error(transparent)]
     Syntax(#[from] SyntaxError),
-    #[error("the page has more than {0} series")]
+    #[error("the metrics endpoint has more than {0} series")]
     TooMany(usize),
     #[error("a series has more than {MAX_SERIES_LENGTH} bytes of labels")]
     TooLong,
@@ -196,7 +196,7 @@ mod tests {
         // `want` is the number of accepted samples, or the error.
         for (page, limit, want) in [
             ("a 1\nb 2", Some(2), "2"),
-            ("a 1\nb 2\nc 3", Some(2), "the page has more than 2 series"),
+            ("a 1\nb 2\nc 3", Some(2), "the metrics endpoint has more than 2 series"),
             // `up` and `up{}` are dropped, and do not count against the limit.
             ("a 1\nup 1\nup{} 1\nup{of=\"db\"} 1", Some(2), "2"),
             ("a 1\n<html>", None, "line 2 is not a sample in Prometheus's text format"),

@@ -42,7 +42,7 @@ pub fn run(context: &Context) -> Result<()> {
         root_is_verified(machine)?;
         // Other machines get these two from the host. They make the remaining boots faster.
         reboot_with_arguments(machine, &["corten.emulated", "tsc=reliable"])?;
-        contains(&machine.console(), "emulated processor: ")?;
+        contains(&machine.console(), "emulated CPU: ")?;
         let images = Images::new(machine)?;
         images.trust()?;
         upgrade::there_and_back_with(machine, &images)?;

@@ -39,7 +39,7 @@ pub fn from_iso(context: &Context) -> Result<()> {
         document["machine"]["install"] = Value::Null;
         fs::write(&config, document.to_string())?;
         let wrong_card = "machine: {network: {interfaces: [{interface: eno1, dhcp: true}]}}";
-        refuses(machine, &["apply-config", "-f", &file, "-p", wrong_card], "uses none of the machine's cards")?;
+        refuses(machine, &["apply-config", "-f", &file, "-p", wrong_card], "uses none of the machine's NICs")?;
         configure(machine)?;
         install_again(machine)?;
         foreign.check(machine)

@@ -80,7 +80,7 @@ pub fn in_qemu(context: &Context) -> Result<()> {
         // The kernel is in truth the old one, for which the new source of `driver` has no build.
         let report = machine.cortenctl(&["boot-report"])?;
         contains(&report, "stock: mounted; driver: the new image is being fetched; firmware: mounted")?;
-        site.expect("driver", "outdated", "an earlier image stands in")?;
+        site.expect("driver", "outdated", "an earlier image is used instead")?;
         kernel_says(machine, BOUND)?;
         has_configured_module(machine)?;
         roll_back(&site)
@@ -237,7 +237,7 @@ fn roll_back(site: &Site) -> Result<()> {
     contains(&site.machine.cortenctl(&["rollback", "--no-drain"])?, "in slot a is marked good")?;
     site.expect("stock", "mounted", "")?;
     site.expect("firmware", "mounted", "")?;
-    site.expect("driver", "outdated", "an earlier image stands in")?;
+    site.expect("driver", "outdated", "an earlier image is used instead")?;
     kernel_says(site.machine, BOUND)
 }
 

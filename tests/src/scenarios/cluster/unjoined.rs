@@ -25,7 +25,7 @@ pub fn run(pair: &Context, worker: &Node) -> Result<()> {
             Ok(())
         })
     };
-    shows(&["dashboard"], &["| maintenance |", "Reason     no machine configuration yet"])?;
+    shows(&["top"], &["| maintenance |", "Reason     no machine configuration yet"])?;
     let files = inspect::bundle(pair, &format!("-n {address} --insecure"))?;
     ensure!(files.keys().eq(["devices.json", "disks.txt", "errors.txt", "links.txt", "version.txt"]), "{files:?}");
     ensure!(files["links.txt"].contains("eth0") && files["errors.txt"].contains("left out logs"), "{files:?}");
@@ -45,7 +45,7 @@ pub fn run(pair: &Context, worker: &Node) -> Result<()> {
     admin(&["apply-config", "-f", &config, "-p", &wrong.to_string()])?;
     shows(&["version"], &[" joining ", "cannot connect to"])?;
     shows(&["logs", "machined"], &["cannot connect to"])?;
-    shows(&["dashboard"], &["| worker | joining |", &format!("apply-config --insecure -n {} -f", worker.address)])?;
+    shows(&["top"], &["| worker | joining |", &format!("apply-config --insecure -n {} -f", worker.address)])?;
     shows(&["links"], &["eth0"])?;
     admin(&["disks"])?;
     admin(&["get", "devices"])?;

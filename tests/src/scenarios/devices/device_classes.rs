@@ -123,7 +123,7 @@ fn claim(context: &Context) -> Result<()> {
     context.apply(OBJECTS)?;
     let ready = context.kubectl("wait --for=condition=Ready pod/user --timeout=120s");
     ready.with_context(|| context.kubectl("describe pod user").unwrap_or_default())?;
-    shows(context, "get devices --kind gpu", &["claim default/gpu"])?;
+    shows(context, "get devices --kind gpu", &["ResourceClaim default/gpu"])?;
     context.kubectl("delete pod/user resourceclaim/gpu resourceslice/a-stray --timeout=120s").map(drop)
 }
 

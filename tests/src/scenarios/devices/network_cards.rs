@@ -121,7 +121,7 @@ fn refusals(lab: &Lab) -> Result<()> {
     on_host["spec"]["hostNetwork"] = true.into();
     lab.create(&on_host)?;
     lab.create(&lab.claiming("sharing", "fast"))?;
-    lab.has_event("on-host", "a pod with hostNetwork cannot have a network card")?;
+    lab.has_event("on-host", "a pod with hostNetwork cannot have a NIC")?;
     lab.has_event("sharing", "it is in the pod default/claiming")?;
     lab.reaches("annotated", "claiming")?;
     lab.context.kubectl("delete pod on-host claiming --timeout=90s").map(drop)

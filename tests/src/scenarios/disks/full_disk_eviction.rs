@@ -45,7 +45,7 @@ fn steps(lab: &Lab<'_>, s3: &SeaweedFs) -> Result<()> {
 
     println!("  a pod that fills the disk is evicted");
     context.kubectl("exec evictable -- /test-web node fill /data 600")?;
-    lab.event("BackupFailed", "data", "the temporary snapshot was given up")?;
+    lab.event("BackupFailed", "data", "the temporary snapshot was deleted")?;
     s3.release();
     lab.wait_for("pod evictable", "/status/reason", "Evicted")?;
     lab.wait_for("pod evictable", "/status/phase", "Failed")?;

@@ -90,7 +90,7 @@ fn more_volumes(machine: &Context) -> Result<()> {
         in_pod(machine, name, &["write", "/volume/file", &format!("kept on {name}")])?;
     }
     machine.apply(&pod("missing", &["write", "/volume/file", "lost"]))?;
-    let waits = || contains(&machine.kubectl("get events")?.to_lowercase(), "read-only file system");
+    let waits = || contains(&machine.kubectl("get events")?.to_lowercase(), "read-only filesystem");
     machine.eventually("the event of a pod whose volume is missing", waits)?;
     machine.kubectl("delete pod missing --now").map(drop)
 }

@@ -124,7 +124,7 @@ fn lockout(trio: &Context) -> Result<()> {
     let node = worker(trio);
     let [far, near] = addresses(node);
     let closed = firewall("accept", &json!([{"ports": [50000], "from": ["203.0.113.0/24"]}]));
-    refused(patch(trio, &closed, &[]), &format!("none for port 50000 admits {CLIENT}"))?;
+    refused(patch(trio, &closed, &[]), &format!("no rule for port 50000 allows {CLIENT}"))?;
     patch(trio, &closed, &["--force", "--mode", "try", "--timeout", "15s"])?;
     expect_at(trio, far, &[], &[50000])?;
     expect_at(trio, near, &[50000], &[])?;

@@ -2,7 +2,6 @@
 
 pub mod autoscaling;
 pub mod commands;
-pub mod dashboard;
 pub mod documents;
 pub mod fleet;
 pub mod health;
@@ -14,4 +13,5 @@ pub mod refusals;
 pub mod reset;
 pub mod site;
 pub mod tools;
+pub mod top;
 pub mod ui;

@@ -152,7 +152,7 @@ const CASES: &[Case] = &[
         "volumeMounts: [{name: v, mountPath: /v}]",
         Event(
             "FailedMount",
-            "/tank/films cannot be created on a read-only file system; use a writable path, such as /srv/films",
+            "/tank/films cannot be created on a read-only filesystem; use a writable path, such as /srv/films",
         ),
     ),
     (

@@ -96,14 +96,16 @@ impl Trial<'_> {
         let output = restore.args(["--yes", "store", "restore", file]).output()?;
         let preview = String::from_utf8_lossy(&output.stderr);
         ensure!(output.status.success(), "{preview}");
-        for change in ["late was created", "moved was replaced", "restored was replaced", "deleted was deleted"] {
+        let changes =
+            ["late was created", "moved was later replaced", "restored was later replaced", "deleted was deleted"];
+        for change in changes {
             ensure!(preview.contains(change), "the preview lacks {change:?}: {preview}");
         }
         self.wait_for_warnings()?;
         // No pod gets the replaced volume, or an empty one.
         self.lab.apply(&[late_claim(), pod("late", "late"), pod("restored", "restored")])?;
         self.lab.event("ProvisioningFailed", "late", "holds data of default/late")?;
-        self.lab.event("FailedMount", "restored", "no longer belongs to this claim")?;
+        self.lab.event("FailedMount", "restored", "no longer belongs to this PVC")?;
         self.expect(&["aborted"], "late")
     }
 
@@ -174,7 +176,7 @@ impl Trial<'_> {
         let waiting = "/status/containerStatuses/0/state/waiting/reason";
         self.lab.wait_for("pod aborted", waiting, "CreateContainerConfigError")?;
         let refusal = volumes::cortenctl(self.context, "restore default/aborted").err().context("it has restored")?;
-        ensure!(format!("{refusal:#}").contains("pod aborted is running with the claim"), "{refusal:#}");
+        ensure!(format!("{refusal:#}").contains("pod aborted is running with the PVC"), "{refusal:#}");
 
         // The node has to notice such a pod too, because it can mount the volume after the command has looked.
         let volume = volumes::local_volume(self.context, "aborted")?;

@@ -201,7 +201,7 @@ fn call(context: &Context, identity: Option<&Identity>) -> Result<Vec<(&'static 
 
 fn commands(context: &Context, operator: &Person, reader: &Person, backup: &Person) -> Result<()> {
     let control_plane = context.node().machine_endpoint();
-    for words in ["version", "services", "logs machined", "events", "dashboard", "images list", "store members"] {
+    for words in ["version", "services", "logs machined", "events", "top", "images list", "store members"] {
         reader.run(words)?;
     }
     // The worker's address is valid only on the cluster's own network.

@@ -51,7 +51,7 @@ fn functions_follow_their_card() {
     tree.set_carrier("eth1", Some(false)).unwrap();
     assert_eq!(device(&tree, FUNCTION).interfaces, []);
     assert_eq!(reason(device(&tree, CARD)).unwrap(), "eth1 has no carrier");
-    assert_eq!(reason(device(&tree, FUNCTION)).unwrap(), "its card 0000:01:00.0 has no carrier");
+    assert_eq!(reason(device(&tree, FUNCTION)).unwrap(), "its physical function 0000:01:00.0 has no carrier");
 
     tree.set_carrier("eth1", None).unwrap();
     tree.add_interface(FUNCTION, "dev16").unwrap();

@@ -124,9 +124,9 @@ impl Draft {
         let Some(position) = self.links.iter().position(is_predictable) else { return Ok(()) };
         let name = self.links[position].device.name().unwrap_or_default().to_owned();
         if self.links.iter().filter(|link| is_card(link)).count() > 1 || self.is_member(&self.links[position].id) {
-            return Err(format!("no card is named {name}: use its MAC address, or a name such as eth0").into());
+            return Err(format!("no NIC is named {name}: use its MAC address, or a name such as eth0").into());
         }
-        self.warnings.push(format!("no card is named {name}, so any card is used"));
+        self.warnings.push(format!("no NIC is named {name}, so any NIC is used"));
         self.links[position].device = card_with_address(ANY_CARD);
         Ok(())
     }
@@ -154,7 +154,7 @@ impl Draft {
         }
         let is_member = self.is_member(&link.id);
         if is_member && !matches!(link.kind, Kind::Card) {
-            return Err(format!("{} is not a card, and cannot be a member of a bond", link.id).into());
+            return Err(format!("{} is not a NIC, and cannot be a member of a bond", link.id).into());
         }
         if is_member || matches!(link.kind, Kind::Vlan { .. }) {
             if !vlans.is_empty() {

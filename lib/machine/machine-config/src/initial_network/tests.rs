@@ -76,7 +76,7 @@ fn the_parts_of_kernel_arguments_that_are_not_followed_are_reported() {
         (
             "ip=ens3:dhcp",
             "interfaces: [{deviceSelector: {hardwareAddr: '*'}, dhcp: true}]",
-            "no card is named ens3, so any card is used",
+            "no NIC is named ens3, so any NIC is used",
         ),
         (
             "bond=b:eth0:mode=1,lacp_rate=1",
@@ -112,8 +112,8 @@ fn a_wrong_kernel_argument_is_named() {
         ("vlan=vlan5000:eth0", "vlanId: 5000 is not"),
         ("vlan=vlan5:vlan5", "cannot have VLANs"),
         ("bond=b:eth0:mode=fast", "bond.mode: \"fast\" is not one of"),
-        ("bond=b:b", "b is not a card"),
-        ("bond=b:eno1,eno2", "no card is named eno1"),
+        ("bond=b:b", "b is not a NIC"),
+        ("bond=b:eno1,eno2", "no NIC is named eno1"),
         ("bond=b:eth0 ip=eth0:dhcp", "no interface gets an address"),
         ("bridge=br0:eth0", "bridge=br0:eth0: is not supported"),
     ] {

@@ -48,7 +48,7 @@ pub(super) fn kubelet_args(map: &Map<'_>) -> ExtraArgs {
         report(field, KUBELET.judge_flag(name, values));
         for item in items(values) {
             if name == "register-with-taints" && !EFFECTS.iter().any(|effect| item.ends_with(effect)) {
-                field.warn(format!("{item} is no taint: it must end in {}", EFFECTS.join(" or ")));
+                field.warn(format!("{item} is not a taint: it must end in {}", EFFECTS.join(" or ")));
             }
             if name == "node-labels" && RESERVED.iter().any(|prefix| item.contains(prefix)) {
                 field.warn(format!("a Node cannot register with the label {item}: use `kubectl label`"));

@@ -59,7 +59,7 @@ pub(super) fn check(machine: &Map<'_>, settings: &Settings) {
         refuse(&["registries", "peers", "enabled"], "whose images other nodes cannot read");
     }
     for name in settings.handlers.all.keys() {
-        refuse(&["runtimes", name, "shim"], "under which a handler needs a program");
+        refuse(&["runtimes", name, "shim"], "which needs program instead of shim in a handler");
     }
     for (name, mirror) in &settings.registries.mirrors {
         if name == Registries::ANY {

@@ -8,10 +8,10 @@ const MAX_BYTES: usize = 1024;
 
 /// Names of arguments that are refused, with the reason. The kernel treats dashes and underscores alike.
 const REFUSED: &[(&[&str], &str)] = &[
-    (&["init", "rdinit"], "would replace or disturb the first process"),
+    (&["init", "rdinit"], "would replace or interfere with init (PID 1)"),
     (
         &["root", "rootflags", "rootfstype", "nfsroot", "initrd", "initrdmem", "noinitrd", "corten.verity"],
-        "would replace the root file system",
+        "would replace the root filesystem",
     ),
     (&["nomodule"], "would leave the machine without drivers"),
     (&["cgroup_no_v1", "cgroup_disable"], "would change the cgroups that the kubelet needs"),
@@ -67,7 +67,7 @@ fn argument(text: &str) -> Result<String, Invalid> {
         return Err("is not allowed: the image's arguments cannot be removed".into());
     }
     if REFUSED_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
-        return Err("is not allowed: it would change the environment of the first process".into());
+        return Err("is not allowed: it would change the environment of init (PID 1)".into());
     }
     if name == "corten.serial" && text != "corten.serial=off" {
         return Err("is not allowed: the only value is off; to choose a port, use console=".into());

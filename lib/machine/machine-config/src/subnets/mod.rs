@@ -156,7 +156,12 @@ pub struct NoFreeSubnet(SubnetList);
 
 impl fmt::Display for NoFreeSubnet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: the site uses the default and all usual alternatives; set this field to a free subnet", self.0)
+        write!(
+            f,
+            "{}: your network already uses the default subnet and all the usual alternatives; set this field to a free \
+             subnet",
+            self.0
+        )
     }
 }
 

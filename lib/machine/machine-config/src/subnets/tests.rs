@@ -148,5 +148,5 @@ fn a_choice_and_the_lack_of_one_are_explained() {
         "use 172.24.0.0/16 for Services, because the default subnet would hide 10.100.0.0/24, a network of the machine"
     );
     let error = choose("address=10.0.0.1/1 address=172.16.0.1/1").unwrap_err().to_string();
-    assert!(error.starts_with("cluster.network.podSubnets: the site uses"), "{error}");
+    assert!(error.starts_with("cluster.network.podSubnets: your network already uses"), "{error}");
 }

@@ -54,7 +54,9 @@ const FAILED_DELETE: &str = "VolumeFailedDelete";
 /// Plans the directory and the PersistentVolume of an unbound claim. This function is pure.
 pub fn provision(plan: &mut Plan<'_>, claim: &Claim, class: &StorageClass) -> Result<(), ProvisionError> {
     if !plan.may_use_nfs {
-        return invalid("a restore drill (cluster.drill) makes no folders on NFS servers; use another StorageClass");
+        return invalid(
+            "a restore drill (cluster.drill) creates no directories on NFS servers; use another StorageClass",
+        );
     }
     request::check_unsupported_fields(claim)?;
     let parameter = |name: &str| class.parameters.get(name).map_or("", String::as_str);
@@ -68,9 +70,12 @@ pub fn provision(plan: &mut Plan<'_>, claim: &Claim, class: &StorageClass) -> Re
     } else if !share.starts_with('/') {
         return invalid_parameter("share", "must be the absolute path of an export");
     } else if claim.is_block() {
-        return invalid("spec.volumeMode: a folder on an NFS server cannot be Block");
+        return invalid("spec.volumeMode: a directory on an NFS server cannot be Block");
     } else if claim.spec.data_source_ref.is_some() || claim.metadata.annotation(RESTORE_ANNOTATION).is_some() {
-        return invalid("spec.dataSource: a folder on an NFS server cannot start as a copy; copy the files in a pod");
+        return invalid(
+            "spec.dataSource: a directory on an NFS server cannot be created from a snapshot or another PVC; copy the \
+             files in a pod",
+        );
     }
     let name = persistent_volumes::name_for(claim.uid());
     if !request::is_provisioning_requested(claim, class) || plan.get::<PersistentVolume>("", &name).is_some() {
@@ -205,7 +210,7 @@ impl NfsDirectory {
         let outcome = async {
             // Give up quickly if all threads are busy, so that the controller can go on with other claims.
             let permit = tokio::time::timeout(Duration::from_secs(1), threads.acquire()).await;
-            let permit = permit.map_err(|_| "other folders are being made or removed")??;
+            let permit = permit.map_err(|_| "other directories are being created or removed")??;
             let (sender, receiver) = oneshot::channel();
             let (directory, operation) = (self.clone(), operation.clone());
             std::thread::Builder::new().name("nfs".into()).spawn(task::isolated_blocking(move || {
@@ -217,10 +222,9 @@ impl NfsDirectory {
         };
         let outcome: Result<(), Failure> = outcome.await;
         outcome.map_err(|error| {
-            let remedy =
-                "; the control planes must reach the server, and their root must be able to write to the share";
+            let remedy = "; the control plane nodes must reach the server, and be able to write to the share as root";
             let remedy = if error.is::<share::Outdated>() { "" } else { remedy };
-            format!("folder {} in {}: {error}{remedy}", self.name, self.share.name()).into()
+            format!("directory {} in {}: {error}{remedy}", self.name, self.share.name()).into()
         })
     }
 

@@ -47,8 +47,9 @@ pub struct Binding {
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the folder is kept, because its record on the share says {0:?}, which the PersistentVolume does not know; the \
-     store may have been restored. Set the reclaim policy to Retain. To delete the folder, set it to Delete afterwards"
+    "the directory is kept, because its record on the share says {0:?}, which the PersistentVolume does not know; the \
+     store may have been restored. Set the reclaim policy to Retain. To delete the directory, set it to Delete \
+     afterwards"
 )]
 pub struct Outdated(String);
 
@@ -95,7 +96,7 @@ pub fn delete(
         let trash = share.create_dir(Path::new(TRASH), 0o700)?;
         let entry = format!("{}-{name}", now.strftime(TIME_FORMAT));
         fs::rename(path, trash.path().join(&entry))?;
-        info!("moved the folder {name} to {TRASH}/{entry}");
+        info!("moved the directory {name} to {TRASH}/{entry}");
     }
     // The record is written last. Otherwise an interrupted deletion would look like one that has been undone.
     if list_trash(share)?.iter().any(|deleted| deleted.name == name) {
@@ -122,7 +123,7 @@ pub fn sweep(
         // A directory that cannot be erased must not keep the others from expiring.
         match ignore_missing(fs::remove_dir_all(trash.path().join(&entry))) {
             Ok(()) => {
-                info!("erased the folder {TRASH}/{entry}");
+                info!("erased the directory {TRASH}/{entry}");
                 forget_if_gone(share, &name)?;
             }
             Err(error) => outcome = Err(format!("{entry}: {error}").into()),

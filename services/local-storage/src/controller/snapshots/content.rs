@@ -86,11 +86,12 @@ fn create_local_snapshot(plan: &mut Plan<'_>, content: &VolumeSnapshotContent, n
         return report_error(plan, content, &format!("LocalVolume {volume_name} does not exist"));
     };
     if volume.spec.layout.format == Format::Directory {
-        let message = "spec.source: the claim has a directory, which can have no snapshot; use a class of images";
+        let message = "spec.source: the PVC has a volume of type: directory, which does not support snapshots; use a \
+                       StorageClass with type: image";
         return report_error(plan, content, message);
     }
     if volume.spec.sealed {
-        let message = "the claim is being moved, restored or recovered; take another snapshot afterwards";
+        let message = "the PVC is being moved, restored or recovered; take another snapshot afterwards";
         return report_error(plan, content, message);
     }
     let reference = &content.spec.volume_snapshot_ref;

@@ -135,7 +135,7 @@ fn create_content(plan: &mut Plan<'_>, snapshot: &VolumeSnapshot, name: &str) ->
     let source = &snapshot.spec.source.persistent_volume_claim_name;
     let invalid = |detail: &str| BindError {
         reason: CREATION_FAILED,
-        message: format!("spec.source.persistentVolumeClaimName: the claim {source} {detail}"),
+        message: format!("spec.source.persistentVolumeClaimName: the PVC {source} {detail}"),
     };
     let claim = plan.get::<Claim>(snapshot.namespace(), source).ok_or_else(|| invalid("does not exist"))?;
     let volume = request::bound_volume(plan, &claim).ok_or_else(|| invalid("is not bound; a pod must use it first"))?;
@@ -185,7 +185,7 @@ fn choose_class(
     }
     let problem = match name {
         Some(name) => format!("the driver {driver} has no VolumeSnapshotClass {name}"),
-        None => format!("is needed, because the driver {driver} has {} default classes", classes.len()),
+        None => format!("is needed, because the driver {driver} has {} default VolumeSnapshotClasses", classes.len()),
     };
     let message = format!("spec.volumeSnapshotClassName: {problem}; see kubectl get vsclass");
     Err(BindError { reason: "GetSnapshotClassFailed", message })

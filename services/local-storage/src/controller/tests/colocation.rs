@@ -146,7 +146,7 @@ fn sources_on_different_nodes_are_reported_and_hold_back_only_the_empty_claim() 
         let event = events.iter().find(|event| event["reason"] == NODE_CONFLICT).unwrap();
         assert_eq!(event["involvedObject"]["name"], "torn");
         let message = event["message"].as_str().unwrap();
-        assert!(message.contains("claim left is tied to the node a, but claim right to b"), "{message}");
+        assert!(message.contains("PVC left is tied to the node a, but PVC right to b"), "{message}");
     });
 }
 

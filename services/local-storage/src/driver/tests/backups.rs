@@ -123,7 +123,7 @@ fn a_backup_is_recorded_and_restored_only_in_its_namespace() {
         // The backup belongs to the namespace `shop`, and the default claim has another (empty) namespace.
         let foreign = Record { claim_ref: ClaimRef::default(), ..restored("b", OLD, &last) };
         assert_fails(lab.driver.create(foreign).await, Code::PermissionDenied, "its own namespace, shop");
-        assert_fails(lab.driver.create(restored("b", DATA, &last)).await, Code::ResourceExhausted, "has room for");
+        assert_fails(lab.driver.create(restored("b", DATA, &last)).await, Code::ResourceExhausted, "available, but");
         lab.create(restored("b", OLD, &last)).await;
         lab.start("b").await.unwrap();
         assert_eq!(lab.read("b"), "next");
@@ -223,7 +223,7 @@ fn a_backup_needs_no_room_for_a_second_copy_and_yields_when_the_disk_fills() {
             server.waiting.notified().await;
             fill(&lab.root.join("var"));
         });
-        assert_fails(ended, Code::Unavailable, "the temporary snapshot was given up");
+        assert_fails(ended, Code::Unavailable, "the temporary snapshot was deleted");
         // No block is shared any more, so the volume can be overwritten on the full disk.
         write(&lab.content("a"), &vec![1; 32 << 20]);
         assert_eq!(lab.driver.record(Kind::Volume, "a").unwrap().backup.last, first);

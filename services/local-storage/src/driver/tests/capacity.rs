@@ -60,8 +60,8 @@ fn concurrent_creations_get_all_the_space_and_no_more() {
                 assert_fails(result, Code::ResourceExhausted, "are needed; request less");
             }
             let id = &made[0].as_ref().unwrap().id;
-            assert_fails(lab.driver.create(snapshot("s", id)).await, Code::ResourceExhausted, "has room for");
-            assert_fails(lab.driver.expand(id, 2 * each_mib * MIB).await, Code::ResourceExhausted, "has room for");
+            assert_fails(lab.driver.create(snapshot("s", id)).await, Code::ResourceExhausted, "available, but");
+            assert_fails(lab.driver.expand(id, 2 * each_mib * MIB).await, Code::ResourceExhausted, "available, but");
             // A small expansion still fits, because only the new part is allocated. XFS would refuse to allocate
             // the file's whole range again.
             lab.driver.expand(id, (each_mib + 4) * MIB).await.unwrap();
@@ -87,7 +87,7 @@ fn on_a_full_disk_existing_volumes_can_still_be_written_and_deleted() {
             write(&lab.start("a").await.unwrap().join("file"), &vec![1; 16 << 20]);
             lab.stop("a").await;
             let refused = lab.driver.create(volume("b", disk, Format::Directory, 1)).await;
-            assert_fails(refused, Code::ResourceExhausted, "has room for 0Mi");
+            assert_fails(refused, Code::ResourceExhausted, "has 0Mi available");
             for (kind, id) in [(Kind::Snapshot, "s"), (Kind::Volume, "sparse"), (Kind::Volume, "a")] {
                 lab.driver.delete(kind, id).await.unwrap();
             }

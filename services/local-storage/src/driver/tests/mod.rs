@@ -160,7 +160,7 @@ fn a_directory_volume_reserves_no_space_and_cannot_be_copied() {
         let copy =
             |format, of: &str| Record { source: Some(Source::Volume(of.into())), ..volume("c", DATA, format, 16) };
         for wanted in [snapshot("s", "a"), copy(Format::Ext4, "a"), copy(Format::Directory, "b")] {
-            assert_fails(lab.driver.create(wanted).await, Code::InvalidArgument, "use a class with type: image");
+            assert_fails(lab.driver.create(wanted).await, Code::InvalidArgument, "use a StorageClass with type: image");
         }
         lab.reopen().await;
         assert_fails(lab.driver.delete(Kind::Volume, "a").await, Code::FailedPrecondition, "in use");
@@ -246,7 +246,11 @@ fn a_missing_disk_or_record_is_not_taken_for_a_deletion() {
             Code::ResourceExhausted,
             "no disk no",
         );
-        assert_fails(lab.driver.create(volume("../b", DATA, Format::Ext4, 1)).await, Code::InvalidArgument, "no ID");
+        assert_fails(
+            lab.driver.create(volume("../b", DATA, Format::Ext4, 1)).await,
+            Code::InvalidArgument,
+            "not a valid ID",
+        );
 
         // A corrupt record makes operations fail, instead of making the volume look absent.
         fs::write(lab.dir(Kind::Volume, "a").join("record.json"), "{").unwrap();

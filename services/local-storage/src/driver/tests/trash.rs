@@ -58,7 +58,7 @@ fn the_oldest_deleted_volume_gives_way_when_its_space_is_needed() {
         assert!(lab.available_mib(OLD).await.abs_diff(empty) <= 3, "the trash must count as available");
 
         let too_large = driver.create(volume("a", OLD, Format::Block, empty + 50)).await;
-        assert_fails(too_large, Code::ResourceExhausted, "has room for");
+        assert_fails(too_large, Code::ResourceExhausted, "available, but");
         assert_eq!(in_trash(), ids);
         // The trash holds 600 MiB, so this volume needs 100 of them.
         lab.create(volume("a", OLD, Format::Block, empty - 500)).await;

@@ -43,7 +43,7 @@ pub(in crate::api) async fn leave(
         || (is_control_plane && key.is_some())
         || (may_be_member && membership::member_names(machine.clone(), running.clone()).await?.contains(name))
     {
-        return Err(Status::failed_precondition(format!("{name} is no worker: see cortenctl store remove-member")));
+        return Err(Status::failed_precondition(format!("{name} is not a worker: see cortenctl store remove-member")));
     }
     let record = Record::get(&api, name).await.map_err(api_status)?;
     let is_unknown = node.is_none() && lease_holder.is_none() && record.tenure == Tenure::default();

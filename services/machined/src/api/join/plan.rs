@@ -141,7 +141,10 @@ pub(super) enum Rejection {
          kubectl delete lease -n kube-system {lease}", lease = crate::identity::join::lease_name(.0)
     )]
     NameReserved(String),
-    #[error("the name {0} belongs to a machine that sleeps; if that machine is gone: kubectl delete machine {0}")]
+    #[error(
+        "the name {0} belongs to a machine that the autoscaler has powered off; if that machine is gone: kubectl \
+         delete machine {0}"
+    )]
     Sleeping(String),
 }
 

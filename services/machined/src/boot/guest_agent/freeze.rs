@@ -37,7 +37,7 @@ impl Freezer {
     pub(super) fn new(machine: Arc<Machine>) -> Self {
         let was_interrupted = take_thaw_by_init(&machine);
         if was_interrupted {
-            machine.console_warn("guest agent: the file systems were thawed, because machined has restarted");
+            machine.console_warn("guest agent: the filesystems were thawed, because machined has restarted");
         }
         Self { machine, frozen: Vec::new(), was_interrupted }
     }
@@ -64,7 +64,7 @@ impl Freezer {
             return Err(Error::failed(error));
         }
         take_thaw_by_init(&self.machine);
-        self.machine.events.record(Kind::Notice, "guest agent: freezing the file systems");
+        self.machine.events.record(Kind::Notice, "guest agent: freezing the filesystems");
         self.machine.frozen_until.send_replace(Some(Instant::now() + TIMEOUT));
         self.was_interrupted = false;
         for target in targets {
@@ -88,10 +88,10 @@ impl Freezer {
             self.interrupt("the freeze has taken too long");
         }
         if std::mem::take(&mut self.was_interrupted) {
-            return Err(Error::failed("the file systems were thawed early, so they may have changed meanwhile"));
+            return Err(Error::failed("the filesystems were thawed early, so they may have changed meanwhile"));
         }
         if self.is_frozen() {
-            self.machine.events.record(Kind::Notice, "guest agent: thawing the file systems");
+            self.machine.events.record(Kind::Notice, "guest agent: thawing the filesystems");
         }
         self.thaw_all()
     }
@@ -109,7 +109,7 @@ impl Freezer {
     pub(super) fn interrupt(&mut self, reason: &str) {
         self.was_interrupted = true;
         match self.thaw_all() {
-            Ok(_) => self.machine.console_warn(&format!("guest agent: thawed the file systems, because {reason}")),
+            Ok(_) => self.machine.console_warn(&format!("guest agent: thawed the filesystems, because {reason}")),
             Err(error) => self.machine.events.record(Kind::Warning, &format!("guest agent: {error}")),
         }
     }

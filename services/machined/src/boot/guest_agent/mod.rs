@@ -155,7 +155,7 @@ impl Server {
             Command::FreezeStatus => Ok(Value::from(if is_frozen { "frozen" } else { "thawed" })),
             Command::Thaw => self.freezer.thaw().map(Value::from),
             // The other commands need parts of the machine that may be waiting for the thaw.
-            _ if is_frozen => Err(Error::failed("the file systems are frozen")),
+            _ if is_frozen => Err(Error::failed("the filesystems are frozen")),
             Command::Freeze => self.freezer.freeze().map(Value::from),
             Command::Interfaces => self.runtime.block_on(interfaces(&self.machine.paths)),
             Command::Shutdown => self.runtime.block_on(end_boot(&self.machine, protocol::is_reboot(request)?)),

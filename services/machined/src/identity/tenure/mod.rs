@@ -155,7 +155,7 @@ async fn follow_forever<F: Future<Output = Result<Vec<String>, Status>>>(
             follow(machine, &api, &claim, &members).await
         };
         if let Err(error) = followed.await {
-            tracing::debug!("following the holders of node names: {error}");
+            tracing::debug!("watching which machine holds each node name: {error}");
         }
         tokio::time::sleep(backoff.next_delay()).await;
     }

@@ -174,7 +174,7 @@ async fn descriptors(machine: &Machine) -> Option<Vec<Usage>> {
         let limits = Limits::from_file(process.join("limits")).ok()?;
         let LimitValue::Value(limit) = limits.max_open_files.soft_limit else { return None };
         Some(Usage {
-            what: format!("descriptors of {}", service.name),
+            what: format!("file descriptors of {}", service.name),
             // Since Linux 6.2, the size of this directory is the number of open descriptors.
             used: std::fs::metadata(process.join("fd")).ok()?.len().into(),
             limit: limit.into(),
@@ -200,7 +200,7 @@ fn neighbours(paths: &Paths, family: Family) -> Option<Usage> {
     let sysctl = format!("net.{}.neigh.default.gc_thresh3", family.name.to_lowercase());
     let limit = read(format!("/proc/sys/{}", sysctl.replace('.', "/")))?;
     Some(Usage {
-        what: format!("{} neighbour entries", family.name),
+        what: format!("{} neighbor table entries", family.name),
         // The first column below the header line is the number of entries, in hexadecimal.
         used: u128::from_str_radix(statistics.lines().nth(1)?.split_whitespace().next()?, 16).ok()?,
         limit: limit.trim().parse().ok()?,
@@ -235,11 +235,11 @@ mod tests {
         write("/proc/sys/net/ipv4/neigh/default/gc_thresh3", "100\n");
         // The entries are in hexadecimal: 0x4f is 79, and 0x50 is 80.
         for (entries, status, reason) in [
-            ("0000004f", Status::Ok, "79 of 100 IPv4 neighbour entries are used"),
+            ("0000004f", Status::Ok, "79 of 100 IPv4 neighbor table entries are used"),
             (
                 "00000050",
                 Status::Warning,
-                "80 of 100 IPv4 neighbour entries are used: raise net.ipv4.neigh.default.gc_thresh3 in \
+                "80 of 100 IPv4 neighbor table entries are used: raise net.ipv4.neigh.default.gc_thresh3 in \
                  machine.sysctls",
             ),
         ] {

@@ -54,7 +54,7 @@ fn describe(by: SignedDuration) -> String {
 
 /// Records each jump in [`Machine::clock_jump`] and on the console.
 pub(crate) async fn watch(machine: Arc<Machine>) {
-    crate::host::retry::until_ok("the watch for jumps of the clock", || record_jumps(&machine)).await;
+    crate::host::retry::until_ok("the detection of clock jumps", || record_jumps(&machine)).await;
 }
 
 async fn record_jumps(machine: &Machine) -> io::Result<()> {

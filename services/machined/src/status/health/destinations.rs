@@ -26,7 +26,7 @@ fn evaluate(failures: &[(&str, Failing)], now: u64) -> Verdict {
         let minutes = now.saturating_sub(*first) / 60;
         (Status::Warning, format!("{server} has been failing for {minutes} min in {service}: {reason}"))
     });
-    worst(warnings, "none keeps failing")
+    worst(warnings, "no external server keeps failing")
 }
 
 #[cfg(test)]
@@ -38,7 +38,7 @@ mod tests {
         let failing =
             Failing { server: "http://l.a.svc".into(), reason: "503".into(), attempts: 9, first: 5, latest: 30 };
         let failures = [("telemetry", failing)];
-        assert_eq!(evaluate(&failures, 30), (Status::Ok, "none keeps failing".to_owned()));
+        assert_eq!(evaluate(&failures, 30), (Status::Ok, "no external server keeps failing".to_owned()));
         let reason = "http://l.a.svc has been failing for 2 min in telemetry: 503".to_owned();
         assert_eq!(evaluate(&failures, 130), (Status::Warning, reason));
     }

@@ -36,12 +36,12 @@ fn evaluate(cluster: &Cluster, url: &str) -> Verdict {
         if is_own && member.peer_urls != [url] {
             let old = member.peer_urls.join(",");
             let reason =
-                format!("the others look for this member at {old}, its old address, which only a quorum can update");
+                format!("the other members still use this member's old address {old}, and updating it needs a quorum");
             problems.push((status, reason));
         } else if member.learner {
             problems.push((status, format!("{} is a learner and does not vote yet", name(member))));
         } else if cluster.has_quorum && !member.healthy {
-            problems.push((status, format!("{} is down or cut off", name(member))));
+            problems.push((status, format!("{} is down or unreachable", name(member))));
         }
     }
     // An even number of voters needs a larger quorum than the odd number below it, and tolerates no more failures.
@@ -64,12 +64,12 @@ mod tests {
         // `url` is the peer URL that m0 should have.
         for (kinds, has_quorum, url, status, reason) in [
             ("vvv", true, "u", Status::Ok, "3 of 3 voters are healthy"),
-            ("vvd", true, "u", Status::Warning, "m2 is down or cut off"),
-            ("dvv", true, "u", Status::Failed, "m0 is down or cut off"),
+            ("vvd", true, "u", Status::Warning, "m2 is down or unreachable"),
+            ("dvv", true, "u", Status::Failed, "m0 is down or unreachable"),
             ("vl", true, "u", Status::Warning, "m1 is a learner"),
             ("vv", true, "u", Status::Warning, "2 voters survive no more failures than 1"),
             ("ddd", false, "u", Status::Failed, "no quorum: 2 of m0, m1, m2 must run"),
-            ("dd", false, "new", Status::Failed, "look for this member at u"),
+            ("dd", false, "new", Status::Failed, "this member's old address u"),
         ] {
             let member = |(id, kind): (u64, char)| StoreMember {
                 id,

@@ -23,9 +23,9 @@ pub(super) async fn check(machine: &Machine) -> Option<Verdict> {
             let seconds = age.as_secs();
             late.push((
                 Status::Failed,
-                format!("the rules of {name} are {seconds} s late: see `cortenctl logs {name}`"),
+                format!("{name} has had network rules pending for {seconds} s: see `cortenctl logs {name}`"),
             ));
         }
     }
-    Some(worst(late, "none are late"))
+    Some(worst(late, "no network rules are delayed"))
 }

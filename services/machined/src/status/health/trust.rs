@@ -25,7 +25,7 @@ fn evaluate(is_secure: bool, is_verified: bool) -> Verdict {
     let status = if is_secure && !is_verified { Status::Warning } else { Status::Ok };
     let secure = if is_secure { "on" } else { "off" };
     let verified = if is_verified { "is" } else { "is not" };
-    (status, format!("Secure Boot is {secure}, and the root file system {verified} verified"))
+    (status, format!("Secure Boot is {secure}, and the root filesystem {verified} verified"))
 }
 
 #[cfg(test)]
@@ -35,9 +35,9 @@ mod tests {
     #[test]
     fn only_secure_boot_without_dm_verity_is_a_warning() {
         for (is_secure, is_verified, status, reason) in [
-            (true, true, Status::Ok, "Secure Boot is on, and the root file system is verified"),
-            (true, false, Status::Warning, "Secure Boot is on, and the root file system is not verified"),
-            (false, false, Status::Ok, "Secure Boot is off, and the root file system is not verified"),
+            (true, true, Status::Ok, "Secure Boot is on, and the root filesystem is verified"),
+            (true, false, Status::Warning, "Secure Boot is on, and the root filesystem is not verified"),
+            (false, false, Status::Ok, "Secure Boot is off, and the root filesystem is not verified"),
         ] {
             assert_eq!(evaluate(is_secure, is_verified), (status, reason.to_owned()));
         }

@@ -47,7 +47,7 @@ pub(crate) fn require_caller_admitted(proposal: &Proposal, caller: IpAddr) -> Re
         return Ok(());
     }
     Err(Status::failed_precondition(format!(
-        "machine.network.firewall.rules: none for port {port} admits {caller}, from which this call comes (--force \
+        "machine.network.firewall.rules: no rule for port {port} allows {caller}, the source of this request (--force \
          overrides this)"
     )))
 }

@@ -55,7 +55,7 @@ pub(super) fn report(
         }
         (_, Some(_), Some(error)) => (LayerState::Failed, format!("it is mounted, but {error}")),
         (Err(error), Some(_), None) if has_fallback => {
-            (LayerState::Outdated, format!("an earlier image stands in: {error}"))
+            (LayerState::Outdated, format!("an earlier image is used instead: {error}"))
         }
         (Err(error), Some(_), None) => (LayerState::Outdated, format!("the next boot will lack it: {error}")),
         (Ok(None), Some(_), None) => (LayerState::Outdated, "the new image is being fetched".to_owned()),
@@ -140,6 +140,6 @@ pub(super) mod tests {
         }
         let has_fallback = true;
         let report = report(&layer("a"), Err("404"), Some(&old), None, has_fallback);
-        assert_eq!((report.state(), report.message.as_str()), (Outdated, "an earlier image stands in: 404"));
+        assert_eq!((report.state(), report.message.as_str()), (Outdated, "an earlier image is used instead: 404"));
     }
 }

@@ -98,9 +98,9 @@ pub(crate) enum Error {
     /// effect.
     #[error("{}", list(.0))]
     Incomplete(Vec<Problem>),
-    #[error("machine.network.interfaces uses none of the machine's cards; see `cortenctl links`: {0}")]
+    #[error("machine.network.interfaces uses none of the machine's NICs; see `cortenctl links`: {0}")]
     Unreachable(String),
-    #[error("machine.network.interfaces gives none of the machine's cards an address: set dhcp or addresses")]
+    #[error("machine.network.interfaces gives none of the machine's NICs an address: set dhcp or addresses")]
     NoAddress,
     #[error("the network task has stopped")]
     Stopped,

@@ -6,9 +6,9 @@ use machine_config::network::Selector;
 pub(crate) enum Problem {
     #[error("{0}: there is no such link")]
     NoLink(String),
-    #[error("{0}: no unused network card matches")]
+    #[error("{0}: no unused NIC matches")]
     NoMatchingNic(Selector),
-    #[error("{selector}: several network cards match, but only {chosen} can have the static addresses")]
+    #[error("{selector}: several NICs match, but only {chosen} can have the static addresses")]
     Ambiguous { selector: Selector, chosen: String },
     #[error("{0}: another link has this name")]
     NameTaken(String),

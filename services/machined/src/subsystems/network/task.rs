@@ -274,6 +274,6 @@ impl Task {
         };
         let links: Vec<String> =
             snapshot.links.iter().filter(|link| self.is_relevant(link, snapshot)).map(describe).collect();
-        if links.is_empty() { "it has no network card".to_owned() } else { links.join(", ") }
+        if links.is_empty() { "it has no NIC".to_owned() } else { links.join(", ") }
     }
 }

@@ -226,7 +226,7 @@ impl MachineContext {
         if old.reason == NOT_JOINED || (old.step == ProvisioningStep::Joining && step_age >= JOIN_TIMEOUT) {
             return self.status_at(
                 ProvisioningStep::Failed,
-                with_probe_error(NOT_JOINED, "no Node came in an hour"),
+                with_probe_error(NOT_JOINED, "no Node registered within an hour"),
                 now,
             );
         }

@@ -125,7 +125,7 @@ impl Snapshot {
             return Err(reason("NotFound", format!("another server is at {}", server.address)));
         }
         if let Some(taken) = macs.iter().find(|mac| self.known_macs.contains(*mac)) {
-            return Err(reason("MACClash", format!("its card {taken} belongs to a Machine or a Node")));
+            return Err(reason("MACClash", format!("its MAC address {taken} belongs to a Machine or a Node")));
         }
         let mut spec = json!({"macs": macs});
         if server.uuid.is_some() && self.machines().all(|machine| machine.spec.uuid != server.uuid) {

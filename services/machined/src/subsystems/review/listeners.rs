@@ -147,7 +147,7 @@ fn evaluate(proposal: &Proposal, bind: impl Fn(IpAddr, u16) -> Option<ErrorKind>
         // hold, so no port is tested.
         let is_new_port = proposal.old.is_some() && before.iter().all(|old| old.port != port);
         let reason = if let Some(ip) = address.filter(is_missing) {
-            format!("cannot listen at {ip}, which is no address of this machine")
+            format!("cannot listen at {ip}, which is not an address of this machine")
         } else if owner == API_SERVER && (address.is_some() || port != API_PORT) {
             format!("bind-address and secure-port must keep port {API_PORT} on all addresses, where nodes look for it")
         } else if let Some(other) = after.iter().find(|other| port != 0 && listener.clashes_with(other)) {

@@ -54,7 +54,7 @@ pub(super) async fn turn_off(machine: &Machine, config: &Config) -> Outcome {
             }
             Some(Switch::Storage) if !matches!(config.role, Role::Worker) => {
                 if let Err(error) = clean_up(machine, spec).await {
-                    tracing::warn!(%error, "failed to clean up the storage classes");
+                    tracing::warn!(%error, "failed to clean up the StorageClasses");
                 }
             }
             Some(Switch::Telemetry) => {

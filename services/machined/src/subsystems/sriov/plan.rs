@@ -144,7 +144,7 @@ pub(super) fn plan(
 fn blockers(pf: &PhysicalFunction, wanted: &[DesiredFunction], holders: &Holders) -> Vec<Reason> {
     let count_changes = wanted.len() != pf.functions.len();
     if count_changes && let Some(holder) = holders.of_pf(pf) {
-        vec![Reason::InUse { field: "count", device: "the card".to_owned(), holder }]
+        vec![Reason::InUse { field: "count", device: "the physical function".to_owned(), holder }]
     } else if !pf.has_driver {
         vec![Reason::NoDriver]
     } else if wanted.len() > pf.limit.into() {

@@ -15,7 +15,7 @@ pub(super) struct Problem {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Reason {
-    #[error("selector matches no card that can have virtual functions")]
+    #[error("selector matches no device that can have virtual functions")]
     NoMatchingDevice,
     #[error("selector: {0}")]
     Selector(String),
@@ -25,7 +25,7 @@ pub(super) enum Reason {
     NoDriver,
     #[error("its interface is not on the machine")]
     NoInterface,
-    #[error("it is not a network card, so mac, vlan, trust and spoofCheck do not apply")]
+    #[error("it is not a NIC, so mac, vlan, trust and spoofCheck do not apply")]
     NotANic,
     #[error("count is {count}, but it can have only {limit} functions")]
     TooMany { count: usize, limit: u16 },
@@ -53,7 +53,7 @@ impl Problem {
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let entry = self.entry.map(|index| format!("[{index}]")).unwrap_or_default();
-        let pf = self.pf.as_ref().map(|address| format!(" card {address}:")).unwrap_or_default();
+        let pf = self.pf.as_ref().map(|address| format!(" device {address}:")).unwrap_or_default();
         write!(f, "{FIELD}{entry}:{pf} {}", self.reason)
     }
 }

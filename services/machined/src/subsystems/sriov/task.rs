@@ -151,7 +151,7 @@ impl Task {
                 }
             }
             match apply::apply(&self.machine, handle, pf, &step).await {
-                Ok(()) => tracing::info!("card {}: {step}", pf.address),
+                Ok(()) => tracing::info!("device {}: {step}", pf.address),
                 Err(error) => {
                     failure.get_or_insert_with(|| Reason::Failed { step: step.to_string(), reason: error.to_string() });
                     executor::skip(&step, &mut steps);

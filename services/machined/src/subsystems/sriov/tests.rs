@@ -273,7 +273,7 @@ fn functions_in_use_stay_as_they_are() {
         ),
         // Unlike the settings above, `trust` may change while the function is held.
         (ONE, hold, "count: 1, trust: true", "0 trust true"),
-        ("", |m| m.hold(PF_ADDRESS), ONE, "count cannot change while the card is held by pod a/b"),
+        ("", |m| m.hold(PF_ADDRESS), ONE, "count cannot change while the physical function is held by pod a/b"),
         (
             ONE,
             |m| m.pf.functions[0].in_other_netns = true,
@@ -343,7 +343,7 @@ fn a_function_that_a_pod_gets_after_planning_is_not_changed() {
             "",
             |m| m.taken = Some(PF_ADDRESS),
             ONE,
-            "link up, autoprobe false, count cannot change while the card is held by pod a/b",
+            "link up, autoprobe false, count cannot change while the physical function is held by pod a/b",
         ),
     ]);
 }
@@ -382,12 +382,7 @@ fn impossible_entries_say_why() {
         // The limit of the bound driver (7) applies, not the limit in the device inventory (8).
         (ONE, |_| {}, "count: 8", "count is 8, but it can have only 7 functions"),
         ("", |m| m.pf.link = None, ONE, "its interface is not on the machine"),
-        (
-            "",
-            |m| m.pf.is_network = false,
-            MAC,
-            "it is not a network card, so mac, vlan, trust and spoofCheck do not apply",
-        ),
+        ("", |m| m.pf.is_network = false, MAC, "it is not a NIC, so mac, vlan, trust and spoofCheck do not apply"),
         (
             "",
             |m| {
@@ -408,8 +403,8 @@ fn a_card_needs_exactly_one_entry() {
     let (jobs, problems) = jobs(&entries(items), &[device("a"), device("b"), Device::default()], &Record::new());
     assert_eq!(jobs.iter().map(|job| job.address.as_str()).collect::<Vec<_>>(), ["a"]);
     let expected = [
-        "machine.devices.sriov[1]: card b: entry 0 selects it too, so it is left as it is",
-        "machine.devices.sriov[2]: selector matches no card that can have virtual functions",
+        "machine.devices.sriov[1]: device b: entry 0 selects it too, so it is left as it is",
+        "machine.devices.sriov[2]: selector matches no device that can have virtual functions",
     ];
     assert_eq!(problems.iter().map(ToString::to_string).collect::<Vec<_>>(), expected);
 }

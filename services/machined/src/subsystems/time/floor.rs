@@ -23,7 +23,7 @@ pub(crate) fn raise_to_floor(machine: &Machine, config: &Config) -> bool {
     let now = Timestamp::now();
     let verdict = match plan::plausibility(now.as_second(), ca_validity(config), read(&machine.paths, STORED)) {
         Plausibility::Plausible => return true,
-        Plausibility::Ahead => "the certificate authorities have expired by then".to_owned(),
+        Plausibility::Ahead => "the CA certificates have expired by then".to_owned(),
         Plausibility::Behind(_) if !machine.owns_kernel => "that is in the past".to_owned(),
         Plausibility::Behind(floor) => {
             match linux::clock::step(plan::nanos(SignedDuration::from_secs(floor - now.as_second()))) {

@@ -28,7 +28,7 @@ pub fn check_machine(pass: &Pass<'_>, context: &MachineContext<'_>, cache: &Cach
     let machine = &context.machine.object;
     let name = context.machine.name();
     if machine.status.fleet.control_plane {
-        return Err(reason("ControlPlane", "only workers sleep"));
+        return Err(reason("ControlPlane", "only worker nodes are scaled down"));
     }
     if machine.spec.power != PowerPolicy::Auto {
         return Err(reason("PowerPolicy", "spec.power is not Auto"));
@@ -61,7 +61,7 @@ pub fn check_machine(pass: &Pass<'_>, context: &MachineContext<'_>, cache: &Cach
     // A Machine is woken for a pod that fits on its previous Node, as recorded in `status.lastNode`. If the new Node
     // has less capacity, the pod stays pending, and would wake the Machine again each time it went back to sleep.
     if context.observed.woken_for.as_ref().is_some_and(|uid| pass.facts.pending.contains_key(uid)) {
-        return Err(reason("PodsExpected", "the pod that woke it is still pending"));
+        return Err(reason("PodsExpected", "the pod that triggered its scale-up is still pending"));
     }
     let Utilization { thousandths, resource } = utilization(pass, info);
     if thousandths >= UTILIZATION_THRESHOLD {
@@ -130,20 +130,20 @@ pub fn check_pod(pass: &Pass<'_>, context: &MachineContext<'_>, pod: &Pod) -> Re
     // If a pod tolerates the taint of a drain, its replacement could be scheduled to the same node again.
     let drain_taint = Taint { key: TO_BE_DELETED.to_owned(), value: String::new(), effect: "NoSchedule".to_owned() };
     if pod.spec.tolerates_taints(&[drain_taint]) {
-        return Err(blocked_by_pod(pod, "ToleratesDrain", "tolerates the taint of a drain"));
+        return Err(blocked_by_pod(pod, "ToleratesDrain", "tolerates the taint ToBeDeletedByClusterAutoscaler"));
     }
     let mut budgets =
         pass.facts.budgets.get(&pod.spec.namespace).filter(|budget| budget.selector.matches(Some(&pod.spec.labels)));
     match (budgets.next(), budgets.next()) {
         // The eviction API rejects a pod that several PodDisruptionBudgets select.
-        (_, Some(_)) => Err(blocked_by_pod(pod, "NotEnoughPdb", "has several disruption budgets")),
+        (_, Some(_)) => Err(blocked_by_pod(pod, "NotEnoughPdb", "has several PodDisruptionBudgets")),
         // An exhausted budget does not stop a drain in progress, because the drain's own evictions use up the budget.
         (Some(budget), None) if budget.disruptions_allowed <= 0 && !context.is_draining() => {
-            Err(blocked_by_pod(pod, "NotEnoughPdb", "has a budget that allows no disruption"))
+            Err(blocked_by_pod(pod, "NotEnoughPdb", "has a PodDisruptionBudget that allows no disruption"))
         }
         // A pod in kube-system may be evicted only if it has a budget or is annotated as safe to evict.
         (None, None) if matches!(drainability, Some(Drainability::Movable { needs_budget: true, .. })) => {
-            Err(blocked_by_pod(pod, "UnmovableKubeSystemPod", "has no disruption budget"))
+            Err(blocked_by_pod(pod, "UnmovableKubeSystemPod", "has no PodDisruptionBudget"))
         }
         _ if is_expendable(pod) => Ok(Replacement::NotNeeded),
         _ => Ok(Replacement::Needed),

@@ -73,10 +73,10 @@ impl ScaleUpCandidates {
             let Some((pool_index, pool)) = context.pool else { continue };
             let is_asleep = context.state() == ScalingState::Asleep;
             if is_asleep && context.machine.check_can_wake().is_err() {
-                *candidates.unavailable.entry("machine(s) cannot be woken".into()).or_default() += 1;
+                *candidates.unavailable.entry("machine(s) cannot be powered on".into()).or_default() += 1;
             } else if is_asleep && candidates.on_by_pool[pool_index] < pool.min_on {
                 candidates.on_by_pool[pool_index] += 1;
-                context.wake("its pool has fewer than minOn");
+                context.wake("its pool has fewer than minOn machines powered on");
             } else {
                 candidates.available.push(NodeCapacity::new(index, &candidates.nodes[index]));
             }

@@ -154,7 +154,7 @@ impl<'a> MachineContext<'a> {
         if is_back && (has_timed_out || self.node.is_some_and(has_all_resources)) {
             self.reset();
         } else if has_timed_out {
-            let explanation = reason(WAKE_TIMED_OUT, "it has no Ready Node 15 minutes after it was woken");
+            let explanation = reason(WAKE_TIMED_OUT, "it has no Ready Node 15 minutes after it was powered on");
             self.enter(ScalingState::WakeTimedOut, explanation);
         }
     }
@@ -218,7 +218,7 @@ impl<'a> MachineContext<'a> {
 }
 
 pub fn asleep_reason() -> Reason {
-    reason("Asleep", "it wakes when a pod needs it")
+    reason("Asleep", "it is powered on when a pod needs it")
 }
 
 /// Counts the Machines that match `predicate` in each pool. The result is indexed like the snapshot's pools.

@@ -82,7 +82,7 @@ pub fn find_unneeded(
         let moved = if remaining_by_pool[pool_index] <= pool.min_on {
             Err(reason("MinOn", "its pool needs it for minOn"))
         } else if receiving_slots.contains(&slot) {
-            Err(reason("PodsExpected", "it takes the pods of an unneeded machine"))
+            Err(reason("PodsExpected", "it is needed for the pods of a machine that will be scaled down"))
         } else {
             move_pods(pass, context, simulation, &mut search, slot, &mut other_destinations)
         };
@@ -92,7 +92,7 @@ pub fn find_unneeded(
                 destinations = other_destinations;
                 remaining_by_pool[pool_index] -= 1;
                 let state = if context.is_draining() { ScalingState::Draining } else { ScalingState::Unneeded };
-                context.enter(state, reason("Unneeded", "it is drained after sleepAfter"));
+                context.enter(state, reason("Unneeded", "it will be drained once it has been unneeded for sleepAfter"));
             }
             Err(blocker) => {
                 simulation.roll_back_to(checkpoint);

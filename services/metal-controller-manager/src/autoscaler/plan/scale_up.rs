@@ -177,7 +177,7 @@ impl Packing {
             PlacementError::OverBudget => OVER_BUDGET_MESSAGE.to_owned(),
             PlacementError::Unresolvable(message) => message,
             PlacementError::NoFit(reasons) if reasons.is_empty() && self.candidates.unavailable.is_empty() => {
-                "no machine is asleep".to_owned()
+                "no machine is scaled down".to_owned()
             }
             PlacementError::NoFit(reasons) => {
                 let counts = reasons.iter().chain(&self.candidates.unavailable);

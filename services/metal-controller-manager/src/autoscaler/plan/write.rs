@@ -150,11 +150,13 @@ fn event_for_new_state(context: &MachineContext<'_>) -> Option<Event> {
             Event::normal("ScaleDown", "node removed by cluster autoscaler")
         }
         ScalingState::Draining => Event::normal("ScaleDown", "marked the node as toBeDeleted/unschedulable"),
-        ScalingState::Waking => Event::normal("ScaledUpGroup", format!("waking it: {message}")),
+        ScalingState::Waking => Event::normal("ScaledUpGroup", format!("powering it on: {message}")),
         ScalingState::WakeTimedOut => Event::warning("ScaleUpTimedOut", message),
-        ScalingState::Unneeded if was_draining => Event::warning(SCALE_DOWN_FAILED, "a new leader undid the drain"),
+        ScalingState::Unneeded if was_draining => {
+            Event::warning(SCALE_DOWN_FAILED, "the drain was canceled after a change of the autoscaler's leader")
+        }
         ScalingState::Kept if was_draining => {
-            Event::warning(SCALE_DOWN_FAILED, format!("the drain is undone: {message}"))
+            Event::warning(SCALE_DOWN_FAILED, format!("the drain was canceled: {message}"))
         }
         _ => return None,
     };

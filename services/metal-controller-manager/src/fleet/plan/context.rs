@@ -157,7 +157,7 @@ impl<'a> MachineContext<'a> {
         let is_powered_off = self.bmc_reports(Power::Off)
             && matches!(self.machine.operation_step(), Some(OperationStep::PoweringOff | OperationStep::Fenced));
         if !is_powered_off && !self.has_elapsed(self.observed.grace_period_start, grace_period) {
-            return Err(reason("GracePeriod", "the repair was interrupted, so repair.after begins again"));
+            return Err(reason("GracePeriod", "the repair was interrupted, so the wait for repair.after starts again"));
         }
         Ok(())
     }

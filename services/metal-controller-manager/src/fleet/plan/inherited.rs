@@ -29,7 +29,10 @@ pub fn review(context: &MachineContext<'_>, decision: Decision) -> Result<Decisi
     // pods that were deleted meanwhile. Ending the operation removes the taint, which would evict all other pods.
     if is_fenced && context.is_node_ready() {
         if context.wants_off() {
-            return Err(reason("Started", "it is recorded as off, but runs and is left on; set spec.power to Auto"));
+            return Err(reason(
+                "Started",
+                "it is recorded as powered off, but is running and is left on; set spec.power to Auto",
+            ));
         }
         return Ok(Decision::Enter(OperationStep::Cancelled));
     }
@@ -44,7 +47,10 @@ pub fn review(context: &MachineContext<'_>, decision: Decision) -> Result<Decisi
     let operation = context.machine.active_operation();
     let is_recent = operation.is_some_and(|operation| context.snapshot.is_recent(&operation.since, MAX_RECENT_AGE));
     if !is_recent && !context.step_and_readiness_unchanged_for(REPORT_TIME) {
-        return Err(reason("GracePeriod", "the step may be outdated, so the Node gets six minutes to report"));
+        return Err(reason(
+            "GracePeriod",
+            "the operation was started by a previous leader and may be outdated, so the Node has six minutes to report",
+        ));
     }
     Ok(decision)
 }

@@ -161,7 +161,10 @@ impl<'a> Limits<'a> {
             return Some(reason("Cordoned", "the Node is cordoned, as for an upgrade or maintenance"));
         }
         if node.out_of_service == Some(TaintOwner::Foreign) {
-            return Some(reason("OutOfService", "somebody else has taken the Node out of service"));
+            return Some(reason(
+                "OutOfService",
+                "the Node has an out-of-service taint that this controller did not set",
+            ));
         }
         self.check_pool(pool).err()
     }

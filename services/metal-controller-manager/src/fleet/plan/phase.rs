@@ -8,7 +8,7 @@ use metal_api::{Cause, FleetStatus, Operation, OperationStep, ProvisioningStep};
 use super::context::MachineContext;
 use crate::fleet::reason::{Event, Reason, reason};
 
-const WAKE_FAILED_MESSAGE: &str = "it should have woken, but has no Ready Node; look at its console";
+const WAKE_FAILED_MESSAGE: &str = "it should have powered on, but has no Ready Node; check its console";
 
 /// Returns the phase and the reason of the condition Ready, as `Ok` if the condition is True and as `Err` if it is
 /// False. `status` is the new status, whose other fields are already set.
@@ -67,20 +67,26 @@ pub fn step_event(operation: &Operation) -> Event {
     match (operation.step, operation.cause) {
         (ShuttingDown, Cause::Sleep) => Event::normal("ShuttingDown", "the autoscaler has drained it"),
         (ShuttingDown, _) => Event::normal("ShuttingDown", "spec.power is Off"),
-        (PoweringOff, Cause::Repair) => Event::warning("Repairing", "the Node stays unready, so its power is cut"),
+        (PoweringOff, Cause::Repair) => {
+            Event::warning("Repairing", "the Node is still not Ready, so the machine is being powered off")
+        }
         (PoweringOff, Cause::Request) => Event::normal("PoweringOff", "making sure that it is off"),
         (PoweringOff, Cause::Sleep) => Event::warning("PoweringOff", "its shutdown hangs, so its power is cut"),
         (PoweringOff, Cause::Install) => Event::normal("PoweringOff", "spec.erase is set, so its power is cut"),
         (Fenced, _) => Event::normal("Fenced", "it is confirmed off, so its pods and volumes may move"),
-        (Asleep, _) => Event::normal("Asleep", "it is down, and its Node is deleted"),
-        (PoweringOn, Cause::Sleep) => Event::normal("Waking", "it is needed, or has been started"),
+        (Asleep, _) => Event::normal("Asleep", "it is powered off, and its Node is deleted"),
+        (PoweringOn, Cause::Sleep) => {
+            Event::normal("Waking", "it is being powered on, or was powered on by other means")
+        }
         (PoweringOn, Cause::Install) => Event::normal("PoweringOn", "starting it for its installation"),
         (PoweringOn, _) => Event::normal("PoweringOn", "starting it again"),
         (Succeeded, Cause::Install) => Event::normal("Booted", "it has started"),
         (Succeeded, _) => Event::normal("Returned", "it runs again"),
-        (Cancelled, Cause::Install) => Event::normal("Cancelled", "its network boot is no longer awaited"),
+        (Cancelled, Cause::Install) => Event::normal("Cancelled", "no longer waiting for it to boot from the network"),
         (Cancelled, _) => Event::normal("Cancelled", "it no longer needs to be powered off"),
         (Failed, Cause::Sleep) => Event::warning("WakeFailed", WAKE_FAILED_MESSAGE),
-        (Failed, _) => Event::warning("RepairFailed", "repairs have not helped; only spec.power On starts it again"),
+        (Failed, _) => {
+            Event::warning("RepairFailed", "repairs have not helped; set spec.power to On to start it again")
+        }
     }
 }

@@ -1,5 +1,6 @@
-//! Follows `docs/install/bare-metal.md` with the commands of the page itself, on its three paths: the short way, step by step, and
-//! a virtual server. Between the commands it does only what the prose asks for, such as watching a console.
+//! Follows `docs/install/bare-metal.md` with the commands of the page itself, on its three paths: the short way with
+//! one command, step by step, and a virtual server. Between the commands it does only what the prose asks for, such as
+//! watching a console.
 //!
 //! The short way follows `--from-release`, and then boots the release's ISO for servers.
 
@@ -56,49 +57,51 @@ const SHORT_WAY: &[Step] = &[
     PowerOn(0),
     PowerOn(1),
     PowerOn(2),
-    Interrupt("The short way", "writing and verifying"),
-    Section("The short way"),
-    Section("Use it"),
+    Interrupt("Create the cluster with one command", "writing and verifying"),
+    Section("Create the cluster with one command"),
+    Section("Connect to the cluster"),
     Shell("[ $(kubectl get nodes | grep -cw Ready) = 3 ]"),
     Shell("[ $(cortenctl disks | grep -c 'Corten with data, boot medium') = 3 ]"),
 ];
 
 const VIRTUAL_SERVER: &[Step] = &[
-    Section("1. Build the image"),
-    Section("Make a working directory"),
+    Section("Build the image from source"),
+    Section("Use the files that you built"),
     OWN_KUBECONFIG,
-    Section("A virtual server"),
-    Section("Use it"),
+    Section("Try the installation in a QEMU virtual machine"),
+    Section("Connect to the cluster"),
     // The stand-in for the page's image, which no registry serves here.
-    Shell("cortenctl image import $IMAGES/test-web.tar"),
+    Shell("cortenctl image import $(dirname $IMAGE)/test-web.tar"),
     Section("Run a Deployment"),
-    Section("Remove the virtual server"),
+    Section("Remove the virtual machine"),
 ];
 
 const THREE_SERVERS: &[Step] = &[
-    Section("Make a working directory"),
-    Section("2. Boot a server"),
+    Section("1. Locate the image files"),
+    // This build takes the place of a release's files.
+    Section("Use the files that you built"),
+    Section("2. Boot the servers"),
     PowerOn(0),
     Console(0, 1),
-    Section("From the network"),
-    Flash("From the raw image", 1),
+    Section("Install after a network boot"),
+    Flash("Write the raw image to a disk", 1),
     PowerOn(1),
     Console(0, 2),
     Console(1, 1),
-    Section("4. Generate the configuration"),
-    Section("5. Apply it"),
+    Section("4. Generate the machine configuration"),
+    Section("5. Apply the configuration"),
     // Stands in for a token that has expired.
     Shell(r"sed -i -E '/token:/s/\.[a-z0-9]{16}/.0000000000000000/' my-cluster/worker.yaml"),
-    Section("Workers"),
-    Section("6. Use the cluster"),
+    Section("Configure the worker nodes"),
+    Section("6. Bootstrap the cluster and get a kubeconfig"),
     Shell("until cortenctl -n $WORKER version --insecure | grep joining; do sleep 5; done"),
-    Section("If a worker does not join"),
+    Section("A worker node does not join the cluster"),
     PowerOn(2),
     Console(2, 1),
     Shell("export SERVER=10.0.2.17"),
-    Section("From the ISO"),
+    Section("Install from the ISO"),
     Console(2, 2),
-    Section("Add a worker later"),
+    Section("Join a worker node later with a new token"),
     Shell("until [ $(kubectl get nodes | grep -cw Ready) = 3 ]; do sleep 5; done; kubectl get nodes -o wide"),
 ];
 

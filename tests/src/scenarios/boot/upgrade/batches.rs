@@ -40,7 +40,7 @@ pub fn run(context: &Context) -> Result<()> {
         let all = [&upgrade[..], &["-n", &dead, "--max-failures=1"]].concat();
         std::thread::scope(|scope| {
             let drains = scope.spawn(|| release_drains(cluster));
-            let upgraded = fails(cluster, &all, &format!("machines that were set aside: 1: {dead}"));
+            let upgraded = fails(cluster, &all, &format!("machines that failed and were skipped: 1: {dead}"));
             match (upgraded, drains.join().map_err(|_| anyhow!("the look at the drains panicked"))?) {
                 (Err(error), Err(other)) => Err(error.context(format!("{other:#}"))),
                 (upgraded, drains) => upgraded.and(drains),

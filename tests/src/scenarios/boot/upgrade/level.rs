@@ -102,7 +102,7 @@ pub fn run(context: &Context) -> Result<()> {
         cluster.cluster.nodes.iter().try_for_each(|node| has_images(cluster, node, &stored))?;
         cluster.eventually("the new field", || cluster.apply(NEW_FIELD).map(drop))?;
         let lower = images.sign("lower", &images.with_digit("CORTEN_KUBERNETES=1.", 1)?)?;
-        fails(cluster, &["upgrade", "--cluster", "--image", &lower], "does not go down")
+        fails(cluster, &["upgrade", "--cluster", "--image", &lower], "cannot downgrade")
     })
 }
 

@@ -67,7 +67,7 @@ fn wake_on_lan(lab: &Lab<'_>) -> Result<()> {
 fn impostor(lab: &Lab<'_>) -> Result<()> {
     fs::remove_dir_all(credentials::folder(lab))?;
     create(lab.context, &[pod("fourth")])?;
-    is_refused(lab, "belongs to a machine that sleeps")
+    is_refused(lab, "belongs to a machine that the autoscaler has powered off")
 }
 
 /// Stands in for provisioning, which needs firmware.

@@ -60,7 +60,7 @@ fn sleeps(lab: &Lab<'_>) -> Result<()> {
 
 fn commands(lab: &Lab<'_>) -> Result<()> {
     let context = lab.context;
-    let advice = format!("cannot take part: {}; wake them", lab.worker.name);
+    let advice = format!("cannot take part: {}; power them on", lab.worker.name);
     let endpoint = context.node().machine_endpoint();
     for command in ["upgrade --cluster --image oci://example.invalid/corten", "rotate-ca --until trust"] {
         let words = format!("-e {endpoint} {command} --dry-run");

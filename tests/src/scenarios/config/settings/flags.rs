@@ -119,8 +119,8 @@ fn reports(context: &Context) -> Result<()> {
     for command in commands {
         let with = |patch| context.cortenctl(&[command, &["-p", patch]].concat());
         let answer = with("cluster: {apiServer: {extraArgs: {goaway-chance: 0.001}}}")?;
-        contains(&answer, "warning: cluster.apiServer.extraArgs.goaway-chance: is not followed yet")?;
-        contains(&answer, "warning: machine.kubelet.extraArgs.cloud-provider: is not followed yet")?;
+        contains(&answer, "warning: cluster.apiServer.extraArgs.goaway-chance: has no effect yet")?;
+        contains(&answer, "warning: machine.kubelet.extraArgs.cloud-provider: has no effect yet")?;
         ensure!(answer.matches("warning").count() == 2, "{answer}");
         refused(with("machine: {kubelet: {extraArgs: {max-pod: 5}}}"), "unknown flag (did you mean max-pods?)")?;
         refused(with("cluster: {apiServer: {extraArgs: {authorization-config: /x}}}"), "is not supported: use RBAC")?;

@@ -142,7 +142,7 @@ fn changes_are_refused(pair: &Context) -> Result<()> {
         ("", json!([]), "count"),
     ] {
         let error = change(pair, pointer, value).err().with_context(|| format!("a change of {field} was accepted"))?;
-        let expected = format!("{field} cannot change while function 0 ({FAST}) is held by claim default/far");
+        let expected = format!("{field} cannot change while function 0 ({FAST}) is held by ResourceClaim default/far");
         contains(&format!("{error:#}"), &expected)?;
     }
     Ok(())
@@ -163,7 +163,7 @@ fn restart_touches_nothing(pair: &Context) -> Result<()> {
     let node = worker(pair);
     let count = || {
         let log = pair.cortenctl_on(node, &["logs", "machined"])?;
-        anyhow::Ok((log.matches("stage=\"sriov\"").count(), log.matches(&format!("card {CARD}: ")).count()))
+        anyhow::Ok((log.matches("stage=\"sriov\"").count(), log.matches(&format!("device {CARD}: ")).count()))
     };
     let (passes, steps) = count()?;
     pair.cortenctl_on(node, &["services", "restart", "machined"])?;
@@ -198,7 +198,7 @@ pub fn without_carrier(pair: &Context) -> Result<()> {
     set_cable(false)?;
     noticed?;
     let problem = function?.device.problem.context("the function is listed as healthy")?;
-    contains(&problem.reason, &format!("its card {CARD} has no carrier"))?;
+    contains(&problem.reason, &format!("its physical function {CARD} has no carrier"))?;
     for (class, count) in [("fast", 1), ("sriov", 2), ("vfio", 1)] {
         wait_for_allocatable(pair, node, class, count)?;
     }
@@ -227,7 +227,7 @@ pub fn on_new_card(pair: &Context) -> Result<()> {
         |count: u16| json!({"selector": format!("address == '{address}'"), "count": count, "driver": "vfio-pci"});
     change(pair, "/1", entry(1))?;
     has_functions(&["vfio-pci"])?;
-    let too_many = format!("machine.devices.sriov[1]: card {address}: count is 8, but it can have only 7 functions");
+    let too_many = format!("machine.devices.sriov[1]: device {address}: count is 8, but it can have only 7 functions");
     contains(&change(pair, "/1", entry(8))?, &too_many)?;
     until(pair, "the machine's event", || contains(&pair.cortenctl_on(node, &["events"])?, &too_many))?;
     change(pair, "/1/count", json!(1))?;

@@ -12,7 +12,7 @@ pub fn conflict(lab: &Lab<'_>) -> Result<()> {
     let far = json!({"name": "far", "selector": "kind == 'gpu' && numaNode == 1"});
     lab.configure(&json!({"classes": [far, {"name": "last", "selector": format!("address == '{address}'")}]}))?;
     lab.expect_event(&lab.context.node().name, "DeviceClassConflict", &[&name_of(address), "far, last"])?;
-    expect_description(lab, address, &["Withheld: more than one class selects it: far, last"])?;
+    expect_description(lab, address, &["Withheld: more than one device class selects it: far, last"])?;
     for (class, resource, count) in [("far", "corten.dev/far", 2), ("last", "corten.dev/last", 0), (CLASS, RESOURCE, 1)]
     {
         lab.expect_offer(class, resource, count)?;

@@ -90,7 +90,7 @@ pub fn both_ways(lab: &Lab<'_>) -> Result<()> {
     let by_claim = index_of(&claimant.units())?;
     ensure!(matches!((by_resource, by_claim), (0, 3) | (3, 0)), "the pods have {single:?} and {claimant:?}");
     expect_description(lab, GPUS[by_resource].1, &["Allocated to: pod default/single"])?;
-    expect_description(lab, GPUS[by_claim].1, &["Allocated to: claim default/first for default/claimant"])?;
+    expect_description(lab, GPUS[by_claim].1, &["Allocated to: ResourceClaim default/first for default/claimant"])?;
     let plain = lab.start("plain", Request::Nothing)?;
     ensure!(plain.nodes.is_empty() && plain.units().is_empty(), "a pod that asks for nothing has {plain:?}");
     lab.expect_allocatable(RESOURCE, 3)?;
@@ -103,7 +103,7 @@ pub fn by_class(lab: &Lab<'_>) -> Result<()> {
     let inside = lab.start("implicit", Request::Resource(&resource, 1))?;
     expect_own_nodes(&inside)?;
     let address = GPUS[index_of(&inside.units())?].1;
-    expect_description(lab, address, &["claim default/implicit-extended-resources-", "for default/implicit"])?;
+    expect_description(lab, address, &["ResourceClaim default/implicit-extended-resources-", "for default/implicit"])?;
     lab.until("the health of the resource", || {
         let container = lab.get(PODS, "implicit")?["status"]["containerStatuses"][0].clone();
         ensure!(container["allocatedResourcesStatus"][0]["name"] == resource.as_str(), "{container}");

@@ -90,7 +90,7 @@ pub fn run(context: &Context, site: &Site) -> Result<()> {
         contains(&line, "failed to verify certificate")
     })?;
     patch(json!({"logging": null}))?;
-    context.eventually("the end of the warnings", || contains(&destinations(), "none keeps failing"))?;
+    context.eventually("the end of the warnings", || contains(&destinations(), "no external server keeps failing"))?;
     clients::run(context, &proxy)
 }
 

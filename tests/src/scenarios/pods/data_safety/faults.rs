@@ -25,7 +25,8 @@ pub fn restore_store(trial: &mut Trial<'_>, age: usize, is_worker_off: bool) -> 
         return Ok(());
     }
     power_on(trial, Machine::Worker)?;
-    // New claims do not wait for a node that is not Ready, so docs/backup/volume-recovery.md tells the administrator to wait.
+    // New claims do not wait for a node that is not Ready, so docs/backup/volume-recovery.md tells the
+    // administrator to wait.
     volumes::wait(trial.context, "the nodes' reports of their volumes", || {
         let warnings = trial.site.warnings()?;
         ensure!(!warnings.contains("has no LocalVolume") && !warnings.contains("cannot compare"), "{warnings}");

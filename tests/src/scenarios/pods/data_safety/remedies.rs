@@ -36,7 +36,7 @@ pub fn parse(warnings: &str) -> Vec<Remedy> {
             _ => {}
         }
     }
-    for rest in warnings.split("delete the claim and LocalVolume ").skip(1) {
+    for rest in warnings.split("delete the PVC and LocalVolume ").skip(1) {
         let volume = rest.split([';', '\n']).next().unwrap_or_default();
         remedies.push(remedy(&["kubectl", "delete", "localvolume", volume, "--wait=false"], volume, None));
     }
@@ -78,9 +78,9 @@ mod tests {
     #[test]
     fn the_claim_gets_its_newest_volume_before_others_are_set_aside() {
         let replaced = "run `cortenctl volumes bind n/c --volume new`, or use `--volume old` if you aborted that; if \
-                        the claim is in order, run `kubectl patch localvolume old -p '{}'`";
+                        the PVC has the right volume, run `kubectl patch localvolume old -p '{}'`";
         let lost = "`cortenctl volumes undelete n/c --volume old` brings it back; otherwise run `cortenctl volumes \
-                    restore n/c`, or delete the claim and LocalVolume old; the backup has failed";
+                    restore n/c`, or delete the PVC and LocalVolume old; the backup has failed";
         for (warnings, newest, bound, has_pod_tried, expected) in [
             (replaced, "new", "old", true, "cortenctl volumes bind n/c --volume new"),
             (replaced, "new", "old", false, ""),

@@ -55,7 +55,7 @@ const REFUSED: &[(&str, &str)] = &[
     ("head -c 9999 saved | images import -", "truncated"),
     ("gzip -1 <saved >cut; truncate -s 9999 cut; images import cut", "cut: cannot unpack it"),
     ("tar c program | images import -", "neither index.json"),
-    ("images import program", "no tar file"),
+    ("images import program", "not a tar file"),
 ];
 
 /// A directory in which the tools work.

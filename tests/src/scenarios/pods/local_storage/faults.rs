@@ -38,7 +38,7 @@ pub fn reset(lab: &Lab<'_>) -> Result<()> {
     })?;
     lab.0.driver().power_off(&lab.0.cluster, worker)?;
     lab.0.driver().power_on(&lab.0.cluster, worker, &lab.0.artifacts)?;
-    lab.event("VolumeLost", "data", "delete the claim")
+    lab.event("VolumeLost", "data", "delete the PVC")
 }
 
 fn pod_on(node: &Node, name: &str) -> Value {

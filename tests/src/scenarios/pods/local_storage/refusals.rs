@@ -27,7 +27,7 @@ pub fn run(lab: &Lab<'_>) -> Result<()> {
         (json!({"storageClassName": "absent"}), "parameters[disk]: no ready node offers the disk fast"),
         (json!({"storageClassName": "serverless"}), "parameters[server]: must be"),
         (json!({"resources": size("1Ei")}), "spec.resources.requests.storage: a volume must be smaller"),
-        (json!({"resources": size("100Gi")}), "spec.resources.requests.storage: no node has room for 100Gi"),
+        (json!({"resources": size("100Gi")}), "requests.storage: no node has enough free space for 100Gi"),
         (json!({"accessModes": ["ReadWriteMany"]}), "spec.accessModes: a local volume cannot be ReadWriteMany"),
         (json!({"selector": {"matchLabels": {"a": "b"}}}), "spec.selector"),
         (json!({"storageClassName": "local-directory", "volumeMode": "Block"}), "cannot have volumeMode: Block"),
@@ -45,8 +45,8 @@ pub fn run(lab: &Lab<'_>) -> Result<()> {
     for (number, (_, text)) in cases.iter().enumerate() {
         lab.event("ProvisioningFailed", &format!("bad-{number}"), text)?;
     }
-    lab.event("SnapshotContentCreationFailed", "of-folder", "can have no snapshot")?;
-    lab.event("SnapshotContentCreationFailed", "of-nothing", "persistentVolumeClaimName: the claim nothing does not")?;
+    lab.event("SnapshotContentCreationFailed", "of-folder", "does not support snapshots")?;
+    lab.event("SnapshotContentCreationFailed", "of-nothing", "persistentVolumeClaimName: the PVC nothing does not")?;
     let made = lab.0.kubectl("get localvolumes,localsnapshots -o name")?;
     ensure!(made.lines().count() == 3, "{made}");
     Ok(())

@@ -134,10 +134,10 @@ fn budget_and_late_rules(context: &Context, hostile: &Tenant) -> Result<()> {
     context.kubectl(&format!("label namespace hostile {LABEL}=2"))?;
     ensure!(add(5)?, "the label makes no room");
     context.kubectl(&format!("label namespace hostile {LABEL}-"))?;
-    health::expect(context, "rules", "Failed", "the rules of pod-network are")?;
+    health::expect(context, "rules", "Failed", "pod-network has had network rules pending")?;
     (1..=5).try_for_each(|n| hostile.delete(POLICIES, &format!("filler-{n}")))?;
     bind("system:pod-network")?;
-    health::expect(context, "rules", "OK", "none are late")
+    health::expect(context, "rules", "OK", "no network rules are delayed")
 }
 
 /// Lowers the limits on weight and on processor time, which a busy host might never reach.

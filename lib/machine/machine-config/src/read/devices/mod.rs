@@ -46,9 +46,10 @@ fn classes(fields: &[Field<'_>]) -> Vec<Class> {
     for field in fields {
         let Some(class) = class(field, &classes) else { continue };
         if classes.iter().any(|other| other.name == class.name) {
-            field.reject(format!("class {:?} is listed twice", class.name));
+            field.reject(format!("device class {:?} is listed twice", class.name));
         } else if let Some(other) = classes.iter().find(|other| other.resource_name == class.resource_name) {
-            field.reject(format!("class {:?} already has the resource name {}", other.name, other.resource_name));
+            field
+                .reject(format!("device class {:?} already has the resource name {}", other.name, other.resource_name));
         }
         classes.push(class);
     }

@@ -27,7 +27,10 @@ pub(super) fn read(map: Map<'_>, earlier: &[Class]) -> Network {
         if let Some(other) = pools.iter().find(|other| overlap(other.subnet, pool.subnet)) {
             field.reject(format!("the subnets {} and {} overlap", other.subnet, pool.subnet));
         } else if let Some(class) = earlier.iter().find(|class| class.network.pools.iter().any(collides)) {
-            field.reject(format!("overlaps a pool of class {:?} with another range or addressesPerNode", class.name));
+            field.reject(format!(
+                "overlaps a pool of device class {:?} with another range or addressesPerNode",
+                class.name
+            ));
         }
         pools.push(pool);
     }

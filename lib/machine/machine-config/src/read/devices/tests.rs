@@ -68,13 +68,13 @@ fn wrong_classes_name_their_field() {
         ("{name: a, selector: vendor == 4318}", "[0].selector", "no matching overload"),
         ("{name: a, selector: sriov &&}", "[0].selector", "Syntax error"),
         ("{name: a, selector: vendor}", "[0].selector", "must evaluate to bool, not string"),
-        ("{name: a, selector: sriov}, {name: a, selector: rdma}", "[1]", "class \"a\" is listed twice"),
+        ("{name: a, selector: sriov}, {name: a, selector: rdma}", "[1]", "device class \"a\" is listed twice"),
         (
             "{name: a, selector: sriov}, {name: b, selector: rdma, resourceName: corten.dev/a}",
             "[1]",
-            "class \"a\" already has the resource name corten.dev/a",
+            "device class \"a\" already has the resource name corten.dev/a",
         ),
-        (&pair(4), "[1].network.pools[0]", "overlaps a pool of class \"a\""),
+        (&pair(4), "[1].network.pools[0]", "overlaps a pool of device class \"a\""),
     ];
     assert_refused(|items| format!("{{classes: [{items}]}}"), "classes", &table);
     let table = [

@@ -628,7 +628,7 @@ fn a_claim_can_leave_a_recovered_volume_that_a_later_claim_has_had() {
         app.start_restore("b");
         world.settle().await;
         assert_eq!(world.bound_volume(SHOP).as_deref(), Some("restored-1"), "{}", app.describe());
-        assert!(app.warnings().concat().contains("but no claim uses it"), "{}", app.describe());
+        assert!(app.warnings().concat().contains("but no PVC uses it"), "{}", app.describe());
     });
 }
 

@@ -194,10 +194,10 @@ fn a_change_takes_only_the_necessary_steps() {
 fn items_that_cannot_be_applied_are_named() {
     for (interfaces, expected) in [
         ("{interface: eth7}", "eth7: there is no such link"),
-        ("{deviceSelector: {driver: bnxt_en}}", "selector {driver: bnxt_en}: no unused network card matches"),
+        ("{deviceSelector: {driver: bnxt_en}}", "selector {driver: bnxt_en}: no unused NIC matches"),
         (
             "{deviceSelector: {driver: igb}, addresses: [10.0.0.5/24]}",
-            "selector {driver: igb}: several network cards match, but only eth0 can have the static addresses",
+            "selector {driver: igb}: several NICs match, but only eth0 can have the static addresses",
         ),
         ("{interface: eth1, bridge: {interfaces: [eth0]}}", "eth1: another link has this name"),
         (

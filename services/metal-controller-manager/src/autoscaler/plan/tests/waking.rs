@@ -142,7 +142,7 @@ fn another_machine_is_woken_when_a_wake_up_times_out() {
         cluster.pod(name, "", "3", &PLAIN);
     }
     let plan = cluster.expect(0, "CannotWake Waking Asleep");
-    assert_eq!(pod_statuses(&plan), "b; 1 machine(s) cannot be woken, 1 max node group size reached");
+    assert_eq!(pod_statuses(&plan), "b; 1 machine(s) cannot be powered on, 1 max node group size reached");
     // The wake-up of `b` times out after 900 seconds, and `c` is then woken instead.
     assert_eq!(cluster.expect(899, "CannotWake Waking Asleep").next_pass, cluster.now + Duration::from_secs(1));
     cluster.expect(1, "CannotWake WakeTimedOut Waking");
