@@ -54,25 +54,59 @@
     ["runbooks/", 0.7],
   ];
 
-  const pageOf = (id) => window.search.doc_urls[id].split("#")[0];
-  const weightOf = (id) => PAGE_WEIGHTS.find(([prefix]) => pageOf(id).startsWith(prefix))?.[1] ?? 1;
-  const tokenize = (text) => text.toLowerCase().split(/[^\p{L}\p{N}]+/u);
-  const processTerm = (word) => (word && elasticlunr.stopWordFilter(word) ? elasticlunr.stemmer(word) : null);
+  /** Words that questions contain whatever they are about. */
+  const FILLER = /^(\d|support(s|ed)?|fail(s|ed|ing)?|work(s|ing)?|us(e|ing)|error|issue|problem|unable|doesn|t)$/;
 
-  /** Indexes the sections, which are keyed by their IDs. The result has the one method that mdBook calls. */
+  const pageOf = (id) => window.search.doc_urls[id].split("#")[0];
+  const weightOf = (page) => PAGE_WEIGHTS.find(([prefix]) => page.startsWith(prefix))?.[1] ?? 1;
+  const processTerm = (word) => (elasticlunr.stopWordFilter(word) ? elasticlunr.stemmer(word) : null);
+  const wordsOf = (text) => text.toLowerCase().match(/[\p{L}\p{N}]+/gu) ?? [];
+
+  /** Also returns each hyphenated word in one piece, so that "wifi" finds "Wi-Fi". */
+  function tokenize(text) {
+    const hyphenated = text.toLowerCase().match(/[a-z]+(-[a-z]+)+/g) ?? [];
+    return [...wordsOf(text), ...hyphenated.map((word) => word.replaceAll("-", ""))];
+  }
+
+  function rewrite(query) {
+    const words = wordsOf(query);
+    const specific = words.filter((word) => !FILLER.test(word));
+    const withSynonym = (word) => (Object.hasOwn(SYNONYMS, word) ? [...wordsOf(SYNONYMS[word]), word] : word);
+    return (specific.length > 0 ? specific : words).flatMap(withSynonym).join(" ");
+  }
+
+  /** Returns a function that scores documents for a query, from 0 to 1, with the best document first. */
+  function scorer(documents) {
+    const index = new MiniSearch({ fields: ["title", "body"], tokenize, processTerm });
+    index.addAll(documents);
+    // The reader may still be typing the last word.
+    const prefix = (term, position, terms) => position === terms.length - 1 && term.length > 3;
+    return (query) => {
+      const results = index.search(query, { boost: { title: 1.5 }, prefix });
+      return results.map(({ id, score }) => [id, score / results[0].score]);
+    };
+  }
+
+  /**
+   * Indexes the sections, which are keyed by their IDs, and returns the one method that mdBook calls. A page's rank is
+   * the sum of two scores: that of its best section, and that of the page as a whole.
+   */
   function buildIndex(sections) {
-    const index = new MiniSearch({ fields: ["title", "breadcrumbs", "body"], tokenize, processTerm });
-    index.addAll(Object.values(sections));
-    const search = (query) => {
-      const words = tokenize(query).flatMap((word) => (Object.hasOwn(SYNONYMS, word) ? [word, SYNONYMS[word]] : word));
-      const results = index.search(words.join(" "), {
-        boost: { title: 2, breadcrumbs: 0.5 },
-        boostDocument: weightOf,
-        // The reader may still be typing the last word.
-        prefix: (term, position, terms) => position === terms.length - 1 && term.length > 3,
-      });
-      const byPage = Map.groupBy(results, (result) => pageOf(result.id));
-      return [...byPage.values()].map(([best]) => ({ ref: best.id, doc: sections[best.id] }));
+    const pages = [...Map.groupBy(Object.values(sections), ({ id }) => pageOf(id))].map(([id, parts]) => ({
+      id,
+      title: parts.map(({ title }) => title).join(" "),
+      body: parts.map(({ body }) => body).join(" "),
+    }));
+    const [scoreSections, scorePages] = [scorer(Object.values(sections)), scorer(pages)];
+    const search = (text) => {
+      const query = rewrite(text);
+      const pageScores = new Map(scorePages(query));
+      const results = [...Map.groupBy(scoreSections(query), ([id]) => pageOf(id))].map(([page, [[id, score]]]) => ({
+        ref: id,
+        doc: sections[id],
+        score: (score + pageScores.get(page)) * weightOf(page),
+      }));
+      return results.sort((one, other) => other.score - one.score);
     };
     return { search };
   }
