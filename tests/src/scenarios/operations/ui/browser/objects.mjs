@@ -145,4 +145,6 @@ export async function cronJob({ page }) {
   await agree(page, "Resume");
   await gone(page, "This CronJob is suspended");
   assert.equal(await isSuspended(), false);
+  // A drain leaves finished pods in place, and a later step expects an empty node.
+  await kubectl("-n shop delete jobs -l app=invoices");
 }
