@@ -52,7 +52,8 @@ fn section_of(file: &str) -> &'static str {
 
 fn page() -> Page {
     let mut sections: BTreeMap<&str, Vec<[String; 3]>> = BTreeMap::new();
-    let is_product = |file: &str| (file.starts_with("services/") || file.starts_with("lib/")) && !file.contains("tests");
+    let is_product =
+        |file: &str| (file.starts_with("services/") || file.starts_with("lib/")) && !file.contains("tests");
     for (file, source) in tidy::sources().iter().filter(|(file, _)| is_product(file)) {
         for row in declarations(file, source) {
             sections.entry(section_of(file)).or_default().push(row);
