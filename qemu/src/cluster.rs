@@ -116,8 +116,20 @@ const FILE: &str = "cluster.json";
 /// QEMU's DHCP server has this many leases.
 const QEMU_NODES_MAX: u8 = 16;
 /// The directories that other commands keep in `.corten`. Removing a cluster of such a name would delete their files.
-const RESERVED_NAMES: &[&str] =
-    &["assets", "cache", "earlier", "fuzz", "image", "layers", "licenses", "npm", "release", "routers", "screenshots"];
+const RESERVED_NAMES: &[&str] = &[
+    "assets",
+    "book",
+    "cache",
+    "earlier",
+    "fuzz",
+    "image",
+    "layers",
+    "licenses",
+    "npm",
+    "release",
+    "routers",
+    "screenshots",
+];
 
 /// Returns the state directory of the named cluster.
 pub fn folder(name: &str) -> PathBuf {
