@@ -188,13 +188,12 @@ fn staged(node: &Context) -> Result<()> {
         let addresses = node.kubectl("get nodes --request-timeout=5s -o jsonpath={.items[0].status.addresses}")?;
         contains(&addresses, &node.node().address.to_string())
     })?;
-    let mut before = settled_processes(node)?;
-    contains(&patch(node, &max_pods(99), &["--mode=staged"])?, "stored for the next boot")?;
-    let mut after = processes(node)?;
     // kube-proxy may see that address seconds later than kubectl, while its watch backs off after the API server's
-    // restart. Nothing shows when it has, and the staged setting is the kubelet's.
-    before.remove("kube-proxy");
-    after.remove("kube-proxy");
+    // restart. A new process starts with the current address, and so has no reason to restart.
+    node.cortenctl(&["services", "restart", "kube-proxy"])?;
+    let before = settled_processes(node)?;
+    contains(&patch(node, &max_pods(99), &["--mode=staged"])?, "stored for the next boot")?;
+    let after = processes(node)?;
     ensure!(after == before, "a staged change has turned {before:?} into {after:?}");
     ensure!(!node.cortenctl(&["get", "config"])?.contains("maxPods: 99"), "a staged change is in effect");
     refused(patch(node, "machine: {certSANs: [other]}", &[]), "changes are staged")?;
