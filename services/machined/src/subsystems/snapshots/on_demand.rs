@@ -45,7 +45,7 @@ async fn save_in(
     let founded = tokio::time::timeout(STORE_TIMEOUT, founded(&machine.paths)).await.ok().flatten();
     let names = destination.list(&machine.paths, cluster).await.map_err(Error::Destination)?;
     let times = config_backup::snapshot_times(cluster, &names);
-    // A second snapshot in the same second would replace the first.
+    // A second snapshot in the same second would replace the first, so this waits for the clock to move on.
     let mut time = this_second();
     while times.contains(&time) {
         tokio::time::sleep(Duration::from_millis(100)).await;
